@@ -1,4 +1,15 @@
-"""Simulations of `leto.server.Server`: bytes in, bytes out; the network is streams.
+"""Simulation of complete `leto.server.Server` instances, which exchange bytes over TCP-like
+streams.
 
-Read `scenario` and `run` first, then `cluster` and `process`. The storm is `leto_sim.nemesis`.
+Start with `scenario` and `run`. `level` chooses the kind of run: `key_value_run`, `program_runs` or
+`sharding`. `cluster` has the machines, and `process`, `disk` and `network` simulate their I/O.
+`nemesis` injects the `faults`, `operator` administers the cluster, and `old_versions` simulates an
+upgrade.
+
+The Redis clients are in `redis_client`, `workloads` and `applications`. Programs that embed a
+server are in `program_clients`, `user_machine` and `objects`.
+
+`observer` connects each server to the checkers, and `trace` records its events. The checks of this
+level are in `server_log`, `reply_checker`, `client_sockets`, `history`, `key_comparison`,
+`final_reads` and `bounds`.
 """

@@ -1,4 +1,4 @@
-"""What a server holds, in memory and on its disk, is bounded, at work and at rest."""
+"""Checks that a server's memory and disk use stay bounded, both under load and when idle."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -26,22 +26,22 @@ _WALKER: Final = ObjectWalker(
     "leto.",
     memory.CORE_SKIPPED_FIELDS
     | {
-        "KeyValueMachine._databases",  # what is replicated
-        "Databases._keyspaces",  # the same, as scripts and restores reach it
+        "KeyValueMachine._databases",  # the replicated data
+        "Databases._keyspaces",  # the same data, as scripts and restores refer to it
         "Keyspace._rows",
-        "Scripts._databases",  # the same
+        "Scripts._databases",  # the same data
         "Libraries._databases",
         "SourceCache._databases",
         "Users._databases",
         "AccessControl.users",
-        "ConsistencyCheck._frozen_state",  # the same as it was, until all nodes have compared it
+        "ConsistencyCheck._frozen_state",  # a frozen copy, kept until all nodes have compared it
         "ConsistencyCheck._outgoing_chunks",
-        "ChecksumExchange._last_check",  # the last one
-        "RuntimeConfig.tuning",  # one for each parameter that an operator has set
-        "HashCollisionCounter._counts",  # of the last script; the number of places is fixed
-        "ResultChecksum._sums",  # of the last comparisons
+        "ChecksumExchange._last_check",  # only the last check
+        "RuntimeConfig.tuning",  # one per parameter that an operator has set
+        "HashCollisionCounter._counts",  # fixed size, for the last script
+        "ResultChecksum._sums",  # only the most recent comparisons
         "ResultChecksum._votes",
-        "Router.handlers",  # how each is served
+        "Router.handlers",  # fixed dispatch tables
         "Router.immediate_handlers",
         "CommandDispatcher.handlers",
         "CommandDispatcher.immediate_handlers",
@@ -49,30 +49,30 @@ _WALKER: Final = ObjectWalker(
         "NodeCommands.handlers",
         "NodeCommands.immediate_handlers",
         "AclCommands.handlers",
-        "Statistics.calls",  # one for each command
+        "Statistics.calls",  # one per command
         "Statistics.rejected_calls",
         "Redirector.cross_slot_stats",
         "Databases.script_calls",
-        "Statistics.script_calls",  # the same
+        "Statistics.script_calls",  # one per command
         "Statistics.failed_calls",
-        "Statistics.error_counts",  # a few kinds
-        "LatencyMonitor._histograms",  # one for each command
-        "CommandStats._name_cache",  # one for each command, or a few
+        "Statistics.error_counts",  # one per error code
+        "LatencyMonitor._histograms",  # one per command
+        "CommandStats._name_cache",  # a few per command
         "CommandStats._total_us",
         "CommandStats._histograms",
         "KeyspaceStats._name_cache",
         "KeyspaceStats._total_us",
         "KeyspaceStats._histograms",
-        "DiskForecast._min_free_bytes",  # one for each of the last minutes
-        "CommitLatency.bucket_counts",  # one for each range of times
-        "ConnectionTable._acceptors",  # one for each port
+        "DiskForecast._min_free_bytes",  # one per recent minute
+        "CommitLatency.bucket_counts",  # one per histogram bucket
+        "ConnectionTable._acceptors",  # one per port
         "ClientConnection.reply_rounds",  # one for writes and one for reads
-        "ClientConnection.is_closed_loop",  # the same
-        "FrameReader._long_at",  # one for each of two types
-        "Transactions.handlers",  # how each of its four is served
-        "PubSub.handlers",  # the same
-        "SessionTable._pending_free",  # freed bit by bit as time passes in the log: not at rest
-        "EntryPositions._points",  # one for many entries of the log, which snapshots bound
+        "ClientConnection.is_closed_loop",  # one for writes and one for reads
+        "FrameReader._long_at",  # one for each of two frame types
+        "Transactions.handlers",  # a fixed dispatch table
+        "PubSub.handlers",  # a fixed dispatch table
+        "SessionTable._pending_free",  # freed gradually as log time passes, so not when idle
+        "EntryPositions._points",  # a sparse index of the log, which snapshots bound
     },
 )
 _FOR_EACH_CONNECTION: Final = (
@@ -80,7 +80,7 @@ _FOR_EACH_CONNECTION: Final = (
     "KeyValueClientTable.connected",
     "ClientTracking._connected",
 )
-_FOR_EACH_NODE: Final = (  # of any group
+_FOR_EACH_NODE: Final = (  # counting the nodes of all shards
     *(
         "ShardMap._first_slots",
         "ShardGossip.remote_shards",
@@ -90,45 +90,51 @@ _FOR_EACH_NODE: Final = (  # of any group
     *("Links.rejection_reasons", "LogClock._next_warning_at"),
 )
 _PENDING_PIPELINES_MAX: Final = (
-    200  # pipelines that simulated clients wait for at once, all together
+    200  # the most pipelines that all simulated clients have pending at once
 )
 
 
 def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
-    life = machine.incarnation
-    if life is None or not life.has_started:
+    """Check that no container in a running server exceeds its bound under load."""
+    incarnation = machine.incarnation
+    if incarnation is None or not incarnation.has_started:
         return
-    pipeline = limits.pipeline_commands_max + 1  # and one for what is not a command
+    pipeline = limits.pipeline_commands_max + 1  # plus one for a protocol error
     bounds: Bounds = {
         **memory.CORE_BUSY_BOUNDS,
-        "Turn._orders": 0,  # nothing is left of a fact
+        "Turn._orders": 0,  # must be empty between turns
         "ClientTable.flush_queue": 0,
         "KeyValueClientTable.flush_queue": 0,
         "Links.outgoing": 0,
         "Link.outgoing": 0,
         "ClientConnection.pending": pipeline
-        + _PENDING_PIPELINES_MAX,  # with messages and other news
+        + _PENDING_PIPELINES_MAX,  # plus Pub/Sub messages and other pushes
         "ClientConnection.unbatched_reads": pipeline,
-        # Pieces behind a command that another node does, bounded by their bytes: they may be tiny.
+        # Chunks queued behind a forwarded command. They are limited in bytes, and may be tiny.
         "RequestParser._fed": 10_000,
         "FrameReader._buffer": FRAME_BYTES_MAX,
         "ReplyDeadlines._pending": COMPLETED_KEPT_MAX + 2 * _PENDING_PIPELINES_MAX,
-        # What is on the disk has a bound of its own; few files are still on their way.
+        # The files on disk are bounded separately; only a few more can be in flight.
         "WriteAheadLog._segments": _segment_count(machine) + DEFAULT_SIZE_MAX,
         "EntryPositions._segment_ends": _segment_count(machine) + DEFAULT_SIZE_MAX,
         "SnapshotFiles._finished": len(machine.directory.listing()) + DEFAULT_SIZE_MAX,
     }
-    memory.check_bounds(machine.name, _WALKER.container_sizes(life.server, "server"), bounds)
+    memory.check_bounds(machine.name, _WALKER.container_sizes(incarnation.server, "server"), bounds)
 
 
 def make_idle_check(cluster: ServerCluster) -> IdleMemoryCheck:
-    """To be awaited once all clients have left; something may still read a useless file."""
+    """Return a check for excess memory and obsolete files, to poll after all clients have left.
+
+    It must be polled, because an obsolete file may still be being read.
+    """
 
     def find() -> Iterator[Excess]:
         for machine in cluster.machines:
             if machine.incarnation is not None and machine.incarnation.has_started:
-                holdings = _WALKER.container_sizes(machine.incarnation.server, "server")
-                yield from find_excess(machine.name, holdings, _idle_bounds(cluster, machine))
+                container_sizes = _WALKER.container_sizes(machine.incarnation.server, "server")
+                yield from find_excess(
+                    machine.name, container_sizes, _idle_bounds(cluster, machine)
+                )
                 sizes = {file.name: file.size_bytes for file in machine.directory.listing()}
                 yield from [(machine.name, name, sizes[name]) for name in obsolete_files(machine)]
 
@@ -140,63 +146,64 @@ def _segment_count(machine: ServerMachine) -> int:
 
 
 def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
-    process, life = machine.running
+    """Return the maximum size of each container in a server that has no active clients."""
+    process, incarnation = machine.running
     connections = len(process.sockets.ends)
-    others = len(life.status.configuration.members)
-    hosts = {one.host for one in cluster.machines}
-    # The news that a client has left may have been lost for ever: then it has not for the server.
+    member_count = len(incarnation.status.configuration.members)
+    hosts = {other.host for other in cluster.machines}
+    # A connection stays half-open if the notice that its client closed was lost.
     half_open = sum(
         end.peer.is_gone or end.peer.sockets.host not in hosts
         for end in process.sockets.ends.values()
     )
-    asked = DEFAULT_SIZE_MAX if half_open else 0
+    per_client_max = DEFAULT_SIZE_MAX if half_open else 0
     bounds = {
-        **memory.core_idle_bounds(life),
+        **memory.core_idle_bounds(incarnation),
         "ConnectionTable._endpoints": connections,
         "ClientTable.connected": half_open,
         "ClientTable._buffered_bytes_by_client": half_open,
         "KeyValueClientTable.connected": half_open,
         "KeyValueClientTable._buffered_bytes_by_client": half_open,
-        "ClientConnection.pending": asked,
-        "ClientConnection.library_info": asked,  # its name and version
-        "RequestParser._fed": asked,
-        "RequestParser._arguments": asked,
+        "ClientConnection.pending": per_client_max,
+        "ClientConnection.library_info": per_client_max,  # the client library's name and version
+        "RequestParser._fed": per_client_max,
+        "RequestParser._arguments": per_client_max,
         "Links._links": connections,
-        "Links._newest_links": others,
-        "PeerDialer._routes": others,
+        "Links._newest_links": member_count,
+        "PeerDialer._routes": member_count,
         "Links._ever_members": cluster.incarnation_count,
-        "_CheckRound.awaited_nodes": others,  # nodes that were to compare, and may have been away
-        "_CheckRound.digests": others,
-        "HashCollisionCounter._counts": DEFAULT_SIZE_MAX,  # of the last script
+        "_CheckRound.awaited_nodes": member_count,  # nodes that missed a consistency check
+        "_CheckRound.digests": member_count,
+        "HashCollisionCounter._counts": DEFAULT_SIZE_MAX,  # for the last script
         "ClientTracking._connected": half_open,
-        "Links._rejection_counts": DEFAULT_SIZE_MAX,  # one for each reason for which peers were refused
-        "Links.peers_with_readers": others,  # for a minute after the last read
-        "PeerDiscovery._probed": cluster.incarnation_count,  # addresses that are asked one by one
+        "Links._rejection_counts": DEFAULT_SIZE_MAX,  # one per reason for rejecting a peer
+        "Links.peers_with_readers": member_count,  # kept for a minute after the last read
+        "PeerDiscovery._probed": cluster.incarnation_count,  # addresses that are probed in turn
         "ClientAddresses.hellos": cluster.incarnation_count,
-        "PubSub.subscribers": 3,  # one for each kind of channel
+        "PubSub.subscribers": 3,  # one per kind of channel
         "Proposer._last_batch_by_node": cluster.incarnation_count,
-        "Timers._heap": 4 * CANCELLED_ENTRIES_MAX,  # those that were taken back, since it was busy
-        "AccessControl.acl_log": DEFAULT_SIZE_MAX,  # what ACL LOG shows
-        "SlowLog._entries": DEFAULT_SIZE_MAX,  # what SLOWLOG shows
-        "LatencyMonitor._spikes": DEFAULT_SIZE_MAX,  # what LATENCY HISTORY shows
-        "Topology._requested_names": DEFAULT_SIZE_MAX,  # by which clients have asked a Sentinel for the master
-        "Interpreter._functions": DEFAULT_SIZE_MAX,  # scripts that Lua has compiled
-        "Registration.functions": DEFAULT_SIZE_MAX,  # those of the library that was last used
-        "BlockedClients._fairness_debts": DEFAULT_SIZE_MAX,  # keys from which clients have taken something
+        "Timers._heap": 4 * CANCELLED_ENTRIES_MAX,  # cancelled timers from busier times
+        "AccessControl.acl_log": DEFAULT_SIZE_MAX,  # the entries of ACL LOG
+        "SlowLog._entries": DEFAULT_SIZE_MAX,  # the entries of SLOWLOG
+        "LatencyMonitor._spikes": DEFAULT_SIZE_MAX,  # the entries of LATENCY HISTORY
+        "Topology._requested_names": DEFAULT_SIZE_MAX,  # master names that clients sent to Sentinel
+        "Interpreter._functions": DEFAULT_SIZE_MAX,  # compiled Lua scripts
+        "Registration.functions": DEFAULT_SIZE_MAX,  # the functions of the last library used
+        "BlockedClients._fairness_debts": DEFAULT_SIZE_MAX,  # keys that clients have popped from
         "PeerVersions._hellos": cluster.incarnation_count,
         "PeerClocks._offsets_ms": cluster.incarnation_count,
-        "LogClock._next_warning_at": others,
-        "HealthLog._next_log_at": 10 + others,  # one for each kind of warning
+        "LogClock._next_warning_at": member_count,
+        "HealthLog._next_log_at": 10 + member_count,  # one per kind of warning
         "WriteAheadLog._segments": _segment_count(machine),
         "EntryPositions._segment_ends": _segment_count(machine)
-        + DEFAULT_SIZE_MAX,  # deleted files stay until a snapshot
+        + DEFAULT_SIZE_MAX,  # deleted segments stay listed until a snapshot
         "SnapshotFiles._finished": 1,
-        "SnapshotVerifier._reads": TRANSFERS_MAX,  # those that were given up
-        "SessionTable._sessions": DEFAULT_SIZE_MAX,  # clients may come back to them
+        "SnapshotVerifier._reads": TRANSFERS_MAX,  # abandoned transfers
+        "SessionTable._sessions": DEFAULT_SIZE_MAX,  # clients may resume their sessions
         "LiveSession.results": _PENDING_PIPELINES_MAX,
     }
     if cluster.scenario.divisions:
-        # Nodes of other groups are clients, also for their own clients that have not left.
+        # Nodes of other shards connect as clients, also on behalf of their own remaining clients.
         bounds |= dict.fromkeys(_FOR_EACH_CONNECTION, connections)
         bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.incarnation_count)
         bounds |= {
@@ -207,32 +214,36 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
 
 
 def obsolete_files(machine: ServerMachine) -> Iterator[str]:
-    mark = machine.disk.durable_state.snapshot
-    if mark is not None and not machine.is_damaged:  # else it is not known what was in them
-        yield from _old_segments(machine, mark)
+    """Yield the names of the segment and snapshot files that the server should have deleted."""
+    snapshot = machine.disk.durable_state.snapshot
+    if snapshot is not None and not machine.is_damaged:  # damaged segments cannot be parsed
+        yield from _old_segments(machine, snapshot)
     for file in machine.directory.listing():
-        part = parse_received_name(file.name)
-        if mark is None:
-            is_of_use = part is not None
-        elif part is not None:  # the beginning of a later snapshot
-            is_of_use = part > mark.last_included
+        received_id = parse_received_name(file.name)
+        if snapshot is None:
+            is_needed = received_id is not None
+        elif received_id is not None:  # a partly received snapshot, useful if it is newer
+            is_needed = received_id > snapshot.last_included
         else:
-            is_of_use = has_file(mark) and file.name == snapshot_name(mark.last_included)
-        if segment_number(file.name) is None and not is_of_use:
+            is_needed = has_file(snapshot) and file.name == snapshot_name(snapshot.last_included)
+        if segment_number(file.name) is None and not is_needed:
             yield file.name
 
 
-def _old_segments(machine: ServerMachine, mark: SnapshotMark) -> Iterator[str]:
-    """Those before the one that names the snapshot, as long as it covers all that is in them."""
-    for file in machine.directory.listing():  # sorted: their names are as long as each other
-        number = segment_number(file.name)
-        if number is None:
+def _old_segments(machine: ServerMachine, snapshot: SnapshotMark) -> Iterator[str]:
+    """Yield the oldest segments, as long as `snapshot` covers all their entries.
+
+    Stop at the segment that records the snapshot.
+    """
+    for file in machine.directory.listing():  # in segment order, since the names have equal length
+        segment = segment_number(file.name)
+        if segment is None:
             continue
-        if number >= machine.disk.snapshot_segment:
+        if segment >= machine.disk.snapshot_segment:
             return
-        frames = SegmentReader(number).feed(machine.directory.read(file.name))
+        frames = SegmentReader(segment).feed(machine.directory.read(file.name))
         writes = [frame.record for frame in frames if isinstance(frame.record, Write)]
-        highest = max((entry.id.index for write in writes for entry in write.entries), default=0)
-        if highest > mark.before_log.index:
+        last_index = max((entry.id.index for write in writes for entry in write.entries), default=0)
+        if last_index > snapshot.before_log.index:
             return
         yield file.name

@@ -1,4 +1,7 @@
-"""What a server owes its clients, at its sockets; one that does not read is owed nothing."""
+"""Checks of a server's replies to its clients, based on the bytes at its sockets.
+
+Every request must be answered in time, unless the client has stopped reading.
+"""
 
 from collections import deque
 from collections.abc import Callable
@@ -28,8 +31,8 @@ LEAVE_IS_COMMITTED: Final = "a node that is said to have left is in no committed
 JOIN_IS_COMMITTED: Final = "a node that is said to have joined is in a committed configuration"
 
 _SUBSCRIBE_COMMANDS: Final = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"})
-_CLOSING_COMMANDS: Final = frozenset({b"QUIT", b"SYNC"})  # what comes behind SYNC is not a reply
-_TRANSACTION_END_COMMANDS: Final = frozenset({b"EXEC", b"DISCARD", b"RESET"})  # a transaction
+_CLOSING_COMMANDS: Final = frozenset({b"QUIT", b"SYNC"})  # what follows SYNC is not a reply
+_TRANSACTION_END_COMMANDS: Final = frozenset({b"EXEC", b"DISCARD", b"RESET"})
 _FULL_ERROR: Final = pattern("(^|: )(MISCONF|OOM command) ")
 _RECOVERY_WAITS_US: Final = 10 * SECOND
 _CHECK_INTERVAL_US: Final = SECOND // 4
@@ -37,19 +40,22 @@ _CHECK_INTERVAL_US: Final = SECOND // 4
 
 @attrs.define(eq=False)
 class _Client:
-    pending: deque[Request] = attrs.field(factory=deque[Request])  # oldest first
-    silent_since: Micros = 0  # it has been owed something, and told nothing, since then
-    unsent_bytes: int = 0  # it does not read
-    has_grace_period: bool = False  # once more than it wanted to wait
-    last_command: str = "none"  # of its commands
-    may_be_closed: bool = False  # after SENTINEL by a new leader; after AUTH by a new password
-    has_subscribed: bool = False  # or has: it is closed when it may have missed something
-    has_left: bool = False  # it has said QUIT, or left the protocol: nothing that follows counts
-    queued: list[tuple[Request, Reply]] | None = None  # since MULTI
+    """The checker's view of one client connection."""
+
+    pending: deque[Request] = attrs.field(factory=deque[Request])  # unanswered, oldest first
+    silent_since: Micros = 0  # since when it has waited without receiving anything
+    unsent_bytes: int = 0  # nonzero while the client is not reading
+    has_grace_period: bool = False  # its blocking timeout has been extended once
+    last_command: str = "none"  # for reports
+    may_be_closed: bool = False  # after SENTINEL by a leader change; after AUTH by a new password
+    has_subscribed: bool = False  # the server may close it if it could have missed a message
+    has_left: bool = False  # it sent QUIT or a protocol error; later input is ignored
+    queued: list[tuple[Request, Reply]] | None = None  # since MULTI; None outside a transaction
     requests: RequestParser = attrs.field(factory=RequestParser)
     replies: ReplyParser = attrs.field(factory=ReplyParser)
 
     def on_request_data(self, data: bytes, now: Micros) -> None:
+        """Parse data from the client, and add its requests to `pending`."""
         if self.has_left:
             return
         if not self.pending:
@@ -64,12 +70,12 @@ class _Client:
                 self.has_left = True
                 return
         if self.requests.error is not None:
-            self.pending.append(())  # it is told so
+            self.pending.append(())  # a protocol error gets a reply too
             self.has_left = True
 
 
 def _kind_of(request: Request) -> Kind | None:
-    """Whether the state machine reads or writes for this request; None if it does neither."""
+    """Return whether a request reads or writes the state machine, or None if it does neither."""
     command = command_for(request) if request else None
     runs_in_machine = (
         isinstance(command, Command) and command.subcommand_of(request).runs_in_machine
@@ -79,39 +85,42 @@ def _kind_of(request: Request) -> Kind | None:
 
 @lru_cache(maxsize=64)
 def blocking_timeout_us(request: Request) -> float:
-    """How long its client wants to wait for something to take, or for news of a quorum."""
+    """Return how long a request may block: 0 if it never does, infinity without a timeout."""
     if request[:2] == (b"RAFT", b"RECOVER"):
         return _RECOVERY_WAITS_US
     command = command_for(request) if request else None
     if not isinstance(command, Command) or not command.is_blocking:
         return 0
-    taken_apart = KeyValueMachine().parse_blocking(0, request)
-    return (taken_apart[1] * MS or inf) if isinstance(taken_apart, tuple) else 0
+    parsed = KeyValueMachine().parse_blocking(0, request)
+    return (parsed[1] * MS or inf) if isinstance(parsed, tuple) else 0
 
 
 @attrs.define(eq=False)
 class ClientConnectionChecker:
+    """A checker of the requests and replies on all client connections of one server."""
+
     _node: ObservedNode
     _limits: Limits
     checkers: Checkers
     _on_reply: Callable[[Request, Reply], None] = lambda _request, _reply: None
-    _may_close_any: bool = False  # Sentinel's clients look for the master once they are closed
-    _is_enabled: bool = True  # or clients may ask for anything, such as to wait for an hour
+    _may_close_any: bool = False  # closing connections makes Sentinel clients find the new master
+    _is_enabled: bool = True  # False if clients may send anything, such as an hour-long wait
     key_command_timeout_us: float = (
-        inf  # commands on keys take no longer than this, once all nodes are healthy
+        inf  # a tighter limit for key commands, set once all nodes are healthy
     )
     last_rejection: tuple[Request, str] | None = (
-        None  # the last answer, if it was one; for messages
+        None  # the last reply if it was an error, for reports
     )
     _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
     _next_check_at: Micros = 0
-    _has_slept: bool = False  # the last check was skipped, because the server had slept
-    _acknowledged_changes: list[Request] = attrs.Factory(list)  # in this event
+    _has_slept: bool = False  # the last check was skipped, because the server had been paused
+    _acknowledged_changes: list[Request] = attrs.Factory(list)  # JOIN and LEAVE, in this turn
 
     def has_pending(self, request: Request) -> bool:
         return any(request in client.pending for client in self._clients.values())
 
     def on_fact(self, fact: world.Fact, now: Micros) -> None:
+        """Track client connections, their requests and their output backlog."""
         match fact:
             case world.BytesReceived(connection=connection, data=data):
                 if client := self._clients.get(connection):
@@ -129,6 +138,7 @@ class ClientConnectionChecker:
                 pass
 
     def on_transmit(self, order: world.Transmit, now: Micros) -> None:
+        """Match the replies that the server sends to pending requests, and check each one."""
         client = self._clients.get(order.connection)
         if client is None:
             return
@@ -136,7 +146,7 @@ class ClientConnectionChecker:
         client.replies.feed(order.data)
         for reply in client.replies.take(UNLIMITED):
             if is_push(reply) or not client.pending:
-                continue  # the client itself complains of a reply too many
+                continue  # an extra reply is reported by the client itself
             request = client.pending.popleft()
             self._on_reply(request, reply)
             self.last_rejection = (
@@ -148,33 +158,40 @@ class ClientConnectionChecker:
                 self._acknowledged_changes.append(request)
 
     def _check_reply(self, client: _Client, request: Request, reply: Reply) -> None:
-        name, queued, asked = request[0].upper(), client.queued, [request]
+        """Check that EXEC runs all queued commands, and that a full node rejects no read."""
+        name, queued, commands = request[0].upper(), client.queued, [request]
         if name == b"MULTI" and reply == OK:
             client.queued = []
         elif queued is not None and name in _TRANSACTION_END_COMMANDS:
-            client.queued, asked = None, [one for one, _ in queued]
+            client.queued, commands = None, [command for command, _ in queued]
             if name == b"EXEC" and isinstance(reply, tuple) and len(reply) != len(queued):
-                refused = [(one[0], told) for one, told in queued if isinstance(told, ErrorReply)]
-                what = f"answers EXEC of {len(queued)} commands with {len(reply)} replies"
-                what += f", after it has refused {len(refused)} inside MULTI: {refused[:1]}"
-                raise node_violation(ALL_OR_NOTHING, self._node, what)
+                rejected = [
+                    (command[0], queued_reply)
+                    for command, queued_reply in queued
+                    if isinstance(queued_reply, ErrorReply)
+                ]
+                message = f"answers EXEC of {len(queued)} commands with {len(reply)} replies"
+                message += f", after it has refused {len(rejected)} inside MULTI: {rejected[:1]}"
+                raise node_violation(ALL_OR_NOTHING, self._node, message)
         elif queued is not None:
             queued.append((request, reply))
         is_full = isinstance(reply, ErrorReply) and _FULL_ERROR.search(reply.message)
-        if is_full and asked and all(_kind_of(one) is Kind.READ for one in asked):
+        if is_full and commands and all(_kind_of(command) is Kind.READ for command in commands):
             raise node_violation(
-                READS_WORK_WHEN_FULL, self._node, f"answers {name!r} of {asked} with {reply!r}"
+                READS_WORK_WHEN_FULL, self._node, f"answers {name!r} of {commands} with {reply!r}"
             )
 
     def on_close(self, connection: world.ConnectionId) -> None:
+        """Check that the server had a valid reason to close a client connection."""
         client = self._clients.pop(connection, None)
         if client is None or self._may_close_any or client.may_be_closed:
             return
         if client.pending or not (client.has_left or client.has_subscribed):
-            what = f"closes client connection {connection}, whose last command was {client.last_command}"
-            raise node_violation(NEVER_CLOSED_WITHOUT_REPLY, self._node, what)
+            message = f"closes client connection {connection}, whose last command was {client.last_command}"
+            raise node_violation(NEVER_CLOSED_WITHOUT_REPLY, self._node, message)
 
     def after_turn(self, now: Micros) -> None:
+        """Check acknowledged membership changes, and periodically check for overdue replies."""
         for request in self._acknowledged_changes:
             self._check_members(request)
         self._acknowledged_changes.clear()
@@ -183,30 +200,37 @@ class ClientConnectionChecker:
         self._has_slept = now > self._next_check_at + SECOND and not self._has_slept
         self._next_check_at = now + _CHECK_INTERVAL_US
         if self._has_slept:
-            return  # some overdue requests get their answers in the server's second turn
+            return  # after a pause, some overdue replies are only sent in the second turn
         for client in self._clients.values():
             if not client.pending or client.unsent_bytes:
                 continue
             silent_us = now - client.silent_since
-            waits = blocking_timeout_us(client.pending[0])
-            prompt_us = inf if _kind_of(client.pending[0]) is None else self.key_command_timeout_us
-            if silent_us > min(prompt_us, self._limits.reply_within_us + SECOND) + waits:
-                if waits and not client.has_grace_period:
-                    # A server that has slept sees only now that its client's time is up.
-                    client.has_grace_period, client.silent_since = True, now - int(waits)
+            blocking_us = blocking_timeout_us(client.pending[0])
+            key_timeout_us = (
+                inf if _kind_of(client.pending[0]) is None else self.key_command_timeout_us
+            )
+            if silent_us > min(key_timeout_us, self._limits.reply_within_us + SECOND) + blocking_us:
+                if blocking_us and not client.has_grace_period:
+                    # A server that was paused notices only now that the timeout has expired.
+                    client.has_grace_period, client.silent_since = True, now - int(blocking_us)
                     continue
-                asked = format_bytes(b" ".join(client.pending[0]))
-                what = f"has owed a client the answer to {asked} for {format_duration(silent_us)}"
-                raise node_violation(REPLIES_IN_TIME, self._node, what)
+                request_text = format_bytes(b" ".join(client.pending[0]))
+                message = f"has owed a client the answer to {request_text} for {format_duration(silent_us)}"
+                raise node_violation(REPLIES_IN_TIME, self._node, message)
 
     def _check_members(self, request: Request) -> None:
+        """Check that an acknowledged JOIN or LEAVE is reflected in a committed configuration."""
         configurations = self.checkers.configurations
         match request:
             case (b"JOIN", address, name):
-                members = [one.named(name.decode()) for one in configurations.all_committed()]
-                if not any(one and one.address == address.decode() for one in members):
-                    what = f"says that {name.decode()} has joined at {address.decode()}"
-                    raise node_violation(JOIN_IS_COMMITTED, self._node, what)
+                members = [
+                    candidate.named(name.decode()) for candidate in configurations.all_committed()
+                ]
+                if not any(
+                    candidate and candidate.address == address.decode() for candidate in members
+                ):
+                    message = f"says that {name.decode()} has joined at {address.decode()}"
+                    raise node_violation(JOIN_IS_COMMITTED, self._node, message)
             case (b"LEAVE", name):
                 committed = configurations.last_committed()
                 if committed is not None and committed.named(name.decode()) is not None:

@@ -1,4 +1,4 @@
-"""Whole servers on simulated machines: the first founds the cluster, the others join it."""
+"""A cluster of complete servers on simulated machines. One bootstraps it, and the others join."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -34,37 +34,37 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 
 CLIENT_PORT: Final = 5379
-OLD_VERSION_NODE: Final = "id2"  # if one is of an earlier release
+OLD_VERSION_NODE: Final = "id2"  # the node that runs an old release, if the scenario has one
 _GLOBAL_COMMANDS: Final = frozenset({b"ACL", b"CONFIG", b"FLUSHALL", b"FLUSHDB", b"SWAPDB"})
 
 
 @attrs.define(eq=False)
 class ServerMachine:
-    """A simulated computer with its disk and its clock, on which one server runs at a time."""
+    """A simulated machine with a disk and a clock, which runs one server process at a time."""
 
     name: str
     host: str
     clock: HostClock
-    join: str | None  # whom its server is told to join
+    join: str | None  # the server's -join setting
     directory: SimulatedDirectory
     disk: DurableLog
-    peer_port: int = 15379  # where its server listens to others from its next start on
+    peer_port: int = 15379  # a change takes effect at the server's next start
     process: Process | None = None
-    incarnation: ServerIncarnation | None = None  # that of the process
+    incarnation: ServerIncarnation | None = None  # the observer of the current process
     incarnation_count: int = 0
-    command_level: int = COMMAND_LEVEL  # of the commands that its latest life says it knows
-    may_stop: bool = False  # of itself: it was asked to, or its disk has failed
-    lost_id: NodeId | None = None  # who lived here before the disk was lost
-    is_gone: bool = False  # its disk is lost, and a quorum with it, or given up: it stays down
-    awaits_old_member_removal: bool = False  # that one has not left the cluster yet
-    entry_us: Micros = 0  # its work for each entry that it applies, beside the scenario's
-    starts_to_fail: int = 0  # so many more lives cannot read the disk
-    disk_space: FreeSpace = FreeSpace.ENOUGH  # on the disk, whoever runs
-    damages: list[InjectedDamage] = attrs.field(factory=list[InjectedDamage])  # of the disk
+    command_level: int = COMMAND_LEVEL  # the level that its latest incarnation advertises
+    may_stop: bool = False  # an exit is expected: a stop was requested, or the disk failed
+    lost_id: NodeId | None = None  # the node that ran here before the disk was wiped
+    is_gone: bool = False  # destroyed in a quorum loss or a forced recovery; it stays down
+    awaits_old_member_removal: bool = False  # the node `lost_id` is still a member
+    entry_us: Micros = 0  # time to apply one entry, in addition to the scenario's
+    starts_to_fail: int = 0  # how many more starts fail with a read error
+    disk_space: FreeSpace = FreeSpace.ENOUGH  # persists across restarts
+    damages: list[InjectedDamage] = attrs.field(factory=list[InjectedDamage])  # to the disk
 
     @property
     def is_damaged(self) -> bool:
-        return any(wound.is_present_in(self.directory) for wound in self.damages)
+        return any(damage.is_present_in(self.directory) for damage in self.damages)
 
     @property
     def client_address(self) -> str:
@@ -76,6 +76,7 @@ class ServerMachine:
 
     @property
     def is_active(self) -> bool:
+        """True if the server is running, is not paused, and has started its Raft node."""
         runs = self.process is not None and not self.process.processor.is_paused
         return runs and self.incarnation is not None and self.incarnation.has_started
 
@@ -89,13 +90,14 @@ class ServerMachine:
 
     @property
     def running(self) -> tuple[Process, ServerIncarnation]:
+        """The process and its observer. The server must be running."""
         assert self.process is not None, "asked only while its server runs"
         assert self.incarnation is not None, "a process has a life"
         return self.process, self.incarnation
 
     @property
     def entries_behind(self) -> int | None:
-        """The committed entries that its node has yet to apply; None before it knows a leader."""
+        """The number of committed but unapplied entries, or None until a leader is known."""
         status = (
             self.incarnation.status if self.incarnation and self.incarnation.has_started else None
         )
@@ -118,56 +120,59 @@ class ServerMachine:
 
 
 class ServerCluster:
+    """The machines of a server-level run, with their scheduler, network, clients and checkers."""
+
     def __init__(
         self,
         scenario: ServerScenario,
-        parts: SystemUnderTest | None = None,
+        system: SystemUnderTest | None = None,
         *,
         traced: bool = False,
         reply_checker: ReplyChecker | None = None,
         new_object: Callable[[], LoggedMachine] | None = None,
     ) -> None:
         self.scenario = scenario
-        self._system = parts  # without a user's, keys and values are replicated
-        self._new_object = new_object  # or an object whose commands programs call
+        self._system = system  # the user's state machine; None for the key-value store
+        self._new_object = new_object  # creates a replicated object, if the run uses one
         self.scheduler = Scheduler()
         self.journal = Journal(self.scheduler, self.state_labels, traced=traced)
         self.log_event = self.journal.log_event
         self.checker_set = Checkers()
-        # No two commands of a user's machine are equal, so each is its own token.
+        # Each command of a user's state machine is unique, so it serves as its own token.
         self.reply_checker = reply_checker or (
-            ReplyChecker() if parts is None else ReplyChecker(commands_in)
+            ReplyChecker() if system is None else ReplyChecker(commands_in)
         )
         self.reply_checker.clocks = self._clock_readings
-        if parts is None:
-            fold = partial(ReferenceKeyValueMachine, self.reply_checker.scripts)
-            self.checker_set.safety.set_reference(fold, format_diff=format_snapshot_diff)
+        if system is None:
+            new_reference = partial(ReferenceKeyValueMachine, self.reply_checker.scripts)
+            self.checker_set.safety.set_reference(new_reference, format_diff=format_snapshot_diff)
         else:
-            self.checker_set.safety.set_reference(partial(ReferenceUserMachine, parts))
+            self.checker_set.safety.set_reference(partial(ReferenceUserMachine, system))
         self.network = StreamNetwork(self.scheduler, scenario.seed, scenario.weather)
         self.disk_timing = scenario.disk
         self.on_stop: Callable[[ServerMachine, Stop], None] = lambda _machine, _stop: None
-        self.on_reply: Callable[[Reply], None] = lambda _: None  # that a node sends a client
+        # Called for every reply to a client.
+        self.on_reply: Callable[[Reply], None] = lambda _: None
         self.last_admin_commands: dict[
             Request, tuple[int, Request]
-        ] = {}  # with their events, for reports
+        ] = {}  # with their event numbers, for reports
         self.clients: dict[str, Process] = {}
         self.event_recorder = EventRecorder(self.journal)
-        self.latest_unix_ms = 0  # that the log has known: it may go back
-        self.machines: list[ServerMachine] = []  # those that are in use
-        self.removed: list[ServerMachine] = []  # whose nodes have left, and are to learn it
-        self.addresses: list[str] = []  # where clients find the servers, or found those of before
-        self._by_name: dict[str, ServerMachine] = {}  # all that have ever been in use
-        self._name_by_host: dict[str, str] = {}  # the same ones', by host
+        self.latest_unix_ms = 0  # the highest log time so far; log time can go back
+        self.machines: list[ServerMachine] = []  # the machines in use
+        self.removed: list[ServerMachine] = []  # removed from the cluster; must notice and stop
+        self.addresses: list[str] = []  # the client addresses of all current and former machines
+        self._by_name: dict[str, ServerMachine] = {}  # all current and former machines
+        self._name_by_host: dict[str, str] = {}  # all current and former machines
         self.command_level_checker = CommandLevelChecker(
             self.machines, self.checker_set.configurations.last_committed
         )
-        self.cluster_id: int | None = None  # of all nodes
+        self.cluster_id: int | None = None  # set by the first node that reports it
         self._older_level = scenario.older_level
-        all_nodes = ",".join(_address(number) for number in range(1, scenario.nodes + 1))
-        for number in range(1, scenario.nodes + 1):
+        all_nodes = ",".join(_address(ordinal) for ordinal in range(1, scenario.nodes + 1))
+        for ordinal in range(1, scenario.nodes + 1):
             self._new_machine(
-                all_nodes if scenario.joins_all else _address(1) * (number > 1) or None
+                all_nodes if scenario.joins_all else _address(1) * (ordinal > 1) or None
             )
         for machine in self.machines:
             if scenario.older_level and machine.name == OLD_VERSION_NODE:
@@ -176,11 +181,13 @@ class ServerCluster:
                 self.start(machine)
 
     def record_reply(self, request: Request, reply: Reply) -> None:
+        """Pass on a reply to a client, and remember successful global commands for reports."""
         self.on_reply(reply)
         if reply == OK and request and request[0] in _GLOBAL_COMMANDS:
             self.last_admin_commands[request[:3]] = self.journal.events + 1, request
 
     def record(self, recording: Recording) -> None:
+        """Record all frames, link cuts and connection resets in `recording`."""
         self.event_recorder.frame_recorder = FrameRecorder(
             recording, self.journal, self._name_by_host
         )
@@ -192,7 +199,9 @@ class ServerCluster:
         self.network.on_cut = lambda links: recording.on_links_cut(
             [(name_at(source), name_at(target)) for source, target in links]
         )
-        self.network.on_reset = lambda one, other: recording.on_reset(name_at(one), name_at(other))
+        self.network.on_reset = lambda host_a, host_b: recording.on_reset(
+            name_at(host_a), name_at(host_b)
+        )
 
     @property
     def runs_user_machine(self) -> bool:
@@ -206,7 +215,7 @@ class ServerCluster:
         return cluster_id == self.cluster_id
 
     def is_leader_at(self, client_address: str) -> bool:
-        """Whether the server that clients find there is the leader."""
+        """Return whether the server at this client address is the leader."""
         leader = self.leader
         return leader is not None and self.machine_of(leader).client_address == client_address
 
@@ -215,16 +224,18 @@ class ServerCluster:
         return [machine.clock.now(now) for machine in self._by_name.values()]
 
     def node_at(self, client_address: str) -> NodeId | None:
-        """Which node clients find there."""
-        found = (one.node_id for one in self.machines if one.client_address == client_address)
-        return next(found, None)
+        """Return the ID of the node at this client address, if there is one."""
+        node_ids = (
+            machine.node_id for machine in self.machines if machine.client_address == client_address
+        )
+        return next(node_ids, None)
 
     def log_times_ms(self) -> Sequence[int]:
-        """What time it is by the log, where each node is in it: then keys expire there."""
-        lives = [
+        """Return the log time at each running node, by which keys expire on that node."""
+        incarnations = [
             machine.incarnation for machine in self.machines if machine.incarnation is not None
         ]
-        machines = [life.server.status.machine for life in lives]
+        machines = [incarnation.server.status.machine for incarnation in incarnations]
         return [machine.stamp_ms + machine.correction_ms for machine in machines]
 
     def latest_time_ms(self) -> int:
@@ -232,50 +243,55 @@ class ServerCluster:
 
     @property
     def is_fully_formed(self) -> bool:
-        """Whether every machine's server is a voter, found where it is, and nothing is changing."""
+        """True if the voters are exactly the machines, at their current ports, and committed."""
         leader = self.leader
         if leader is None or not leader.status.is_ready:
             return False
         committed = leader.status.committed_configuration
         voters = {
-            (m.node_id, m.address.rpartition(":")[2]) for m in committed.members if m.is_voter
+            (member.node_id, member.address.rpartition(":")[2])
+            for member in committed.members
+            if member.is_voter
         }
-        everybody = {(machine.node_id, str(machine.peer_port)) for machine in self.machines}
-        return committed == leader.status.configuration and voters == everybody
+        expected_voters = {(machine.node_id, str(machine.peer_port)) for machine in self.machines}
+        return committed == leader.status.configuration and voters == expected_voters
 
     def name_of(self, node_id: NodeId) -> str:
-        names = (one.name for one in self._by_name.values() if one.node_id == node_id)
+        names = (machine.name for machine in self._by_name.values() if machine.node_id == node_id)
         return next(names, str(node_id))
 
     def machine_at(self, host: str) -> ServerMachine | None:
         return self._by_name.get(self._name_by_host.get(host, ""))
 
-    def machine_of(self, life: ServerIncarnation) -> ServerMachine:
-        return self._by_name[life.name]
+    def machine_of(self, incarnation: ServerIncarnation) -> ServerMachine:
+        return self._by_name[incarnation.name]
 
     @property
     def incarnation_count(self) -> int:
         return sum(machine.incarnation_count for machine in self._by_name.values())
 
     def add_machine(self, join: str) -> ServerMachine:
+        """Create and start a new machine that joins the cluster at the address `join`."""
         machine = self._new_machine(join)
-        if self.scenario.joins_all:  # the operator adds it to the one file with the settings
+        if self.scenario.joins_all:  # all machines share one settings file; add the new address
             join = f"{self.machines[0].join},{machine.client_address}"
-            for one in self.machines:
-                one.join = join
+            for other in self.machines:
+                other.join = join
         self.start(machine)
         return machine
 
     def retire(self, machine: ServerMachine) -> None:
+        """Switch a machine off permanently."""
         self.cut_power(machine)
         self.machines.remove(machine)
 
     def mark_removed(self, machine: ServerMachine) -> None:
-        """The machine is not a member any more. Its node runs until it learns that."""
+        """Move a machine to `removed`. Its server keeps running until it learns of its removal."""
         self.machines.remove(machine)
         self.removed.append(machine)
 
     def start(self, machine: ServerMachine) -> None:
+        """Start a server process on the machine, unless one runs or the machine is destroyed."""
         if machine.process is not None or machine.is_gone:
             return
         self.network.restore_power(machine.host)
@@ -287,41 +303,41 @@ class ServerCluster:
         )
         machine.command_level = self._older_level if is_old else COMMAND_LEVEL
         machine.may_stop = machine.starts_to_fail > 0
-        own_machine = None
+        user_machine = None
         if self._system is not None:
-            own_machine = UserMachine(machine.name, self._system, self.journal)
-        life = self._new_incarnation(machine, own_machine)
-        names = (machine.name, machine.incarnation_count)
-        rng = stream(self.scenario.seed, "server", *names)
-        program = None if own_machine is None else ObjectMachine(own_machine, undoes_errors=False)
-        life.server = server = Server(
+            user_machine = UserMachine(machine.name, self._system, self.journal)
+        incarnation = self._new_incarnation(machine, user_machine)
+        rng_key = (machine.name, machine.incarnation_count)
+        rng = stream(self.scenario.seed, "server", *rng_key)
+        program = None if user_machine is None else ObjectMachine(user_machine, undoes_errors=False)
+        incarnation.server = server = Server(
             self._settings(machine),
             rng,
-            life.on_apply,
+            incarnation.on_apply,
             program if self._new_object is None else self._new_object(),
-            show_answer=None if own_machine else life.reply_comparer.record,
+            show_answer=None if user_machine else incarnation.reply_comparer.record,
         )
-        process = self._new_process(machine.name, machine.host, server, machine.clock, life)
+        process = self._new_process(machine.name, machine.host, server, machine.clock, incarnation)
         process.handle_all, process.round_us = server.handle_all, self.scenario.round_us
-        rng = stream(self.scenario.seed, "disk", *names)
-        process.disk_queue = lane = DiskQueue(
+        rng = stream(self.scenario.seed, "disk", *rng_key)
+        process.disk_queue = disk_queue = DiskQueue(
             machine.directory, self.scheduler, rng, self.disk_timing, process.deliver
         )
-        lane.cannot_read = machine.starts_to_fail > 0
+        disk_queue.cannot_read = machine.starts_to_fail > 0
         machine.starts_to_fail = max(0, machine.starts_to_fail - 1)
         if machine.command_level < COMMAND_LEVEL:
             process.rewrite_output = partial(rewrite_hello_level, machine.command_level)
         self.network.listen(process.sockets, Port.CLIENT, machine.client_address)
         self.network.listen(process.sockets, Port.PEER, machine.peer_address)
-        machine.process, machine.incarnation = process, life
+        machine.process, machine.incarnation = process, incarnation
         self.log_event(f"{machine.name} starts")
         process.start(machine.directory.listing())
         if machine.disk_space is not FreeSpace.ENOUGH:
             self.set_disk_space(machine, machine.disk_space)
 
     def upgrade(self) -> None:
-        """Restart the node of an earlier release, if there is one, with this release."""
-        self._older_level = 0  # that node may not have started yet
+        """Restart the node that runs an old release, if any, with the current release."""
+        self._older_level = 0  # in case that node has not started yet
         for machine in self.machines:
             if machine.command_level < COMMAND_LEVEL:
                 self.kill(machine)
@@ -334,6 +350,7 @@ class ServerCluster:
             self.log_event(f"{machine.name} is killed")
 
     def cut_power(self, machine: ServerMachine) -> None:
+        """Cut the machine's power, which ends its process and may lose unsynced data."""
         process = self._end_incarnation(machine)
         if process is None:
             self.network.cut_power(None, machine.host)
@@ -345,6 +362,7 @@ class ServerCluster:
         self.log_event(f"{machine.name} loses its power")
 
     def wipe(self, machine: ServerMachine, join: str) -> None:
+        """Switch a machine off and give it an empty disk; it will join at the address `join`."""
         self.cut_power(machine)
         machine.lost_id = machine.node_id
         machine.directory = SimulatedDirectory()
@@ -356,7 +374,10 @@ class ServerCluster:
         self.log_event(f"{machine.name} loses its disk")
 
     def destroy(self, machine: ServerMachine) -> None:
-        """Its disk is never used again. With an empty one it may start, as it was set up at first."""
+        """Discard a machine's data permanently, and keep the machine from restarting.
+
+        With a shared settings file (`joins_all`), it first starts once more with an empty disk.
+        """
         self.cut_power(machine)
         if self.scenario.joins_all:
             self.wipe(machine, "")
@@ -368,15 +389,16 @@ class ServerCluster:
         machine.is_gone = False
         self.start(machine)
 
-    def set_disk_space(self, machine: ServerMachine, room: FreeSpace) -> None:
-        machine.disk_space = room
+    def set_disk_space(self, machine: ServerMachine, free_space: FreeSpace) -> None:
+        """Set how much space is free on the machine's disk, and notify its server."""
+        machine.disk_space = free_space
         if machine.process is not None and machine.disk_queue is not None:
             machine.disk_queue.free_space = machine.disk_space
-            mark = machine.disk.durable_state.snapshot
-            snapshot_bytes = 0 if mark is None else mark.size_bytes
+            snapshot = machine.disk.durable_state.snapshot
+            snapshot_bytes = 0 if snapshot is None else snapshot.size_bytes
             free_bytes = {
                 FreeSpace.ENOUGH: 1 << 40,
-                # A byte less than what would let it take commands.
+                # One byte less than the server needs to accept writes.
                 FreeSpace.RESERVE: self.scenario.limits.disk_reserve_bytes + snapshot_bytes - 1,
                 FreeSpace.NONE: 0,
             }
@@ -390,11 +412,12 @@ class ServerCluster:
         self,
         name: str,
         addresses: Sequence[str],
-        questions: RequestSupplier,
-        manners: ClientBehaviour,
+        source: RequestSupplier,
+        behaviour: ClientBehaviour,
     ) -> RedisClient:
+        """Start a Redis client on a new host, which sends the requests that `source` supplies."""
         rng = stream(self.scenario.seed, "client", name)
-        client = RedisClient(addresses, questions, rng, manners)
+        client = RedisClient(addresses, source, rng, behaviour)
         host = f"10.0.1.{len(self.clients) + 1}"
         self.clients[name] = self._new_process(name, host, client, HostClock(), self.event_recorder)
         self.clients[name].start()
@@ -404,10 +427,10 @@ class ServerCluster:
         return tuple((machine.name, machine.state_label) for machine in self.machines)
 
     def _new_machine(self, join: str | None) -> ServerMachine:
-        number = len(self._by_name)
-        name, host = f"id{number + 1}", _host(number + 1)
+        index = len(self._by_name)
+        name, host = f"id{index + 1}", _host(index + 1)
         clocks = self.scenario.clocks
-        clock = attrs.evolve(clocks[number]) if number < len(clocks) else HostClock()
+        clock = attrs.evolve(clocks[index]) if index < len(clocks) else HostClock()
         directory = SimulatedDirectory()
         machine = ServerMachine(name, host, clock, join, directory, DurableLog(name, directory))
         self.machines.append(machine)
@@ -416,15 +439,15 @@ class ServerCluster:
         return machine
 
     def _new_incarnation(
-        self, machine: ServerMachine, own_machine: UserMachine | None
+        self, machine: ServerMachine, user_machine: UserMachine | None
     ) -> ServerIncarnation:
-        return ServerIncarnation(self, machine, own_machine)
+        return ServerIncarnation(self, machine, user_machine)
 
     def _settings(self, machine: ServerMachine) -> Settings:
         host = machine.host if self.scenario.names_hosts else ""
         is_old = (
             machine.command_level < COMMAND_LEVEL
-        )  # in what it says, so it must pass nothing on
+        )  # it only claims to be old, so it must not forward writes
         return Settings(
             name=machine.name,
             listen=f"{host}:{CLIENT_PORT}",
@@ -438,28 +461,36 @@ class ServerCluster:
         )
 
     def _new_process(
-        self, name: str, host: str, program: FactHandler, clock: HostClock, witness: ProcessObserver
+        self,
+        name: str,
+        host: str,
+        program: FactHandler,
+        clock: HostClock,
+        observer: ProcessObserver,
     ) -> Process:
         rng = stream(self.scenario.seed, "process", name)
-        return Process(name, host, program, clock, self.scheduler, self.network, witness, rng)
+        return Process(name, host, program, clock, self.scheduler, self.network, observer, rng)
 
     def on_server_stopped(self, machine: ServerMachine, stop: Stop) -> None:
         self._end_incarnation(machine)
         self.on_stop(machine, stop)
 
     def _end_incarnation(self, machine: ServerMachine) -> Process | None:
-        process, life = machine.process, machine.incarnation
+        process, incarnation = machine.process, machine.incarnation
         machine.process = machine.incarnation = None
-        if life is not None:
-            life.on_ended()
+        if incarnation is not None:
+            incarnation.on_ended()
         return process
 
 
 def leader_among(machines: Sequence[ServerMachine]) -> ServerIncarnation | None:
-    leading = [
-        one.incarnation for one in machines if one.incarnation and one.is_leader and one.is_active
+    """Return the active leader with the highest term among `machines`, if there is one."""
+    leaders = [
+        machine.incarnation
+        for machine in machines
+        if machine.incarnation and machine.is_leader and machine.is_active
     ]
-    return max(leading, key=lambda life: life.status.current_term, default=None)
+    return max(leaders, key=lambda incarnation: incarnation.status.current_term, default=None)
 
 
 def _host(number: int) -> str:

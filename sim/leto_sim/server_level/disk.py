@@ -1,7 +1,7 @@
-"""The disk of a simulated machine: files that a power cut tears, slow steps, damage.
+"""A simulated file system with slow operations, torn writes after power cuts, and corruption.
 
-It promises no more than contract 4 of `leto.server.world`: what was synced survives a power cut,
-and of all since then any subset of the sectors and names. A killed process loses nothing.
+It guarantees only contract 4 of `leto.server.world`: synced data survives a power cut, and so does
+an arbitrary subset of the unsynced sectors and directory changes. Killing a process loses nothing.
 """
 
 from collections import deque
@@ -26,22 +26,24 @@ if TYPE_CHECKING:
 
 SECTOR_BYTES = 512
 _RENAME_OR_DELETE: Final = disk_ops.Rename | disk_ops.Delete
-RETRY_US: Final = 100_000  # how soon a step that found no room is tried again
+RETRY_US: Final = 100_000  # the retry interval for a write to a full disk
 
 
 class StepFailed(Exception):
-    """The operating system would refuse this step."""
+    """A disk operation failed, as it would with an error from the operating system."""
 
 
 @attrs.define(eq=False)
 class SimulatedFile:
-    content: bytearray = attrs.field(factory=bytearray)  # what a read returns
-    synced_size: int = 0  # the length that the platters know
+    """A file that keeps the last synced content of each dirty sector, to simulate power cuts."""
+
+    content: bytearray = attrs.field(factory=bytearray)  # the content as reads see it
+    synced_size: int = 0  # the durable length
     _old_sectors: dict[int, bytes] = attrs.field(factory=dict[int, bytes], init=False)
-    # Of each sector written since the last sync: what the platters still hold.
+    # `_old_sectors` has the durable content of each sector written since the last sync.
 
     def write_at(self, offset: int, data: bytes) -> None:
-        """Writes; a hole between the end and `offset` reads as zeros."""
+        """Write `data` at `offset`, filling any gap after the end of the file with zeros."""
         if offset > len(self.content):
             self.resize(offset)
         self._save_old_sectors(offset, offset + len(data))
@@ -58,21 +60,27 @@ class SimulatedFile:
         self.synced_size = len(self.content)
 
     def synced_content(self, offset: int = 0) -> bytes:
-        """What is sure to survive from `offset` on: the content as of the last sync."""
+        """Return the content as of the last sync, from `offset` on."""
         if not self._old_sectors:
             return bytes(self.content[offset : self.synced_size])
         return bytes(self._with_sectors(self._old_sectors, self.synced_size)[offset:])
 
     def damage(self, offset: int, data: bytes) -> None:
+        """Overwrite both the cached and the durable content, to simulate corruption."""
         self.content[offset : offset + len(data)] = data
         for position, byte in enumerate(data, offset):
-            sector, place = divmod(position, SECTOR_BYTES)
+            sector, sector_offset = divmod(position, SECTOR_BYTES)
             old = self._old_sectors.get(sector)
-            if old is not None and place < len(old):
-                self._old_sectors[sector] = old[:place] + bytes([byte]) + old[place + 1 :]
+            if old is not None and sector_offset < len(old):
+                self._old_sectors[sector] = (
+                    old[:sector_offset] + bytes([byte]) + old[sector_offset + 1 :]
+                )
 
     def cut_power(self, rng: Random, loss: float) -> None:
-        """Loses each unsynced sector with the probability `loss`; the rest is on the platters."""
+        """Revert each unsynced sector with probability `loss`, and make the rest durable.
+
+        The file's length becomes the old one, the new one or something in between.
+        """
         lost = {sector: old for sector, old in self._old_sectors.items() if rng.random() < loss}
         old, new = self.synced_size, len(self.content)
         between = rng.randint(min(old, new), max(old, new))
@@ -80,6 +88,7 @@ class SimulatedFile:
         self.sync()
 
     def _with_sectors(self, sectors: dict[int, bytes], size_bytes: int) -> bytearray:
+        """Return a copy of the content with `sectors` substituted, resized to `size_bytes`."""
         image = self.content.copy()
         for sector, old in sectors.items():
             start = sector * SECTOR_BYTES
@@ -90,6 +99,7 @@ class SimulatedFile:
         return image
 
     def _save_old_sectors(self, start: int, end: int) -> None:
+        """Save the durable content of the sectors in a byte range, before they are changed."""
         for sector in range(start // SECTOR_BYTES, -(-end // SECTOR_BYTES)):
             if sector not in self._old_sectors:
                 begin = sector * SECTOR_BYTES
@@ -97,12 +107,14 @@ class SimulatedFile:
 
 
 class SimulatedDirectory:
+    """A data directory in which creations, renames and deletions are volatile until synced."""
+
     def __init__(self) -> None:
-        self.durable_changes = 0  # of names
-        self.most_synced: dict[str, int] = {}  # bytes, of each name that was ever synced
+        self.durable_changes = 0  # the number of directory changes that have become durable
+        self.most_synced: dict[str, int] = {}  # the largest synced size that each name has had
         self._names: dict[str, SimulatedFile] = {}
-        self.durable_files: dict[str, SimulatedFile] = {}  # whose names survive a power cut
-        # Names that were given to a file, or removed, since the last sync.
+        self.durable_files: dict[str, SimulatedFile] = {}  # the entries that survive a power cut
+        # Directory changes since the last sync: a name and its new file, or None for a deletion.
         self._unsynced: list[tuple[str, SimulatedFile | None]] = []
 
     def listing(self) -> tuple[world.FileFound, ...]:
@@ -114,7 +126,7 @@ class SimulatedDirectory:
         return bytes(self._file(name).content)
 
     def perform(self, step: disk_ops.Step) -> bytes | None:
-        """A read returns what it read."""
+        """Perform one disk operation. Return the data for a read, and None otherwise."""
         match step:
             case disk_ops.WriteAt(file=name, offset=offset, data=data):
                 self._open_or_create(name).write_at(offset, data)
@@ -140,13 +152,14 @@ class SimulatedDirectory:
         return None
 
     def perform_partly(self, step: disk_ops.Step, rng: Random) -> None:
-        """Begins a step that a crash interrupts: of a write, a prefix arrives."""
+        """Perform an operation that a crash interrupts: only a random prefix of a write happens."""
         if isinstance(step, disk_ops.WriteAt):
             data = step.data[: rng.randint(0, len(step.data))]
             if data:
                 self._open_or_create(step.file).write_at(step.offset, data)
 
     def cut_power(self, rng: Random) -> None:
+        """Lose a random subset of the unsynced directory changes and sectors."""
         loss = rng.choice((0.0, 0.5, rng.random(), 1.0))
         for change in self._unsynced:
             if rng.random() >= loss:
@@ -177,10 +190,11 @@ class SimulatedDirectory:
 
 
 def _rename(names: dict[str, SimulatedFile], name: str, file: SimulatedFile | None) -> None:
+    """Bind `name` to `file` and remove the file's old name; delete `name` if `file` is None."""
     if file is None:
         names.pop(name, None)
         return
-    for former in [former for former, known in names.items() if known is file]:
+    for former in [former for former, bound_file in names.items() if bound_file is file]:
         del names[former]
     names[name] = file
 
@@ -193,8 +207,10 @@ class FreeSpace(Enum):
 
 @attrs.frozen(kw_only=True)
 class DiskTiming:
+    """The durations of disk operations. A sync takes a minimum plus an exponential tail."""
+
     step_us: int = 20
-    search_us: int = 0  # besides, before it reads
+    search_us: int = 0  # the extra seek time of a read
     sync_least_us: int = 200
     sync_tail_us: int = 600
 
@@ -206,24 +222,25 @@ class DiskTiming:
 
 @attrs.define(eq=False)
 class DiskQueue:
-    """Performs the jobs of one life of a process one after another, in virtual time."""
+    """The queue that performs one process's disk jobs in order, in simulated time."""
 
     _directory: SimulatedDirectory
     _scheduler: Scheduler
     _rng: Random
     timing: DiskTiming
     _deliver: Callable[[world.Fact], None]
-    cannot_read: bool = False  # written by the faults
-    free_space: FreeSpace = FreeSpace.ENOUGH  # the same
+    cannot_read: bool = False  # set by the nemesis
+    free_space: FreeSpace = FreeSpace.ENOUGH  # set by the nemesis
     on_rename_or_delete: Callable[[], None] | None = (
-        None  # called in the middle of the next job that does
+        None  # called once, during the next job that renames or deletes a file
     )
     _queue: deque[world.DiskJob] = attrs.field(factory=deque[world.DiskJob])
-    _finish_times: deque[Micros] = attrs.field(factory=deque[Micros])  # when each of them is done
+    _finish_times: deque[Micros] = attrs.field(factory=deque[Micros])  # one per queued job
     _failing: bool = False
     _closed: bool = False
 
     def submit(self, job: world.DiskJob) -> None:
+        """Queue a job, and schedule its completion after all earlier jobs."""
         if self._closed:
             return
         begin = (
@@ -235,7 +252,7 @@ class DiskQueue:
         self._queue.append(job)
         self._finish_times.append(end)
         if self.on_rename_or_delete is not None and any(
-            isinstance(one, _RENAME_OR_DELETE) for one in job.steps
+            isinstance(operation, _RENAME_OR_DELETE) for operation in job.steps
         ):
             self._scheduler.at(self._rng.randint(begin, end), self.on_rename_or_delete)
             self.on_rename_or_delete = None
@@ -245,27 +262,29 @@ class DiskQueue:
         self._finish_times = deque([end + duration_us for end in self._finish_times])
 
     def fail(self) -> None:
-        """Lets the next job to end fail, somewhere on its way."""
+        """Make the next job to finish fail after a random number of its steps."""
         self._failing = True
 
     def interrupt(self) -> None:
-        """The process ends now: of the job under way some steps are done, and one in part."""
+        """Stop because the process ends: perform a random prefix of the current job's steps."""
         self._closed = True
         if self._queue:
             steps = self._queue[0].steps
-            done = self._rng.randint(0, len(steps))
+            done_count = self._rng.randint(0, len(steps))
             with suppress(StepFailed):
-                for step in steps[:done]:
+                for step in steps[:done_count]:
                     if self._is_out_of_space(step):
                         return
                     self._directory.perform(step)
-                for step in steps[done : done + 1]:
+                for step in steps[done_count : done_count + 1]:
                     self._directory.perform_partly(step, self._rng)
 
     def _end_job(self) -> None:
+        """Perform the oldest job and deliver its result, unless the disk is stalled or full."""
         if self._closed:
             return
-        if self._finish_times[0] > self._scheduler.now:  # the disk stalled meanwhile
+        # The disk has stalled since the job was queued.
+        if self._finish_times[0] > self._scheduler.now:
             self._scheduler.at(self._finish_times[0], self._end_job)
         elif any(map(self._is_out_of_space, self._queue[0].steps)):
             self._scheduler.after(RETRY_US, self._end_job)
@@ -278,14 +297,17 @@ class DiskQueue:
         return self.free_space is FreeSpace.NONE and isinstance(step, disk_ops.WriteAt)
 
     def _perform(self, job: world.DiskJob) -> world.Fact:
+        """Perform a job and return its success or failure fact. A failure closes the queue."""
         steps_done = self._rng.randint(0, len(job.steps)) if self._failing else len(job.steps)
         try:
-            read = [self._perform_step(step) for step in job.steps[:steps_done]]
+            results = [self._perform_step(step) for step in job.steps[:steps_done]]
         except StepFailed as failure:
             reason = str(failure)
         else:
             if not self._failing:
-                return world.DiskJobDone(job.job, tuple([one for one in read if one is not None]))
+                return world.DiskJobDone(
+                    job.job, tuple([data for data in results if data is not None])
+                )
             reason = "input/output error"
         self._closed = True
         self._queue.clear()
@@ -299,14 +321,16 @@ class DiskQueue:
 
 @attrs.frozen(eq=False)
 class InjectedDamage:
+    """A record of bytes that the nemesis has corrupted in a file."""
+
     name: str
     file: SimulatedFile
     offset: int
     damaged_bytes: bytes
-    incarnation: int  # of the machine's server, in which it was inflicted
+    incarnation: int  # the server incarnation during which it was injected
 
     def is_present_in(self, directory: SimulatedDirectory) -> bool:
-        """Whether a server that starts there would come across it."""
+        """Return whether the corrupted bytes are still in a durable file of the directory."""
         if directory.durable_files.get(self.name) is not self.file:
             return False
         return (
@@ -320,63 +344,73 @@ class InjectedDamage:
 def inject_damage(
     damage: DiskDamage, machine: "ServerMachine", rng: Random
 ) -> InjectedDamage | None:
-    """Damages a whole file that a boot must find whole; None if chance finds nothing to do."""
-    files, places = machine.directory.durable_files, _damageable_files(machine)
-    if not places:
+    """Corrupt a random part of a file whose integrity the server must verify at startup.
+
+    Return None if there is no such file, the chosen file is already damaged, or no byte would
+    change.
+    """
+    files, candidates = machine.directory.durable_files, _damageable_files(machine)
+    if not candidates:
         return None
-    # The last is the snapshot, or the newest segment.
-    name, size_bytes = rng.choice((places[-1], rng.choice(places)))
+    # Prefer the last candidate, which is the snapshot or the newest segment.
+    name, size_bytes = rng.choice((candidates[-1], rng.choice(candidates)))
     file, content = files[name], files[name].synced_content()
     if damage is DiskDamage.FLIPPED:
         offset = rng.randrange(size_bytes)
-        after = bytes([content[offset] ^ 1 << rng.randrange(8)])
+        new_bytes = bytes([content[offset] ^ 1 << rng.randrange(8)])
     else:
         offset = SECTOR_BYTES * rng.randrange(-(-size_bytes // SECTOR_BYTES))
         damaged_bytes = min(SECTOR_BYTES, size_bytes - offset)
-        other = (
+        source_content = (
             files[rng.choice(sorted(files))].synced_content()
             if damage is DiskDamage.ASTRAY
             else b""
         )
-        sector = SECTOR_BYTES * rng.randrange(-(-len(other) // SECTOR_BYTES) or 1)
-        after = other[sector : sector + damaged_bytes].ljust(damaged_bytes, b"\0")
-    is_wounded = any(wound.file is file for wound in machine.damages)
-    if is_wounded or content[offset : offset + len(after)] == after:
+        sector = SECTOR_BYTES * rng.randrange(-(-len(source_content) // SECTOR_BYTES) or 1)
+        new_bytes = source_content[sector : sector + damaged_bytes].ljust(damaged_bytes, b"\0")
+    is_already_damaged = any(earlier.file is file for earlier in machine.damages)
+    if is_already_damaged or content[offset : offset + len(new_bytes)] == new_bytes:
         return None
-    file.damage(offset, after)
-    machine.damages.append(InjectedDamage(name, file, offset, after, machine.incarnation_count))
+    file.damage(offset, new_bytes)
+    machine.damages.append(InjectedDamage(name, file, offset, new_bytes, machine.incarnation_count))
     return machine.damages[-1]
 
 
 def check_damage_detected(machine: "ServerMachine", status: Status) -> None:
-    """No server goes on from a log or a snapshot that was damaged before it started."""
-    mark = machine.disk.durable_state.snapshot
-    has_restored = mark is not None and status.last_applied >= mark.last_included.index
-    restored = snapshot_name(mark.last_included) if mark is not None and has_restored else ""
-    for wound in machine.damages:
-        is_read = segment_number(wound.name) is not None or wound.name == restored
+    """Check that a running server has not loaded a file that was damaged before it started."""
+    snapshot = machine.disk.durable_state.snapshot
+    has_restored = snapshot is not None and status.last_applied >= snapshot.last_included.index
+    restored = (
+        snapshot_name(snapshot.last_included) if snapshot is not None and has_restored else ""
+    )
+    for damage in machine.damages:
+        is_read = segment_number(damage.name) is not None or damage.name == restored
         if (
-            wound.incarnation < machine.incarnation_count
+            damage.incarnation < machine.incarnation_count
             and is_read
-            and wound.is_present_in(machine.directory)
+            and damage.is_present_in(machine.directory)
         ):
-            what = f"{machine.name} has restored {wound}"
-            raise PropertyViolated("nothing damaged is restored", what, node=machine.name)
+            message = f"{machine.name} has restored {damage}"
+            raise PropertyViolated("nothing damaged is restored", message, node=machine.name)
 
 
 def _damageable_files(machine: "ServerMachine") -> list[tuple[str, int]]:
-    """The files that a boot must find whole, by name, and how many bytes of each."""
-    # Spared is what tells damage from a torn tail: the frames behind the furthest sync mark.
-    found: list[tuple[str, int]] = []
+    """Return the name and damageable length of each file in which corruption must be detected."""
+    # Exclude the frames after the last sync marker: damage there looks like a torn write.
+    candidates: list[tuple[str, int]] = []
     synced, files = machine.disk.reader.furthest_synced, machine.directory.durable_files
     for name in sorted(files):
-        number = segment_number(name)
-        if number is not None and number <= synced.segment:
-            reader = SegmentReader(number)
-            reader.feed(files[name].synced_content() if number < synced.segment else b"")
-            is_last = number == synced.segment
-            found.append((name, synced.offset if is_last else reader.end.offset))
-    mark = machine.disk.durable_state.snapshot
-    if mark is not None and has_file(mark) and snapshot_name(mark.last_included) in files:
-        found.append((snapshot_name(mark.last_included), mark.size_bytes))
-    return [place for place in found if place[1]]
+        segment = segment_number(name)
+        if segment is not None and segment <= synced.segment:
+            reader = SegmentReader(segment)
+            reader.feed(files[name].synced_content() if segment < synced.segment else b"")
+            is_last = segment == synced.segment
+            candidates.append((name, synced.offset if is_last else reader.end.offset))
+    snapshot = machine.disk.durable_state.snapshot
+    if (
+        snapshot is not None
+        and has_file(snapshot)
+        and snapshot_name(snapshot.last_included) in files
+    ):
+        candidates.append((snapshot_name(snapshot.last_included), snapshot.size_bytes))
+    return [candidate for candidate in candidates if candidate[1]]

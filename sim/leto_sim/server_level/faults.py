@@ -1,3 +1,3 @@
-"""The faults that strike whole servers (`leto_sim.faults`)."""
+"""The faults of server-level runs, re-exported from `leto_sim.faults`."""
 
 from leto_sim.faults import *  # noqa: F403

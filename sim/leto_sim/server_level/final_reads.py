@@ -1,4 +1,4 @@
-"""The last reads of a run: every node holds the same keys, and none that has expired."""
+"""The final reads of a run, which check that all nodes have the same keys and no expired ones."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -33,7 +33,7 @@ EXPIRED_IS_NIL: Final = "expired keys are nil on every node"
 EXPIRED_IS_GONE: Final = "what has expired is gone, however quiet the cluster is"
 COUNTERS_ACCURATE: Final = "a node counts what it holds, as a new one would"
 
-_KEYS: Final = (b"KEYS", b"[^a]*")  # without the lists that audits are writing
+_KEYS: Final = (b"KEYS", b"[^a]*")  # excludes the "audit of ..." lists that `FinalReader` writes
 _SHARED_SETTINGS_READS: Final = (
     (b"ACL", b"LIST"),
     (b"CONFIG", b"GET", b"maxmemory", b"notify-keyspace-events"),
@@ -52,27 +52,35 @@ WRITE_SHORT_LIVED_KEY: Final[Request] = (
     _SHORT_LIVED_KEY,
     b"%d" % _DATABASE,
 )
-"""What is to expire while nothing is asked for."""
+"""A write of a key that must expire while the cluster is idle."""
 
 
 def check_expiry_and_counters(machine: ServerMachine) -> None:
-    """To be called when it has had time."""
-    life = machine.incarnation
-    held = life and life.server.status.machine
-    if not isinstance(held, KeyValueMachine):
+    """Check that the short-lived key is gone, and that the node's key counters are accurate.
+
+    The counters must equal those of a restored snapshot. Call this after the key's TTL has passed.
+    """
+    incarnation = machine.incarnation
+    store = incarnation and incarnation.server.status.machine
+    if not isinstance(store, KeyValueMachine):
         return
-    if held.key_expires_at_ms(_DATABASE, _SHORT_LIVED_KEY) is not None:
+    if store.key_expires_at_ms(_DATABASE, _SHORT_LIVED_KEY) is not None:
         raise PropertyViolated(EXPIRED_IS_GONE, f"{_SHORT_LIVED_KEY!r} is there", node=machine.name)
-    new = restore_machine(b"".join(held.snapshot()))
-    ours, right = [(one.key_count, one.expiring_count, one.memory_bytes) for one in (held, new)]
-    if ours != right and not held.has_unfreed_values:
-        what = f"counts keys, expiring keys and bytes {ours}, but {right} after a restore"
-        if contrast := format_machine_diff(held, new):
-            what += f"; it holds {contrast[0]}, but then {contrast[1]}"
-        raise PropertyViolated(COUNTERS_ACCURATE, what, node=machine.name)
+    restored = restore_machine(b"".join(store.snapshot()))
+    actual, expected = [
+        (counted.key_count, counted.expiring_count, counted.memory_bytes)
+        for counted in (store, restored)
+    ]
+    if actual != expected and not store.has_unfreed_values:
+        message = f"counts keys, expiring keys and bytes {actual}, but {expected} after a restore"
+        if diff := format_machine_diff(store, restored):
+            message += f"; it holds {diff[0]}, but then {diff[1]}"
+        raise PropertyViolated(COUNTERS_ACCURATE, message, node=machine.name)
 
 
 class FinalReader:
+    """A client that reads all keys and shared settings from one node at the end of a run."""
+
     def __init__(
         self, cluster: ServerCluster, machine: ServerMachine, workload: Workload, history: History
     ) -> None:
@@ -84,7 +92,7 @@ class FinalReader:
         reads = [(b"GET", key) for key in (*self._unread, *self._expiring)]
         self._local_reads = [*reads, _KEYS, *_SHARED_SETTINGS_READS]
         self._has_written = False
-        self.replies: dict[tuple[bytes, ...], Reply] = {}  # of its own state machine
+        self.replies: dict[tuple[bytes, ...], Reply] = {}  # from the node's local state machine
         cluster.run_client(self._name, [machine.client_address], self._next_requests, _BEHAVIOUR)
 
     @property
@@ -92,48 +100,55 @@ class FinalReader:
         return len(self.replies) == len(self._local_reads)
 
     def compare_with(self, other: "FinalReader") -> None:
-        for words, reply in self.replies.items():
-            if reply != other.replies[words]:
-                theirs = f"{other.replies[words]!r} on {other.machine.name}"
-                what = f"{b' '.join(words)!r} is {reply!r} on {self.machine.name}, {theirs}"
-                raise PropertyViolated(SAME_CONTENT, what, node=self.machine.name)
+        """Check that this node's local reads equal those of another node."""
+        for args, reply in self.replies.items():
+            if reply != other.replies[args]:
+                theirs = f"{other.replies[args]!r} on {other.machine.name}"
+                message = f"{b' '.join(args)!r} is {reply!r} on {self.machine.name}, {theirs}"
+                raise PropertyViolated(SAME_CONTENT, message, node=self.machine.name)
 
     def _next_requests(self) -> Sequence[ClientRequest]:
-        """A write; linearizable reads, for the history; then with READONLY the node's own state machine."""
+        """Return the next stage: a write, linearizable reads for the history, or local reads."""
         if not self._has_written:
             key, pushed = self._name.encode(), list[Reply]()
             pop = ClientRequest((b"BLPOP", key, b"0.001"), partial(self._on_pop_reply, pushed))
             return ClientRequest((b"RPUSH", key, b"x"), pushed.append), pop
         if self._unread:
             return [self._read(key) for key in self._unread]
-        missing = [words for words in self._local_reads if words not in self.replies]
-        looks = [
-            ClientRequest(words, partial(self._on_local_read_reply, words)) for words in missing
+        missing = [args for args in self._local_reads if args not in self.replies]
+        local_reads = [
+            ClientRequest(args, partial(self._on_local_read_reply, args)) for args in missing
         ]
-        return [ClientRequest((b"READONLY",)), *looks] if looks else ()
+        return [ClientRequest((b"READONLY",)), *local_reads] if local_reads else ()
 
     def _on_pop_reply(self, pushed: Sequence[Reply], reply: Reply) -> None:
+        """Check that BLPOP saw the RPUSH before it in the same pipeline."""
         if isinstance(pushed[0], int) and not reply:
-            what = f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"
-            raise PropertyViolated(BLOCKED_CLIENT_SERVED, what, node=self.machine.name)
+            message = (
+                f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"
+            )
+            raise PropertyViolated(BLOCKED_CLIENT_SERVED, message, node=self.machine.name)
         self._has_written = isinstance(reply, tuple) or not self._forwards
 
     def _read(self, key: bytes) -> ClientRequest:
-        def ended(fate: RequestOutcome, _: KeyReply) -> None:
-            if fate is RequestOutcome.ACKNOWLEDGED:
+        """Return a linearizable GET that is recorded in the history."""
+
+        def on_outcome(outcome: RequestOutcome, _: KeyReply) -> None:
+            if outcome is RequestOutcome.ACKNOWLEDGED:
                 self._unread.remove(key)
 
         return recorded_key_request(
-            self._history, key, KeyCommand(Verb.GET), ended, client=self._name
+            self._history, key, KeyCommand(Verb.GET), on_outcome, client=self._name
         )
 
-    def _on_local_read_reply(self, words: tuple[bytes, ...], reply: Reply) -> None:
+    def _on_local_read_reply(self, args: tuple[bytes, ...], reply: Reply) -> None:
+        """Check that a local read shows no expired key, and store its reply for comparison."""
         if request_outcome_of(reply) is not RequestOutcome.ACKNOWLEDGED:
             return
         if isinstance(reply, tuple):
             reply = tuple(sorted(strings_in(reply)))
-        living = reply if isinstance(reply, tuple) else words[1:] if reply is not None else ()
-        if not set(self._expiring).isdisjoint(living):
-            what = f"{b' '.join(words)!r} is still answered {reply!r}"
-            raise PropertyViolated(EXPIRED_IS_NIL, what, node=self.machine.name)
-        self.replies[words] = reply
+        existing_keys = reply if isinstance(reply, tuple) else args[1:] if reply is not None else ()
+        if not set(self._expiring).isdisjoint(existing_keys):
+            message = f"{b' '.join(args)!r} is still answered {reply!r}"
+            raise PropertyViolated(EXPIRED_IS_NIL, message, node=self.machine.name)
+        self.replies[args] = reply

@@ -1,7 +1,7 @@
-"""What clients saw of whole servers, operation by operation, as it is judged in the end.
+"""The history of client operations, for the linearizability check at the end of a run.
 
-Where an operator has forced a configuration, since a quorum was lost for good, there is one
-history before it, and another one that begins with as much of the first as the survivor had.
+A forced recovery after the loss of a quorum splits the history in two. The first part ends at the
+recovery. The second begins with the operations that the survivor's log kept.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -20,16 +20,16 @@ from leto_sim.server_level.reply_checker import (
 
 
 class History:
-    """Every operation on every key, in one total order of invocations and returns."""
+    """All operations on all keys, with their invocations and returns in one total order."""
 
-    def __init__(self, promises: ReplyChecker, now: Callable[[], Micros] = int) -> None:
-        self.reply_checker = promises
-        promises.history_position = lambda: self.position
-        self.operations: list[KeyOperation] = []  # ended, and not refused: those never happened
-        self.times_us: list[Micros] = [0]  # of every place in the order
-        self.given_up_us: dict[int, Micros] = {}  # by invocation
+    def __init__(self, reply_checker: ReplyChecker, now: Callable[[], Micros] = int) -> None:
+        self.reply_checker = reply_checker
+        reply_checker.history_position = lambda: self.position
+        self.operations: list[KeyOperation] = []  # finished, except for rejected ones
+        self.times_us: list[Micros] = [0]  # the time of each position in the total order
+        self.given_up_us: dict[int, Micros] = {}  # when UNKNOWN came, by invocation position
         self._now = now
-        self._open: dict[int, KeyOperation] = {}  # by invocation
+        self._open: dict[int, KeyOperation] = {}  # by invocation position
         self._recovery_points: list[RecoveryPoint] = []
 
     @property
@@ -37,23 +37,26 @@ class History:
         return len(self.times_us) - 1
 
     def begin_operation(self, key: bytes, command: KeyCommand, client: str = "") -> int:
+        """Record an invocation, and return its position, which identifies the operation."""
         self.times_us.append(self._now())
         self._open[self.position] = Operation(
             key=key, command=command, invoked=self.position, client=client
         )
         return self.position
 
-    def end_operation(self, invoked: int, fate: RequestOutcome, result: KeyReply = None) -> None:
+    def end_operation(self, invoked: int, outcome: RequestOutcome, result: KeyReply = None) -> None:
+        """Record the outcome of the operation that was invoked at position `invoked`."""
         operation = self._open.pop(invoked)
-        if fate is RequestOutcome.ACKNOWLEDGED:
+        if outcome is RequestOutcome.ACKNOWLEDGED:
             self.times_us.append(self._now())
             operation = attrs.evolve(operation, returned=self.position, result=result)
-        elif fate is RequestOutcome.UNKNOWN:
+        elif outcome is RequestOutcome.UNKNOWN:
             self.given_up_us[invoked] = self._now()
-        if fate is not RequestOutcome.REJECTED:
+        if outcome is not RequestOutcome.REJECTED:
             self.operations.append(operation)
 
     def close(self) -> None:
+        """Add the operations that are still open to the history, with unknown outcomes."""
         self.operations += self._open.values()
         self._open.clear()
 
@@ -61,10 +64,10 @@ class History:
         self._recovery_points.append(self.reply_checker.on_forced_recovery(agreed))
 
     def histories_to_check(self) -> Iterator[Sequence[KeyOperation]]:
-        """What was seen up to each forced configuration, and at last all that is not void.
+        """Yield the history up to each forced recovery, and finally the history that survived.
 
-        Unknown writes that no node ever applied are left out: they took no effect, or the reads
-        that saw one have no order; and each of them would double the search.
+        Writes with an unknown outcome that no node applied are omitted. Each would double the
+        search, and a read that saw such a write still fails the check.
         """
         operations: Sequence[KeyOperation] = [
             operation
@@ -72,38 +75,53 @@ class History:
             if operation.returned is not None
             or self.reply_checker.may_be_applied(operation.command.argument)
             or any(
-                token_of(operation.command.argument) in cut.applied for cut in self._recovery_points
+                token_of(operation.command.argument) in recovery.applied
+                for recovery in self._recovery_points
             )
         ]
-        for cut in self._recovery_points:
-            yield [seen for one in operations if (seen := _before_recovery(cut, one)) is not None]
+        for recovery in self._recovery_points:
+            yield [
+                before
+                for recorded in operations
+                if (before := _before_recovery(recovery, recorded)) is not None
+            ]
             operations = [
-                left for one in operations if (left := _after_recovery(cut, one)) is not None
+                after
+                for recorded in operations
+                if (after := _after_recovery(recovery, recorded)) is not None
             ]
         yield operations
 
 
-def _before_recovery(cut: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
-    """As it stood at that moment: what was not answered by then never was."""
-    if operation.invoked > cut.position:
+def _before_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
+    """Return the operation as it was known at the recovery, or None if it is irrelevant there.
+
+    An operation that was answered later counts as unanswered.
+    """
+    if operation.invoked > recovery.position:
         return None
-    if operation.returned is not None and operation.returned <= cut.position:
+    if operation.returned is not None and operation.returned <= recovery.position:
         return operation
     token = token_of(operation.command.argument)
-    return None if token and token not in cut.applied else _without_reply(operation)
+    return None if token and token not in recovery.applied else _without_reply(operation)
 
 
-def _after_recovery(cut: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
-    is_known = operation.returned is not None and operation.returned <= cut.known_until
-    if operation.invoked > cut.position or is_known:
+def _after_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
+    """Return the operation as it counts after the recovery, or None if it was discarded.
+
+    If it may have depended on discarded entries and has no token, its outcome becomes unknown.
+    """
+    is_known = operation.returned is not None and operation.returned <= recovery.known_until
+    if operation.invoked > recovery.position or is_known:
         return operation
     token = token_of(operation.command.argument)
     if token:
-        return None if token in cut.discarded else operation
+        return None if token in recovery.discarded else operation
     return _without_reply(operation)
 
 
 def _without_reply(operation: KeyOperation) -> KeyOperation | None:
+    """Return a write with its outcome made unknown, or None for a read."""
     if operation.command.verb is Verb.GET:
         return None
     return attrs.evolve(operation, returned=None, result=None)

@@ -1,4 +1,4 @@
-"""Nodes with Leto's keys and values are compared: their answers to each request, and what they hold."""
+"""Comparison of key-value nodes: their replies to each logged request, and their data."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -17,9 +17,10 @@ from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.checkers.state_machine import DeterminismChecker, format_bytes, format_bytes_diff
 from leto_sim.server_level.server_log import UNLIMITED, ReferenceKeyValueMachine, requests_in
 
-_NODE_LOCAL_COMMANDS: Final = frozenset({b"PUBLISH", b"SPUBLISH"})  # they count this node's clients
+# Their replies count local subscribers.
+_NODE_LOCAL_COMMANDS: Final = frozenset({b"PUBLISH", b"SPUBLISH"})
 _FRAMING: Final = pattern(rb"[*$]\d+\r\n")
-_CONTEXT_BYTES: Final = 40  # bytes of a request that are shown
+_CONTEXT_BYTES: Final = 40  # bytes of a request shown before the key
 _READS: Final[Mapping[str, tuple[bytes, ...]]] = {
     "string": (b"GET",),
     "hash": (b"HGETALL",),
@@ -32,10 +33,10 @@ _READS: Final[Mapping[str, tuple[bytes, ...]]] = {
 
 @attrs.define(eq=False)
 class ReplyComparer:
-    """Those of one life of a server to what the log holds."""
+    """A buffer of one server incarnation's replies to logged requests, for comparing nodes."""
 
     _on_reply: Callable[[EntryId, Request, Reply], None] = lambda *_: None
-    _uncompared: deque[tuple[Request, Reply]] = attrs.Factory(deque)  # not compared yet
+    _uncompared: deque[tuple[Request, Reply]] = attrs.Factory(deque)  # oldest first
 
     def record(self, request: Request, reply: Reply) -> None:
         self._uncompared.append((request, reply))
@@ -43,19 +44,24 @@ class ReplyComparer:
     def compare(
         self, node: ObservedNode, entries: Iterable[Entry], determinism: DeterminismChecker
     ) -> None:
+        """Pass the recorded reply to each request in `entries` to the determinism checker."""
         for entry in entries:
             payload = entry.payload
             requests = client_requests_in(payload.data) if isinstance(payload, Command) else ()
             for nth in range(len(requests)):
                 request, reply = self._uncompared.popleft()
                 self._on_reply(entry.id, request, reply)
-                answer = encode_reply(_replicated_part(unwrap_envelope(request), reply), RESP3)
+                encoded_reply = encode_reply(
+                    _replicated_part(unwrap_envelope(request), reply), RESP3
+                )
                 command = b" ".join(request)
-                determinism.check_result(node, entry.id.index, command, answer, None, nth=nth)
+                determinism.check_result(
+                    node, entry.id.index, command, encoded_reply, None, nth=nth
+                )
 
 
 def _replicated_part(command: Request, reply: Reply) -> Reply:
-    """A reply without what each node counts for itself."""
+    """Return a reply without the values that legitimately differ between nodes."""
     if command[0].upper() in _NODE_LOCAL_COMMANDS:
         return None
     if command[0] == TRANSACTION and isinstance(reply, tuple):
@@ -67,7 +73,7 @@ def _replicated_part(command: Request, reply: Reply) -> Reply:
 
 
 def client_requests_in(data: bytes) -> Sequence[Request]:
-    """Those of an entry that clients have sent."""
+    """Return the client requests in an entry's data, without the batch markers."""
     return [
         request
         for request in requests_in(data)
@@ -75,53 +81,59 @@ def client_requests_in(data: bytes) -> Sequence[Request]:
     ]
 
 
-def format_snapshot_diff(ours: bytes, theirs: bytes, fold: object = None) -> tuple[str, str]:
-    """The first key in which two snapshots differ, with what either holds.
+def format_snapshot_diff(ours: bytes, theirs: bytes, reference: object = None) -> tuple[str, str]:
+    """Describe the first key in which two snapshots differ, with one text for each side.
 
-    `fold` holds the second one, and was never restored: a restore may lose the difference.
+    If given, `reference` is the machine that `theirs` was taken from. It is used directly, because
+    restoring a snapshot could hide the difference.
     """
     try:
-        one = restore_machine(ours)
-        other = (
-            fold.machine if isinstance(fold, ReferenceKeyValueMachine) else restore_machine(theirs)
+        our_machine = restore_machine(ours)
+        their_machine = (
+            reference.machine
+            if isinstance(reference, ReferenceKeyValueMachine)
+            else restore_machine(theirs)
         )
     except SnapshotUnreadable:
         return format_bytes_diff(ours, theirs)
-    return format_machine_diff(one, other) or format_bytes_diff(ours, theirs)
+    return format_machine_diff(our_machine, their_machine) or format_bytes_diff(ours, theirs)
 
 
-def format_machine_diff(one: KeyValueMachine, other: KeyValueMachine) -> tuple[str, str] | None:
-    for number, key in dict.fromkeys((*_all_keys(one), *_all_keys(other))):
-        held = [_dump_key(machine, number, key) for machine in (one, other)]
-        if held[0] != held[1]:
-            ours, theirs = [format_request((one,)) for one in held]
-            return f"{format_bytes(ours, theirs)} in {format_key(key, number)}", format_bytes(
+def format_machine_diff(first: KeyValueMachine, second: KeyValueMachine) -> tuple[str, str] | None:
+    """Describe the first key in which two machines differ, or return None if there is none."""
+    for db_index, key in dict.fromkeys((*_all_keys(first), *_all_keys(second))):
+        dumps = [_dump_key(machine, db_index, key) for machine in (first, second)]
+        if dumps[0] != dumps[1]:
+            ours, theirs = [format_request((first,)) for first in dumps]
+            return f"{format_bytes(ours, theirs)} in {format_key(key, db_index)}", format_bytes(
                 theirs, ours
             )
     return None
 
 
-def format_key(key: bytes, number: int = 0) -> str:
-    """In the words by which a report finds the writes to the key."""
-    return f"{key.decode('utf-8', 'backslashreplace')!r} of database {number}"
+def format_key(key: bytes, db_index: int = 0) -> str:
+    """Format a key for a violation message. Reports search for this format to find its writes."""
+    return f"{key.decode('utf-8', 'backslashreplace')!r} of database {db_index}"
 
 
-def describe_key_changes(key: bytes, number: int, entries: Iterable[Entry]) -> Iterator[str]:
-    """The requests of the log that have changed the key, in entries after which the key differs."""
-    fold, held = ReferenceKeyValueMachine({}), _dump_key(KeyValueMachine(), number, key)
+def describe_key_changes(key: bytes, db_index: int, entries: Iterable[Entry]) -> Iterator[str]:
+    """Replay `entries`, and describe each request that names `key` in an entry that changed it."""
+    reference, current = ReferenceKeyValueMachine({}), _dump_key(KeyValueMachine(), db_index, key)
     for entry in entries:
         if isinstance(entry.payload, Command):
-            fold.begin_entry(entry.id.index)
-            fold.apply(entry.payload.data)
-            before, held = held, _dump_key(fold.machine, number, key)
-            for request in client_requests_in(entry.payload.data) if held != before else ():
+            reference.begin_entry(entry.id.index)
+            reference.apply(entry.payload.data)
+            before, current = current, _dump_key(reference.machine, db_index, key)
+            for request in client_requests_in(entry.payload.data) if current != before else ():
                 if key in (text := format_request(request)):
-                    part = text[max(0, text.rindex(key) - _CONTEXT_BYTES) :][: 4 * _CONTEXT_BYTES]
-                    yield f"entry {entry.id} has changed {key!r}: {part!r}"
+                    excerpt = text[max(0, text.rindex(key) - _CONTEXT_BYTES) :][
+                        : 4 * _CONTEXT_BYTES
+                    ]
+                    yield f"entry {entry.id} has changed {key!r}: {excerpt!r}"
 
 
 def format_request(request: Request) -> bytes:
-    """A request in one line, also the commands within a transaction or a script's outcome."""
+    """Format a request as one line, including commands nested in a transaction or script."""
     return b" ".join(_FRAMING.sub(b" ", b" ".join(request)).split())
 
 
@@ -134,13 +146,16 @@ def restore_machine(content: bytes) -> KeyValueMachine:
 
 
 def _all_keys(machine: KeyValueMachine) -> Iterator[tuple[int, bytes]]:
-    for number, keyspace in machine.keyspaces():
+    for db_index, keyspace in machine.keyspaces():
         for key, _, _ in keyspace.freeze().entries():
-            yield number, key
+            yield db_index, key
 
 
-def _dump_key(machine: KeyValueMachine, number: int, key: bytes) -> bytes:
-    name, *options = _READS.get(machine.type_of(number, key).text, (b"EXISTS",))
-    reply = machine.read((DATABASE, b"%d" % number, *name.split(), key, *options), 0)
-    due_ms = machine.key_expires_at_ms(number, key)
-    return encode_reply(reply, RESP3) + (b"" if due_ms is None else b" until %d" % due_ms)
+def _dump_key(machine: KeyValueMachine, db_index: int, key: bytes) -> bytes:
+    """Return a key's value and expiry time as bytes that can be compared and displayed."""
+    name, *options = _READS.get(machine.type_of(db_index, key).text, (b"EXISTS",))
+    reply = machine.read((DATABASE, b"%d" % db_index, *name.split(), key, *options), 0)
+    expires_at_ms = machine.key_expires_at_ms(db_index, key)
+    return encode_reply(reply, RESP3) + (
+        b"" if expires_at_ms is None else b" until %d" % expires_at_ms
+    )

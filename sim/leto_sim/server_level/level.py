@@ -1,4 +1,4 @@
-"""The server level: which kind of run a scenario gets."""
+"""The definition of the server level, which chooses the type of run for a scenario."""
 
 from typing import Final
 
@@ -29,11 +29,12 @@ def _default_system(scenario: ServerScenario) -> SystemUnderTest:
     return REPLICATED_OBJECT if scenario.calls_object else REGISTERS
 
 
-def _new_run(scenario: ServerScenario, parts: SystemUnderTest, *, traced: bool) -> Run:
-    if parts.machine is keys_and_values:  # only these can be divided
-        return (SplitRun if scenario.divisions else KeyValueRun)(scenario, parts, traced=traced)
-    kind = ObjectRun if parts.machine is replicated_object else MachineRun
-    return kind(scenario, parts, traced=traced)
+def _new_run(scenario: ServerScenario, system: SystemUnderTest, *, traced: bool) -> Run:
+    """Create the type of run that suits the replicated state machine and the scenario."""
+    if system.machine is keys_and_values:  # only the key-value store can be split
+        return (SplitRun if scenario.divisions else KeyValueRun)(scenario, system, traced=traced)
+    run_type = ObjectRun if system.machine is replicated_object else MachineRun
+    return run_type(scenario, system, traced=traced)
 
 
 LEVEL: Final = Level(

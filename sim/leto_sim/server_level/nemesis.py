@@ -1,4 +1,4 @@
-"""How a cluster of whole servers is looked at, hurt and healed (`leto_sim.nemesis`)."""
+"""Fault injection and healing for a cluster of complete servers. See `leto_sim.nemesis`."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -21,13 +21,15 @@ from leto_sim.server_level.process import HostClock, Process
 from leto_sim.world.time import MS, TRUE_RATE
 
 CORRUPTED_KEY: Final = b"changed"
-"""The key whose value is wrong on one node."""
-_SEVERAL_CHUNKS: Final = 3  # the last one may be torn, the first one is always sent
-# By so much one clock may be too fast while another is too slow, and leases hold.
+"""The key that the `ChangeKey` fault corrupts on one node."""
+_SEVERAL_CHUNKS: Final = 3  # the last chunk may be torn, and the first is always sent
+# The drift that leases tolerate even if one clock is fast while another is slow.
 _TOLERATED_DRIFT_PPM: Final = int(TRUE_RATE * DRIFT_TOLERANCE / 3)
 
 
 class ServerNemesis(Nemesis[ServerMachine]):
+    """The nemesis of server-level runs, which adds faults of disks, processes and connections."""
+
     def __init__(self, cluster: ServerCluster, operator: ServerOperator) -> None:
         super().__init__()
         self.cluster: ServerCluster = cluster
@@ -35,17 +37,18 @@ class ServerNemesis(Nemesis[ServerMachine]):
         self._schedule_plan(cluster.scenario.plan)
 
     def inject(self, fault: ServerFault) -> None:
+        """Inject a fault now, or as soon as its victim exists."""
         match fault:
-            case f.TypeCommand(words):
-                self._send_command(self.cluster.addresses, *words)
+            case f.TypeCommand(args):
+                self._send_command(self.cluster.addresses, *args)
             case f.PassHours(by_ms):
-                told_ms = self.cluster.reply_checker.stamp_ms
-                unix_ms = max(told_ms, HostClock().unix_ms(self.now_us))  # at first it is told none
+                log_time_ms = self.cluster.reply_checker.stamp_ms
+                unix_ms = max(log_time_ms, HostClock().unix_ms(self.now_us))  # log time starts at 0
                 for machine in self.machines:
                     clock = machine.clock
                     clock.unix_offset_ms += unix_ms + by_ms - clock.unix_ms(self.now_us)
                 self.inject(f.StopServer(f.LEADER, 0))
-            case f.RemoveNode(victim):  # the machine comes back as another node
+            case f.RemoveNode(victim):  # the machine rejoins as a new node
                 self._with_victim(
                     victim, lambda name: self.operator.replace_node(self.machine(name))
                 )
@@ -56,13 +59,14 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     self._inject_common(fault)
 
     def _inject_on_machine(self, fault: MachineFault, name: str) -> None:
+        """Inject a server-level fault into the named machine."""
         machine = self.machine(name)
         match fault:
             case f.CutPower(_, down_us):
                 self._crash_and_restart(name, down_us, with_power=True)
             case f.CutPowerWhileSaving(_, down_us):
-                if lane := machine.disk_queue:
-                    lane.on_rename_or_delete = partial(
+                if disk_queue := machine.disk_queue:
+                    disk_queue.on_rename_or_delete = partial(
                         self._crash_and_restart, name, down_us, with_power=True
                     )
             case f.StopServer():
@@ -82,43 +86,52 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     self.cluster.network.reset(machine.host, self._endpoint(other))
             case f.ChangeKey():
                 change = partial(self._corrupt_key, name)
-                words = (b"HSETNX", CORRUPTED_KEY, b"field", b"right")
-                self.operator.send_command(self.cluster.addresses, words, is_acknowledged, change)
+                args = (b"HSETNX", CORRUPTED_KEY, b"field", b"right")
+                self.operator.send_command(self.cluster.addresses, args, is_acknowledged, change)
             case f.JumpClock(_, by_ms):
                 machine.clock.unix_offset_ms += by_ms
             case _:
                 assert_never(fault)
 
     def _corrupt_key(self, name: str, reply: Reply) -> None:
-        life = self.machine(name).incarnation
-        held = life and life.server.status.machine
-        if isinstance(held, KeyValueMachine) and held.type_of(0, CORRUPTED_KEY).text == "hash":
+        """Change `CORRUPTED_KEY` in one node's memory, bypassing the log, once the node has it."""
+        incarnation = self.machine(name).incarnation
+        store = incarnation and incarnation.server.status.machine
+        if isinstance(store, KeyValueMachine) and store.type_of(0, CORRUPTED_KEY).text == "hash":
             self.cluster.checker_set.safety.may_differ = True
-            held.apply((b"HSET", CORRUPTED_KEY, b"field", b"wrong"), held.stamp_ms)
-        else:  # it does not hold the key yet
+            store.apply((b"HSET", CORRUPTED_KEY, b"field", b"wrong"), store.stamp_ms)
+        else:  # the node does not have the key yet
             self.cluster.scheduler.after(20 * MS, self._corrupt_key, name, reply)
 
     def resolve_victim(self, victim: f.Victim) -> str | None:
+        """Return the victim's name, also for the receiver or sender of a snapshot in transfer."""
         if victim not in {f.RECEIVER, f.SENDER}:
             return super().resolve_victim(victim)
-        lives = [machine.incarnation for machine in self.machines]
-        receiving = [one.name for one in lives if one and one.chunks_received >= _SEVERAL_CHUNKS]
-        if not receiving:
+        incarnations = [machine.incarnation for machine in self.machines]
+        receivers = [
+            incarnation.name
+            for incarnation in incarnations
+            if incarnation and incarnation.chunks_received >= _SEVERAL_CHUNKS
+        ]
+        if not receivers:
             return None
-        return receiving[0] if victim == f.RECEIVER else super().resolve_victim(f.LEADER)
+        return receivers[0] if victim == f.RECEIVER else super().resolve_victim(f.LEADER)
 
     def _allows_clock_fault(self, rate: int) -> bool:
-        """Unless clients rely on leases, and those on clocks."""
+        """Return whether a clock may run at `rate`; lease reads tolerate only a small drift."""
         reads_by_lease = self.cluster.scenario.reads is ReadMode.LEASE
         return not reads_by_lease or abs(rate - TRUE_RATE) <= _TOLERATED_DRIFT_PPM
 
     def stop_faults(self) -> None:
-        """Disks are fast, too: with the slowest ones every term might end by one that hangs."""
+        """Stop injecting faults, and make the network and the disks fast.
+
+        With the slowest disks, every leader might step down because of a hanging write.
+        """
         super().stop_faults()
         self.set_speeds(StreamConditions(), DiskTiming())
 
-    def set_speeds(self, weather: StreamConditions, disk: DiskTiming) -> None:
-        self.cluster.network.conditions, self.cluster.disk_timing = weather, disk
+    def set_speeds(self, conditions: StreamConditions, disk: DiskTiming) -> None:
+        self.cluster.network.conditions, self.cluster.disk_timing = conditions, disk
         for machine in self.machines:
             if machine.disk_queue:
                 machine.disk_queue.timing = disk
@@ -148,23 +161,24 @@ class ServerNemesis(Nemesis[ServerMachine]):
         self._send_command([self.machine(name).client_address], "SNAPSHOT")
 
     def fail_disk(self, name: str) -> None:
-        if lane := self._prepare_disk_failure(name):
-            lane.fail()
+        if disk_queue := self._prepare_disk_failure(name):
+            disk_queue.fail()
 
     def fail_reads(self, name: str, starts: int) -> None:
         self.machine(name).starts_to_fail += starts
-        if lane := self._prepare_disk_failure(name):  # snapshots that are to be sent, too
-            lane.cannot_read = True
+        if disk_queue := self._prepare_disk_failure(name):  # reads of snapshots to send fail too
+            disk_queue.cannot_read = True
 
     def stall_disk(self, name: str, for_us: Micros) -> None:
-        if lane := self.machine(name).disk_queue:
-            lane.stall(for_us)
+        if disk_queue := self.machine(name).disk_queue:
+            disk_queue.stall(for_us)
 
     def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
         room = FreeSpace.NONE if to_the_brim else FreeSpace.RESERVE
         self.cluster.set_disk_space(self.machine(name), room if is_full else FreeSpace.ENOUGH)
 
     def _prepare_disk_failure(self, name: str) -> DiskQueue | None:
+        """Allow the named server to exit, and return its disk queue, or None if it is down."""
         machine = self.machine(name)
         if machine.disk_queue:
             machine.may_stop = True
@@ -175,6 +189,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         return self.machine(name).host if client is None else client.sockets.host
 
     def heal_node(self, name: str) -> None:
+        """Undo all faults of the named node, and start it if it is down."""
         machine = self.machine(name)
         machine.starts_to_fail = 0
         if machine.disk_queue:
@@ -183,8 +198,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
         self.slow_down(name, 0)
         self.resume(name)
         self.fill_disk(name, is_full=False)
-        # It may have learnt of its disk's failure only now, and have ended.
-        if not machine.awaits_old_member_removal:  # those are the operator's
+        # Start it last: it may have exited just now, on learning that its disk had failed.
+        if not machine.awaits_old_member_removal:  # otherwise the operator starts it
             self.start(name)
 
     def transfer_leadership(self, to: str | None = None) -> None:
@@ -192,6 +207,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
             self.cluster.addresses, "RAFT", "TRANSFER", *(() if to is None else (to,))
         )
 
-    def _send_command(self, addresses: Sequence[str], *words: str) -> None:
-        typed = tuple(word.encode() for word in words)
-        self.operator.send_command(addresses, typed, is_not_rejected, lambda _: None)
+    def _send_command(self, addresses: Sequence[str], *args: str) -> None:
+        """Send an administrative command until it is not rejected, and ignore the reply."""
+        encoded_args = tuple(arg.encode() for arg in args)
+        self.operator.send_command(addresses, encoded_args, is_not_rejected, lambda _: None)

@@ -1,7 +1,8 @@
-"""The network between whole servers: streams in order, cut anywhere, slow, half-open, reset.
+"""A TCP-like network of ordered streams, which can be fragmented, slow, half-open or reset.
 
-A cut link loses no bytes of a connection that outlives it, only the news that one has ended.
-Chance on a link does not depend on faults: without one of them, the others strike as before.
+A cut link delays the bytes of a connection that outlives the cut, but loses none. It can lose the
+notice that a connection has ended. Each link's random numbers are independent of the faults, so
+removing one fault leaves the effects of the others unchanged.
 """
 
 from collections import deque
@@ -20,79 +21,90 @@ from leto_sim.world.time import Scheduler
 
 DIAL_TIMEOUT_US: Final = 2_000_000
 RESET_AT_EXIT_PROBABILITY: Final = 0.5
-END_OF_STREAM: Final = b""  # travels behind the last byte of a connection closed in good order
+END_OF_STREAM: Final = b""  # follows the last byte of a gracefully closed connection
 _REFUSED: Final = "connection refused"
 
-Link: TypeAlias = tuple[str, str]  # from one host to another
+Link: TypeAlias = tuple[str, str]  # (source host, target host)
 
 
 @attrs.frozen(kw_only=True)
 class StreamConditions:
+    """The latency, fragmentation and window size of all connections."""
+
     delay_least_us: int = 100
     delay_tail_us: int = 200
-    slow_chance: float = 0.0  # of a piece to be as late as a lost packet makes it
+    slow_chance: float = 0.0  # probability that a chunk is delayed, as by a retransmission
     slow_us: int = 200_000
-    cut_chance: float = 0.1  # of a piece to be cut at a random place
-    window_bytes: int = 256 * 1024  # under way or unread; more waits in the sender
-    # Until a dial along a link that is cut fails: a router may say so soon.
+    cut_chance: float = 0.1  # probability that a chunk is split at a random offset
+    window_bytes: int = 256 * 1024  # limits bytes in flight or unread; the sender buffers more
+    # How long a dial over a cut link takes to fail. A router may report this early.
     unreachable_us: int = DIAL_TIMEOUT_US
 
 
 class _LinkRng:
+    """The random delays and chunk sizes of one link."""
+
     def __init__(self, seed: int, link: Link) -> None:
         self._delay_draws = Draws(seed, "stream", *link)
         self._chunk_draws = Draws(seed, "cuts", *link)
         self._delay_count = self._chunk_count = 0
 
-    def draw_delays(self, weather: StreamConditions) -> tuple[Micros, Micros]:
-        """How long the next thing that travels takes, and how much later it is by bad luck."""
+    def draw_delays(self, conditions: StreamConditions) -> tuple[Micros, Micros]:
+        """Return the next packet's normal delay, and its extra retransmission delay or 0."""
         self._delay_count += 1
         roll = self._delay_draws.roll(self._delay_count)
-        is_late = weather.slow_chance and roll[1] < probability_threshold(weather.slow_chance)
-        delay_us = weather.delay_least_us + exponential_us(weather.delay_tail_us, roll[0])
-        return delay_us, roll[2] % (weather.slow_us + 1) if is_late else 0
+        is_late = conditions.slow_chance and roll[1] < probability_threshold(conditions.slow_chance)
+        delay_us = conditions.delay_least_us + exponential_us(conditions.delay_tail_us, roll[0])
+        return delay_us, roll[2] % (conditions.slow_us + 1) if is_late else 0
 
-    def draw_chunk_bytes(self, weather: StreamConditions, size: int) -> int:
+    def draw_chunk_bytes(self, conditions: StreamConditions, size: int) -> int:
+        """Return how many of `size` available bytes go into the next chunk."""
         self._chunk_count += 1
-        if weather.cut_chance:
+        if conditions.cut_chance:
             roll = self._chunk_draws.roll(self._chunk_count)
-            if roll[0] < probability_threshold(weather.cut_chance):
+            if roll[0] < probability_threshold(conditions.cut_chance):
                 return 1 + roll[1] % size
         return size
 
 
 class Sockets:
+    """The open connections of one process, and the callback for its network events."""
+
     def __init__(self, host: str, deliver: Callable[[world.Fact], None]) -> None:
         self.host = host
         self.deliver = deliver
-        self.is_frozen = False  # the process is stopped: it reads nothing
+        self.is_frozen = False  # the process is paused and reads nothing
         self.is_closed = False  # the process has ended
         self.ends: dict[world.ConnectionId, ConnectionEnd] = {}
-        self.connection_ids = count(1)  # of connections
+        self.connection_ids = count(1)
 
 
 @attrs.define(eq=False)
 class Pipe:
+    """One direction of a connection."""
+
     source: "ConnectionEnd"
     target: "ConnectionEnd"
     link: Link
     last_arrival: Micros
     unsent: bytearray = attrs.field(factory=bytearray)
-    in_flight: int = 0  # bytes under way, waiting, or unread
-    waiting: deque[bytes] = attrs.field(factory=deque[bytes])  # behind a blocked link
-    is_source_dead: bool = False  # with its source's host: what is under way is sent only once
-    is_broken: bool = False  # something was lost, so that nothing behind it arrives
-    is_closing: bool = False  # nothing is transmitted any more; what is unsent still leaves
+    in_flight: int = 0  # bytes in transit, waiting or unread
+    waiting: deque[bytes] = attrs.field(factory=deque[bytes])  # chunks delayed by a blocked link
+    is_source_dead: bool = False  # the sender lost power, so nothing is retransmitted
+    is_broken: bool = False  # a chunk was lost, so no later one arrives
+    is_closing: bool = False  # no new data is accepted; `unsent` is still sent
 
 
 @attrs.define(eq=False)
 class ConnectionEnd:
+    """One process's end of a connection."""
+
     sockets: Sockets
     connection: world.ConnectionId = attrs.field(init=False)
     incoming: Pipe = attrs.field(init=False)
     outgoing: Pipe = attrs.field(init=False)
     unread: deque[bytes] = attrs.field(factory=deque[bytes])
-    is_announced: bool = True  # its owner knows of it
+    is_announced: bool = True  # the process has been notified of the connection
     is_paused: bool = False
     is_gone: bool = False
 
@@ -107,6 +119,8 @@ class ConnectionEnd:
 
 @attrs.frozen
 class _Dial:
+    """A connection attempt."""
+
     id: world.DialId
     sockets: Sockets
     local: str
@@ -119,40 +133,43 @@ class _Dial:
 
 
 class StreamNetwork(Links[str]):
+    """A simulated network of TCP-like connections between hosts."""
+
     def __init__(self, scheduler: Scheduler, seed: int, conditions: StreamConditions) -> None:
         super().__init__(scheduler)
         self.conditions = conditions
-        self.on_reset: Callable[[str, str], None] = lambda _one, _other: None  # for a recording
+        self.on_reset: Callable[[str, str], None] = lambda _one, _other: None  # for recordings
         self._seed = seed
         self._link_rngs: dict[Link, _LinkRng] = {}
-        self._powered_off: dict[str, None] = {}  # hosts without power
+        self._powered_off: dict[str, None] = {}  # an ordered set of hosts
         self._listeners: dict[str, tuple[Sockets, world.Port]] = {}
         self._pipes: dict[Link, list[Pipe]] = {}
         self._dial_count = 0
 
-    # --- what a process orders -----------------------------------------------------------
+    # --- Socket operations ---
 
     def listen(self, sockets: Sockets, port: world.Port, address: str) -> None:
         self._listeners[address] = (sockets, port)
 
     def dial(self, sockets: Sockets, dial: world.DialId, address: str) -> None:
+        """Start connecting to `address`. The result is delivered to `sockets` as a fact."""
         self._dial_count += 1
         local = f"{sockets.host}:{40_000 + self._dial_count}"
-        forth = (sockets.host, address.rpartition(":")[0])
+        link = (sockets.host, address.rpartition(":")[0])
         self._send_dial_packet(
-            _Dial(dial, sockets, local, address, forth), forth, self._on_dial_arrived
+            _Dial(dial, sockets, local, address, link), link, self._on_dial_arrived
         )
 
     def transmit(self, sockets: Sockets, connection: world.ConnectionId, data: bytes) -> None:
-        """Sends bytes; in vain if the connection has ended and its owner does not know yet."""
+        """Send bytes on a connection. They are dropped if the connection has already ended."""
         end = sockets.ends.get(connection)
         if end is None or end.outgoing.is_closing or not data:
             return
         pipe = end.outgoing
-        has_waited = bool(pipe.unsent)  # it may leave now: the weather has changed
+        had_backlog = bool(pipe.unsent)  # it may drain now, if the window has grown
         pipe.unsent += data
         self._pump(pipe)
-        if pipe.unsent or has_waited:
+        if pipe.unsent or had_backlog:
             self._scheduler.after(0, self._report_backlog, end)
 
     def pause(self, sockets: Sockets, connection: world.ConnectionId) -> None:
@@ -165,7 +182,7 @@ class StreamNetwork(Links[str]):
             self._scheduler.after(0, self._read, end)
 
     def close(self, sockets: Sockets, connection: world.ConnectionId, *, abort: bool) -> None:
-        """Ends the connection at once, or when what was transmitted has left."""
+        """Close a connection: at once with `abort`, otherwise after its buffered data is sent."""
         end = sockets.ends.get(connection)
         if end is None:
             return
@@ -178,26 +195,27 @@ class StreamNetwork(Links[str]):
             end.outgoing.is_closing = True
             self._pump(end.outgoing)
 
-    # --- what happens to a process -------------------------------------------------------
+    # --- Process and host faults ---
 
     def thaw(self, sockets: Sockets) -> None:
+        """Let a paused process read again, and deliver the data that arrived meanwhile."""
         sockets.is_frozen = False
         for end in list(sockets.ends.values()):
             self._read(end)
 
     def end_process(self, sockets: Sockets, rng: Random) -> None:
-        """The process has ended; its operating system says so to each peer, well or badly."""
+        """Close the connections of an ended process, each with either a reset or a normal close."""
         self._stop_listening(sockets)
         for end in list(sockets.ends.values()):
             if end.unread or rng.random() < RESET_AT_EXIT_PROBABILITY:
                 self._reset_peer(end)
-            else:  # what the operating system holds still leaves, and then the end
+            else:  # data in flight still arrives, followed by the end of the stream
                 end.outgoing.unsent.clear()
                 self._send(end.outgoing, END_OF_STREAM)
             self._discard_end(end)
 
     def cut_power(self, sockets: Sockets | None, host: str) -> None:
-        """The host is gone with all that its operating system held; no peer is told."""
+        """Switch a host off: drop its connections and buffers without notifying any peer."""
         self._powered_off[host] = None
         if sockets is not None:
             self._stop_listening(sockets)
@@ -210,9 +228,10 @@ class StreamNetwork(Links[str]):
         self._powered_off.pop(host, None)
         self._resend(lambda link: host in link)
 
-    # --- what happens to links -----------------------------------------------------------
+    # --- Link faults ---
 
     def restore(self, links: Iterable[Link]) -> None:
+        """Undo one cut of each link, and retransmit on the links that are now open."""
         for link in links:
             was_cut = link in self._cuts
             super().restore([link])
@@ -225,14 +244,17 @@ class StreamNetwork(Links[str]):
         for link in links:
             self._resend({link, link[::-1]}.__contains__)
 
-    def reset(self, one: str, other: str) -> None:
-        """Breaks every connection between two hosts; each end loses what it has not read."""
-        for pipe in [*self._pipes.get((one, other), ()), *self._pipes.get((other, one), ())]:
-            delay = self._delay_us((one, other))
+    def reset(self, host_a: str, host_b: str) -> None:
+        """Reset every connection between two hosts. Each end loses its unread data."""
+        for pipe in [
+            *self._pipes.get((host_a, host_b), ()),
+            *self._pipes.get((host_b, host_a), ()),
+        ]:
+            delay = self._delay_us((host_a, host_b))
             self._scheduler.after(
                 delay, self._close_and_notify, pipe.target, "connection reset by the network"
             )
-        self.on_reset(one, other)
+        self.on_reset(host_a, host_b)
 
     def _is_blocked(self, link: Link) -> bool:
         return link in self._cuts or link[0] in self._powered_off or link[1] in self._powered_off
@@ -246,9 +268,10 @@ class StreamNetwork(Links[str]):
         delay_us, late_us = self._rng_for(link).draw_delays(self.conditions)
         return self.delayed_us(link, delay_us) + late_us
 
-    def _resend(self, concerns: Callable[[Link], bool]) -> None:
+    def _resend(self, matches: Callable[[Link], bool]) -> None:
+        """Schedule the delivery of the waiting chunks on each link that `matches` selects."""
         for link, pipes in list(self._pipes.items()):
-            if concerns(link):
+            if matches(link):
                 for pipe in pipes:
                     delay = self._delay_us(pipe.link)
                     self._scheduler.after(delay, self._deliver_waiting, pipe)
@@ -259,17 +282,20 @@ class StreamNetwork(Links[str]):
                 return
             self._deliver(pipe, pipe.waiting.popleft())
 
-    # --- connecting ----------------------------------------------------------------------
+    # --- Connecting ---
 
-    def _send_dial_packet(self, dial: _Dial, link: Link, perform: Callable[[_Dial], None]) -> None:
-        """Something travels on which a dial waits, unless it takes longer than that."""
+    def _send_dial_packet(
+        self, dial: _Dial, link: Link, on_arrival: Callable[[_Dial], None]
+    ) -> None:
+        """Send a handshake packet and call `on_arrival`, or fail the dial if that is too slow."""
         delay = self._delay_us(link)
         if delay < DIAL_TIMEOUT_US:
-            self._scheduler.after(delay, perform, dial)
+            self._scheduler.after(delay, on_arrival, dial)
         else:
             self._scheduler.after(DIAL_TIMEOUT_US, self._fail_dial, dial)
 
     def _on_dial_arrived(self, dial: _Dial) -> None:
+        """Accept or refuse a connection attempt that has reached the target host."""
         if self._is_blocked(dial.forward_link):
             self._scheduler.after(self.conditions.unreachable_us, self._fail_dial, dial)
             return
@@ -278,27 +304,31 @@ class StreamNetwork(Links[str]):
         if dial.address not in self._listeners:
             self._send_dial_packet(dial, dial.return_link, self._on_refusal_arrived)
             return
-        accepting, port = self._listeners[dial.address]
+        listener, port = self._listeners[dial.address]
         accepted, dialled = (
-            ConnectionEnd(accepting),
+            ConnectionEnd(listener),
             ConnectionEnd(dial.sockets, is_announced=False, is_paused=True),
         )
         now = self._scheduler.now
-        known_at = now + self._delay_us(dial.return_link)
+        accept_arrives_at = now + self._delay_us(dial.return_link)
         dialled.outgoing = accepted.incoming = Pipe(dialled, accepted, dial.forward_link, now)
-        accepted.outgoing = dialled.incoming = Pipe(accepted, dialled, dial.return_link, known_at)
+        accepted.outgoing = dialled.incoming = Pipe(
+            accepted, dialled, dial.return_link, accept_arrives_at
+        )
         for pipe in (dialled.outgoing, accepted.outgoing):
             self._pipes.setdefault(pipe.link, []).append(pipe)
         fact = world.ConnectionAccepted(accepted.connection, port, dial.address, dial.local)
-        accepting.deliver(fact)
-        arrival = accepted.outgoing.last_arrival  # behind what was transmitted at once
+        listener.deliver(fact)
+        # After any data that the listener sent immediately.
+        arrival = accepted.outgoing.last_arrival
         if arrival < now + DIAL_TIMEOUT_US:
             self._scheduler.at(arrival, self._on_accept_arrived, dial, dialled)
         else:
             self._scheduler.after(DIAL_TIMEOUT_US, self._on_dial_timeout, dial, dialled)
 
     def _on_accept_arrived(self, dial: _Dial, end: ConnectionEnd) -> None:
-        if end.is_gone:  # reset, or its process has ended
+        """Complete a dial whose acceptance has arrived, unless the connection broke meanwhile."""
+        if end.is_gone:  # it was reset, or its process has ended
             self._fail_dial(dial, "connection reset")
         elif self._is_blocked(end.incoming.link):
             self._discard_end(end)
@@ -332,61 +362,66 @@ class StreamNetwork(Links[str]):
             if listening is sockets:
                 del self._listeners[address]
 
-    # --- carrying ------------------------------------------------------------------------
+    # --- Transferring data ---
 
     def _pump(self, pipe: Pipe) -> None:
+        """Send as much buffered data as the window allows, and finish a close once all is sent."""
         while pipe.unsent and pipe.in_flight < self.conditions.window_bytes:
-            room = self.conditions.window_bytes - pipe.in_flight
+            free_window_bytes = self.conditions.window_bytes - pipe.in_flight
             size = self._rng_for(pipe.link).draw_chunk_bytes(
-                self.conditions, min(len(pipe.unsent), room)
+                self.conditions, min(len(pipe.unsent), free_window_bytes)
             )
-            piece = bytes(pipe.unsent[:size])
+            chunk = bytes(pipe.unsent[:size])
             del pipe.unsent[:size]
-            self._send(pipe, piece)
+            self._send(pipe, chunk)
         if pipe.is_closing and not pipe.unsent:
             self._send(pipe, END_OF_STREAM)
             self._scheduler.after(0, self._close_locally, pipe.source)
 
-    def _send(self, pipe: Pipe, piece: bytes) -> None:
-        pipe.in_flight += len(piece)
+    def _send(self, pipe: Pipe, chunk: bytes) -> None:
+        """Schedule a chunk's arrival after a random delay, but not before earlier chunks."""
+        pipe.in_flight += len(chunk)
         arrival = self._scheduler.now + self._delay_us(pipe.link)
         pipe.last_arrival = arrival = max(arrival, pipe.last_arrival)
-        self._scheduler.at(arrival, self._on_chunk_arrived, pipe, piece)
+        self._scheduler.at(arrival, self._on_chunk_arrived, pipe, chunk)
 
-    def _on_chunk_arrived(self, pipe: Pipe, piece: bytes) -> None:
+    def _on_chunk_arrived(self, pipe: Pipe, chunk: bytes) -> None:
+        """Deliver a chunk, or keep it for retransmission if the link is blocked."""
         if pipe.is_broken:
             return
         if not (pipe.waiting or self._is_blocked(pipe.link)):
-            self._deliver(pipe, piece)
+            self._deliver(pipe, chunk)
         elif pipe.is_source_dead:
             pipe.is_broken = True
         else:
-            pipe.waiting.append(piece)
+            pipe.waiting.append(chunk)
 
-    def _deliver(self, pipe: Pipe, piece: bytes) -> None:
+    def _deliver(self, pipe: Pipe, chunk: bytes) -> None:
+        """Pass a chunk to the receiving end, or respond with a reset if that end is gone."""
         target = pipe.target
         if not target.is_gone:
-            target.unread.append(piece)
+            target.unread.append(chunk)
             self._read(target)
         elif self._is_blocked(target.outgoing.link):
-            pipe.waiting.append(piece)  # the answer "there is no such connection" is lost
+            pipe.waiting.append(chunk)  # the reset would be lost, so retransmit later
         else:
             self._reset_peer(target)
 
     def _read(self, end: ConnectionEnd) -> None:
+        """Deliver a connection's unread data to its process, unless that is not reading."""
         while end.unread and not (end.is_paused or end.is_gone or end.sockets.is_frozen):
             data = end.unread.popleft()
             if data == END_OF_STREAM:
                 self._close_and_notify(end, "closed by the other side")
                 return
-            if end.unread:  # all is read at once, up to the end of the stream if that has come
-                pieces = [data]
+            if end.unread:  # join all chunks up to the end of the stream into one read
+                chunks = [data]
                 while end.unread and end.unread[0] != END_OF_STREAM:
-                    pieces.append(end.unread.popleft())
-                data = b"".join(pieces)
+                    chunks.append(end.unread.popleft())
+                data = b"".join(chunks)
             incoming = end.incoming
             incoming.in_flight -= len(data)
-            if incoming.unsent and not incoming.source.is_gone:  # the window is open again
+            if incoming.unsent and not incoming.source.is_gone:  # the window has space again
                 self._pump(incoming)
                 if not incoming.unsent:
                     self._scheduler.after(0, self._report_backlog, incoming.source)
@@ -396,10 +431,10 @@ class StreamNetwork(Links[str]):
         if not (end.is_gone or end.outgoing.is_closing):
             end.sockets.deliver(world.OutputBacklog(end.connection, len(end.outgoing.unsent)))
 
-    # --- ending --------------------------------------------------------------------------
+    # --- Closing ---
 
     def _reset_peer(self, end: ConnectionEnd) -> None:
-        """Tells the other end that this one is no more: it may overtake what is under way."""
+        """Send a reset to the other end. It may overtake data that is in flight."""
         self._drop_unsent(end.outgoing)
         delay = self._delay_us(end.outgoing.link)
         self._scheduler.after(delay, self._on_reset_arrived, end)
@@ -410,8 +445,8 @@ class StreamNetwork(Links[str]):
 
     def _close_locally(self, end: ConnectionEnd) -> None:
         if end.unread:
-            # As every TCP: closing with input unread resets the connection, and the reset may
-            # overtake the last bytes sent.
+            # As in TCP, closing with unread input resets the connection. The reset may overtake the
+            # last bytes that were sent.
             self._reset_peer(end)
         self._close_and_notify(end, "closed here")
 
@@ -422,6 +457,7 @@ class StreamNetwork(Links[str]):
                 end.sockets.deliver(world.ConnectionClosed(end.connection, reason))
 
     def _discard_end(self, end: ConnectionEnd) -> None:
+        """Remove one end of a connection, and its pipes too if both ends are now gone."""
         end.is_gone = True
         end.unread.clear()
         end.sockets.ends.pop(end.connection, None)
@@ -430,7 +466,8 @@ class StreamNetwork(Links[str]):
                 self._pipes[pipe.link].remove(pipe)
 
     def _drop_unsent(self, pipe: Pipe) -> None:
+        """Discard a pipe's buffered data and its chunks that await retransmission."""
         pipe.unsent.clear()
-        # What is on its way behind a lost piece is as lost as that.
+        # Once a chunk is lost, the chunks in flight after it must not arrive either.
         pipe.is_broken = pipe.is_broken or bool(pipe.waiting)
         pipe.waiting.clear()

@@ -1,7 +1,7 @@
-"""Programs that call the commands of a replicated object, each at the node in its own process.
+"""Programs that call the commands of a replicated object through their embedded servers.
 
-Some commands are faulty, as those of users are. The object must hold each call that was
-acknowledged, once, and no call that failed. Each program also waits for changes, as `until()` does.
+Some commands are deliberately faulty, as a user's may be. The object must contain each acknowledged
+call exactly once, and no failed call. Each program also watches for changes, as `until()` does.
 """
 
 from collections import Counter
@@ -30,16 +30,16 @@ CALLED_ONCE: Final = "an object holds each acknowledged call once, and no call t
 WATCHERS_NOTIFIED: Final = "a program that waits learns of each change, and of its node's end"
 
 _COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
-_NAMED_CALL_SHARE: Final = 0.3  # the share of calls that have a name
-_THINK_US: Final = 40 * MS  # at most
+_NAMED_CALL_SHARE: Final = 0.3  # probability that a call has an idempotency key
+_THINK_US: Final = 40 * MS  # the maximum time between calls
 
 
 def new_object() -> ReplicatedMachine:
-    """The object of one process, of a class that ends with that process."""
+    """Create a replicated object of a new class, so that class variables are per process."""
 
     class Ledger(Machine):
         tokens: list[str]
-        outside: ClassVar[list[str]] = []  # not a field
+        outside: ClassVar[list[str]] = []  # not replicated
 
         @command
         def add(self, token: str) -> None:
@@ -58,7 +58,7 @@ def new_object() -> ReplicatedMachine:
 
 
 class ReferenceObject:
-    """The object, as the entries of the log make it."""
+    """The reference model: a replicated object that applies the committed log directly."""
 
     def __init__(self) -> None:
         self._shared = new_object()
@@ -74,93 +74,108 @@ class ReferenceObject:
 
 
 class Callers:
-    """The programs of all nodes."""
+    """The programs of all nodes, which make random calls and record their outcomes."""
 
     def __init__(self, cluster: ServerCluster, rng: Random) -> None:
         self.is_over = False
-        self.result_count = 0  # that have come out of the log
+        self.result_count = 0  # results that came from applied entries
         self._cluster = cluster
         self._rng = rng
         self._calls: dict[ServerIncarnation, CallSubmitter] = {}
         self._outcomes: dict[
             str, tuple[RequestOutcome, str]
-        ] = {}  # by token, with what the caller was told
-        self._open: dict[str, ServerIncarnation] = {}  # by token
+        ] = {}  # by token, with the result as text
+        self._open: dict[str, ServerIncarnation] = {}  # calls without a result, by token
         self._watching: dict[
             str, tuple[ServerIncarnation, int]
-        ] = {}  # by node: and the calls seen there
+        ] = {}  # by node: the watching incarnation, and how many calls it has seen
         self._restart, cluster.on_stop = cluster.on_stop, self._on_stop
         self._make_call()
 
     @property
     def is_idle(self) -> bool:
+        """True if no running server has an unanswered call."""
         return all(
-            self._cluster.machine_of(life).incarnation is not life for life in self._open.values()
+            self._cluster.machine_of(incarnation).incarnation is not incarnation
+            for incarnation in self._open.values()
         )
 
     def _make_call(self) -> None:
-        rng, hosts = self._rng, [one for one in self._cluster.machines if one.is_active]
+        """Call a random command at a random active node, and schedule the next call."""
+        rng, hosts = self._rng, [machine for machine in self._cluster.machines if machine.is_active]
         if not self.is_over:
             self._cluster.scheduler.after(rng.randrange(_THINK_US), self._make_call)
         host = rng.choice(hosts) if hosts and not self.is_over else None
-        if host is None or host.process is None or (life := host.incarnation) is None:
+        if host is None or host.process is None or (incarnation := host.incarnation) is None:
             return
-        shared = cast("ReplicatedMachine", life.server.status.machine)
-        if life not in self._calls:
-            self._watch(life)
-        calls = self._calls.setdefault(life, CallSubmitter(life.server.program, shared))
-        name = rng.choice(_COMMANDS) if shared.command_level >= CURRENT_LEVEL else "add"
-        token = f"{name} {len(self._outcomes)} at {life.name}"
-        call, told = shared.commands.build_call(name, (token,), {}), partial(self._on_result, token)
-        self._outcomes[token], self._open[token] = (RequestOutcome.UNKNOWN, "nothing"), life
+        replicated = cast("ReplicatedMachine", incarnation.server.status.machine)
+        if incarnation not in self._calls:
+            self._watch(incarnation)
+        calls = self._calls.setdefault(
+            incarnation, CallSubmitter(incarnation.server.program, replicated)
+        )
+        name = rng.choice(_COMMANDS) if replicated.command_level >= CURRENT_LEVEL else "add"
+        token = f"{name} {len(self._outcomes)} at {incarnation.name}"
+        call, on_result = (
+            replicated.commands.build_call(name, (token,), {}),
+            partial(self._on_result, token),
+        )
+        self._outcomes[token], self._open[token] = (RequestOutcome.UNKNOWN, "nothing"), incarnation
         if rng.random() < _NAMED_CALL_SHARE:
-            calls.call_by_name(token, call, told)
+            calls.call_by_name(token, call, on_result)
         else:
-            calls.call(call, told)
-        host.process.deliver(ClockTicked())  # the program's turn
+            calls.call(call, on_result)
+        host.process.deliver(ClockTicked())  # give the server a turn to send the call
 
-    def _on_result(self, token: str, answer: bytes | NotDone) -> None:
+    def _on_result(self, token: str, result: bytes | NotDone) -> None:
+        """Record a call's outcome. A command that raised an exception counts as rejected."""
         del self._open[token]
-        self._outcomes[token] = outcome_of_result(answer), repr(answer)
-        if isinstance(answer, bytes):
+        self._outcomes[token] = outcome_of_result(result), repr(result)
+        if isinstance(result, bytes):
             self.result_count += 1
             try:
-                decode_response(answer)
+                decode_response(result)
             except (ValueError, ReadOnly):
-                self._outcomes[token] = RequestOutcome.REJECTED, repr(answer)
+                self._outcomes[token] = RequestOutcome.REJECTED, repr(result)
 
-    def _watch(self, life: ServerIncarnation) -> None:
-        self._watching[life.name] = life, len(_tokens_at(life))
+    def _watch(self, incarnation: ServerIncarnation) -> None:
+        """Record how many calls the node's object has now, and watch for its next change."""
+        self._watching[incarnation.name] = incarnation, len(_tokens_at(incarnation))
         try:
-            life.server.program.watchers.add(partial(self._watch, life))
+            incarnation.server.program.watchers.add(partial(self._watch, incarnation))
         except NodeStopped:
-            del self._watching[life.name]
+            del self._watching[incarnation.name]
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
+        """Check that stopping a node wakes its waiting program, then have it restarted."""
         if watching := self._watching.get(machine.name):
             watching[0].server.program.watchers.on_node_stopped(stop.message)
         if machine.name in self._watching:
-            what = f"{machine.name} has stopped, and its program still waits for a change"
-            raise PropertyViolated(WATCHERS_NOTIFIED, what, node=machine.name)
+            message = f"{machine.name} has stopped, and its program still waits for a change"
+            raise PropertyViolated(WATCHERS_NOTIFIED, message, node=machine.name)
         self._restart(machine, stop)
 
-    def check(self, life: ServerIncarnation) -> None:
-        held = Counter(_tokens_at(life))
-        for token, (fate, told) in self._outcomes.items():
+    def check(self, incarnation: ServerIncarnation) -> None:
+        """Check the node's object against the call outcomes, and that its watcher is up to date."""
+        counts = Counter(_tokens_at(incarnation))
+        for token, (outcome, result_text) in self._outcomes.items():
             if (
-                not (fate is RequestOutcome.ACKNOWLEDGED)
-                <= held[token]
-                <= (fate is not RequestOutcome.REJECTED)
+                not (outcome is RequestOutcome.ACKNOWLEDGED)
+                <= counts[token]
+                <= (outcome is not RequestOutcome.REJECTED)
             ):
-                what = f"{life.name} holds the call {token!r} {held[token]} times"
-                raise PropertyViolated(CALLED_ONCE, f"{what}; its caller was told {told}")
-        watched, seen = self._watching.get(life.name, (None, 0))
-        if watched is life and seen != held.total():
+                message = f"{incarnation.name} holds the call {token!r} {counts[token]} times"
+                raise PropertyViolated(CALLED_ONCE, f"{message}; its caller was told {result_text}")
+        watched, seen = self._watching.get(incarnation.name, (None, 0))
+        if watched is incarnation and seen != counts.total():
             raise node_violation(
-                WATCHERS_NOTIFIED, life, f"holds {held.total()} calls; its program has seen {seen}"
+                WATCHERS_NOTIFIED,
+                incarnation,
+                f"holds {counts.total()} calls; its program has seen {seen}",
             )
 
 
-def _tokens_at(life: ServerIncarnation) -> list[str]:
-    ledger = cast("ReplicatedMachine", life.server.status.machine).machine
+def _tokens_at(incarnation: ServerIncarnation) -> list[str]:
+    """Return the tokens of all calls that have left a trace in this node's object."""
+    ledger = cast("ReplicatedMachine", incarnation.server.status.machine).machine
     return [*vars(ledger)["tokens"], *vars(type(ledger))["outside"]]

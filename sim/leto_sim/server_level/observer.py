@@ -1,7 +1,7 @@
-"""Shows the life of each whole server to the checkers, event by event.
+"""The observer that reports each server's events to the checkers.
 
-What it writes and says is read from the bytes on its disk and to its peers. Only its status and
-the entries that it has applied are taken from inside.
+Log writes and Raft messages are decoded from the bytes that the server writes to its disk and its
+peers. Only its status and its applied entries are taken from inside the server.
 """
 
 from collections.abc import Iterator
@@ -38,30 +38,33 @@ _UNKNOWN_NODE_ID: Final = NodeId(0)
 
 
 class ServerIncarnation:
-    """One life of a server, judged by the machine's own clock (`checkers.observed.ObservedNode`)."""
+    """The observer of one server process, which implements `checkers.observed.ObservedNode`.
 
-    server: Server  # set before it starts
+    All times are by the machine's own clock.
+    """
+
+    server: Server  # assigned before the process starts
 
     def __init__(
         self,
         cluster: "ServerCluster",
         machine: "ServerMachine",
-        own_machine: UserMachine | None = None,
+        user_machine: UserMachine | None = None,
     ) -> None:
         checkers = cluster.checker_set
         self.name = machine.name
         cluster.journal.restored_at_event.pop(self.name, None)
         self.memory_log = LogImage()
-        self.user_machine = own_machine  # a user's, if that is what is replicated
-        self.reply_comparer = ReplyComparer()  # else
-        self.chunks_received = 0  # of a snapshot that is not whole yet
-        self.node_id = _UNKNOWN_NODE_ID  # until its disk says it
+        self.user_machine = user_machine  # None unless a user's state machine is replicated
+        self.reply_comparer = ReplyComparer()  # used without a user's state machine
+        self.chunks_received = 0  # of the snapshot that is being received
+        self.node_id = _UNKNOWN_NODE_ID  # until it is read from the disk
         self._cluster = cluster
         self._machine = machine
         self._now: Micros = 0
         self._disk = machine.disk
         self._checkers = checkers
-        self._frames: dict[world.ConnectionId, FrameReader] = {}  # that it sends to peers
+        self._frames: dict[world.ConnectionId, FrameReader] = {}  # decode its output to peers
         scenario = cluster.scenario
         self.connection_checker = ClientConnectionChecker(
             self,
@@ -69,17 +72,18 @@ class ServerIncarnation:
             checkers,
             on_reply=cluster.record_reply,
             may_close_any=scenario.writes is WriteMode.READONLY,
-            is_enabled=scenario.workload.clients > 0,  # not what a test or its programs ask
+            is_enabled=scenario.workload.clients > 0,  # not for a user's own requests
         )
-        self._log_file: tuple[str, SegmentReader] = ("", SegmentReader(0))  # written to last
-        self._status: Status | None = None  # once it takes part
-        self._applied: list[Entry] = []  # since the last event
+        # The last segment written.
+        self._log_file: tuple[str, SegmentReader] = ("", SegmentReader(0))
+        self._status: Status | None = None  # None until the Raft node has started
+        self._applied: list[Entry] = []  # since the last turn
         self._applied_until: Index = 0
         self._restored_until: Index = 0
-        self._new_snapshot: SnapshotMark | None = None  # in the write that became durable now
-        self._written_hard_state: HardState | None = None  # in this event
+        self._new_snapshot: SnapshotMark | None = None  # from the write that just became durable
+        self._written_hard_state: HardState | None = None  # in this turn
         self._committed = EMPTY_CONFIGURATION
-        self._replaces = machine.lost_id  # the member of its name whose data is lost
+        self._replaces = machine.lost_id  # the wiped member that had the same name
         self._is_stopping = False
 
     @property
@@ -96,34 +100,38 @@ class ServerIncarnation:
         return self._disk.durable_state
 
     def on_apply(self, entries: tuple[Entry, ...]) -> None:
+        """Buffer applied entries for checking, and charge the process for the time they take."""
         self._applied.extend(entries)
         if self._machine.process is not None:
             entry_us = self._cluster.scenario.entry_us + self._machine.entry_us
             self._machine.process.work_us += len(entries) * entry_us
 
     def on_fact(self, process: Process, fact: world.Fact) -> None:
+        """Observe a fact before the server handles it, and check newly durable writes."""
         self._cluster.event_recorder.on_fact(process, fact)
         self._now = self._machine.clock.now(self._cluster.scheduler.now)
         if type(fact) is world.ClockTicked:
             return
         self.connection_checker.on_fact(fact, self._now)
         if type(fact) is world.BytesReceived:
-            return  # half of all facts
+            return  # a shortcut, since these are half of all facts
         if isinstance(fact, world.DiskJobDone):
             try:
                 self._disk.catch_up(self._on_write_durable)
-            except ImpossibleWrite as fault:
-                fault.node = self.name
+            except ImpossibleWrite as violation:
+                violation.node = self.name
                 raise
-            mark, self._new_snapshot = self._new_snapshot, None
-            if mark is not None and has_file(mark):
-                # A snapshot that is named, our own or a leader's, is what was committed until there.
-                content = self.durable_state.snapshot_content(mark)
-                self._checkers.safety.check_content(self, mark.last_included.index, content)
+            snapshot, self._new_snapshot = self._new_snapshot, None
+            if snapshot is not None and has_file(snapshot):
+                # A recorded snapshot, local or received, must match the committed log up to its
+                # index.
+                content = self.durable_state.snapshot_content(snapshot)
+                self._checkers.safety.check_content(self, snapshot.last_included.index, content)
         elif isinstance(fact, world.StopRequested):
             self._is_stopping = True
 
     def on_order(self, process: Process, order: world.Order) -> None:
+        """Report the replies, Raft messages and log writes in a server's order to the checkers."""
         self._cluster.event_recorder.on_order(process, order)
         self._register_if_started()
         match order:
@@ -132,8 +140,8 @@ class ServerIncarnation:
                 for send in self._messages_in(order, process):
                     self._checkers.on_send(self, send)
                     if isinstance(send.message, InstallSnapshotResponse):
-                        is_under_way = send.message.next_offset and not send.message.match_index
-                        self.chunks_received = self.chunks_received + 1 if is_under_way else 0
+                        is_in_progress = send.message.next_offset and not send.message.match_index
+                        self.chunks_received = self.chunks_received + 1 if is_in_progress else 0
             case world.DiskJob(steps=(disk_ops.ReadAt(file=file),)) if self.has_started:
                 if segment_number(file) is not None:
                     self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
@@ -153,6 +161,7 @@ class ServerIncarnation:
                 pass
 
     def after_turn(self, process: Process) -> None:
+        """Run the checks that need the server's state at the end of a turn."""
         self._register_if_started()
         if self.has_started:
             if self._written_hard_state is not None:
@@ -181,8 +190,9 @@ class ServerIncarnation:
             self._checkers.on_node_ended(self)
 
     def _register_if_started(self) -> None:
-        if self._status is None and (consensus := self.server.status.cluster_view) is not None:
-            self._status = consensus.raft
+        """Register the node with the checkers when its Raft node first appears."""
+        if self._status is None and (cluster_view := self.server.status.cluster_view) is not None:
+            self._status = cluster_view.raft
             self.node_id = self._disk.node_id or _UNKNOWN_NODE_ID
             self._disk.begin_incarnation()
             self.memory_log = LogImage(
@@ -191,29 +201,32 @@ class ServerIncarnation:
             self._checkers.on_node_started(self)
 
     def _messages_in(self, order: world.Transmit, process: Process) -> Iterator[Send]:
+        """Yield the Raft messages in data that is sent to another server."""
         end = process.sockets.ends.get(order.connection)
         peer = end and self._cluster.machine_at(end.peer.sockets.host)
         if peer:
             reader = self._frames.setdefault(order.connection, FrameReader())
             for frame in reader.feed(order.data):
-                word = decode(frame)
-                if isinstance(word, Message):
-                    yield Send(peer.node_id or _UNKNOWN_NODE_ID, word)
+                message = decode(frame)
+                if isinstance(message, Message):
+                    yield Send(peer.node_id or _UNKNOWN_NODE_ID, message)
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
+        """Yield the log records that a disk job writes to segment files."""
         for step in job.steps:
             if isinstance(step, disk_ops.WriteAt):
                 if step.file != self._log_file[0]:
-                    number = segment_number(step.file)
-                    if number is None:
+                    segment = segment_number(step.file)
+                    if segment is None:
                         continue
-                    self._log_file = step.file, SegmentReader(number, read_record)
+                    self._log_file = step.file, SegmentReader(segment, read_record)
                 self._log_file[1].resume()
                 for frame in self._log_file[1].feed(step.data):
                     yield frame.record
 
     def _on_write_issued(self, write: Write) -> None:
-        if self._cluster.journal.is_traced:  # an event is noted when it is over
+        """Report a log write to the checkers, and apply it to the image of the in-memory log."""
+        if self._cluster.journal.is_traced:  # the current event is only counted when it ends
             self._cluster.journal.on_entries_written(
                 write.entries, self._cluster.journal.events + 1
             )
@@ -226,20 +239,21 @@ class ServerIncarnation:
 
     def _on_write_durable(self, write: Write) -> None:
         if not self.has_started:
-            # A boot syncs what it finds: the last word of an earlier life, before this one begins.
+            # At startup the server syncs its files, making the previous incarnation's writes
+            # durable.
             self.node_id = self._disk.node_id or _UNKNOWN_NODE_ID
         self._checkers.on_write_durable(self, write)
         self._new_snapshot = write.snapshot or self._new_snapshot
 
     def _check_applied(self) -> None:
+        """Check the entries applied since the last turn, and any snapshot restored before them."""
         entries, self._applied = self._applied, []
-        mark = self.durable_state.snapshot
-        if entries[0].id.index != self._applied_until + 1 and mark is not None:
-            # The state machine did not come here by applying: a snapshot was restored.
-            # Another one may have been named since then.
-            index = min(mark.last_included.index, entries[0].id.index - 1)
-            is_it = index == mark.last_included.index
-            content = self.durable_state.snapshot_content(mark) if is_it else None
+        snapshot = self.durable_state.snapshot
+        if entries[0].id.index != self._applied_until + 1 and snapshot is not None:
+            # The gap means that a snapshot was restored. A newer one may have been recorded since.
+            index = min(snapshot.last_included.index, entries[0].id.index - 1)
+            is_latest_snapshot = index == snapshot.last_included.index
+            content = self.durable_state.snapshot_content(snapshot) if is_latest_snapshot else None
             self._checkers.safety.on_restored(self, index, content)
         self._checkers.safety.on_applied(self, entries)
         self._applied_until = entries[-1].id.index
@@ -255,16 +269,17 @@ class ServerIncarnation:
                 self._cluster.command_level_checker.on_applied(entries)
 
     def _check_members(self) -> None:
+        """Check that there is one cluster, and that a wiped node's old member has been removed."""
         self._committed = self.status.committed_configuration
-        consensus, cluster = self.server.status.cluster_view, self._cluster
-        assert consensus is not None, "it takes part"
+        cluster_view, cluster = self.server.status.cluster_view, self._cluster
+        assert cluster_view is not None, "it takes part"
         if cluster.cluster_id is None:
-            cluster.cluster_id = consensus.identity.cluster_id
-        elif not cluster.has_shard(consensus.identity.cluster_id):
+            cluster.cluster_id = cluster_view.identity.cluster_id
+        elif not cluster.has_shard(cluster_view.identity.cluster_id):
             raise node_violation(ONE_CLUSTER, self, f"is in another one, of {self._committed}")
-        ours = self._committed.member(self.node_id)
-        if ours is not None and self._replaces is not None:
+        own_member = self._committed.member(self.node_id)
+        if own_member is not None and self._replaces is not None:
             if self._committed.member(self._replaces) is not None:
-                what = f"is a member beside {self._replaces}, whose name it bears"
-                raise node_violation(WIPED_NODE_REJECTED, self, what)
+                message = f"is a member beside {self._replaces}, whose name it bears"
+                raise node_violation(WIPED_NODE_REJECTED, self, message)
             self._replaces = None

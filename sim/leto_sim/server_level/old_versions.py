@@ -1,6 +1,7 @@
-"""A node of an earlier release: it says so in its handshake, until it is upgraded.
+"""Simulation of a node from an earlier release, which advertises an old command level.
 
-Nothing may enter the log that a member does not know: it would skip it, and hold other data.
+The log must not get a command that some member does not know: that member would skip it, and its
+data would diverge.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +25,7 @@ COMMANDS_KNOWN_TO_ALL: Final = "the log holds only commands that every member kn
 
 
 def rewrite_hello_level(level: int, data: bytes) -> bytes:
-    """What a node sends to another; if it introduces itself, with that command level."""
+    """Return outgoing peer data with the command level of a leading `Hello` set to `level`."""
     hello = next(map(decode, FrameReader().feed(data)), None)
     if not isinstance(hello, Hello):
         return data
@@ -33,38 +34,47 @@ def rewrite_hello_level(level: int, data: bytes) -> bytes:
 
 @attrs.define(eq=False)
 class CommandLevelChecker:
+    """A checker that the log has only commands that every member knows."""
+
     _machines: Sequence["ServerMachine"]
     _committed: Callable[[], Configuration | None]
-    _checked_index: int = 0  # an index
-    _is_log_unused: bool = True  # the log holds no client's command yet
+    _checked_index: int = 0  # the last log index that was checked
+    _is_log_unused: bool = True  # the log has no client command yet
     _allows_newest_level: bool = False
 
     def on_applied(self, entries: Sequence[Entry]) -> None:
-        """A node has applied these; each is judged when the first one has."""
+        """Check the command level of each entry when the first node applies it."""
         members = self._committed()
         for entry in entries:
             if entry.id.index <= self._checked_index or members is None:
                 continue
             self._checked_index = entry.id.index
-            old = [one for one in self._machines if one.node_id and members.member(one.node_id)]
-            least = min(old, key=lambda machine: machine.command_level, default=None)
-            if least is None or not isinstance(entry.payload, Command):
+            member_machines = [
+                candidate
+                for candidate in self._machines
+                if candidate.node_id and members.member(candidate.node_id)
+            ]
+            oldest = min(member_machines, key=lambda machine: machine.command_level, default=None)
+            if oldest is None or not isinstance(entry.payload, Command):
                 continue
             for request in client_requests_in(entry.payload.data):
-                is_level = request[0] == DATABASE and request[2] == LEVEL
+                sets_level = request[0] == DATABASE and request[2] == LEVEL
                 needed = (
                     int(request[3])
-                    if is_level
+                    if sets_level
                     else required_command_level(unwrap_envelope(request))
                 )
-                # It is old only in what it says: as a leader it lets in what it knows itself.
-                self._allows_newest_level |= is_level and least.is_leader
-                # A cluster that has done nothing yet begins with the newest, whoever joins.
+                # The old node only pretends: as the leader it admits every command that it really
+                # knows.
+                self._allows_newest_level |= sets_level and oldest.is_leader
+                # An unused cluster starts at the newest level, regardless of which nodes join.
                 self._allows_newest_level |= (
-                    is_level and self._is_log_unused and needed == COMMAND_LEVEL
+                    sets_level and self._is_log_unused and needed == COMMAND_LEVEL
                 )
                 self._is_log_unused &= isinstance(command_for(unwrap_envelope(request)), ErrorReply)
-                if needed > least.command_level and not self._allows_newest_level:
-                    what = f"{b' '.join(request[:4])!r} at {entry.id} needs command level {needed}"
-                    what += f"; {least.name} knows {least.command_level}"
-                    raise PropertyViolated(COMMANDS_KNOWN_TO_ALL, what)
+                if needed > oldest.command_level and not self._allows_newest_level:
+                    message = (
+                        f"{b' '.join(request[:4])!r} at {entry.id} needs command level {needed}"
+                    )
+                    message += f"; {oldest.name} knows {oldest.command_level}"
+                    raise PropertyViolated(COMMANDS_KNOWN_TO_ALL, message)

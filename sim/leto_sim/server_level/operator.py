@@ -1,10 +1,11 @@
-"""The operator of whole servers: it does what their documentation says, by their own commands.
+"""The operator of complete servers, which follows the manual and uses only their commands.
 
-A server that has ended its process is started again. A machine whose disk is lost comes back
-empty under its old name, must be refused, and is admitted once LEAVE has removed the old member.
-A lost quorum is recovered from as in docs/how-to/operate.md: every survivor is asked for `INFO
-raft`, one is told `RAFT RECOVER LOST` with the names of the others (`leto_sim.nemesis.operator`
-decides which), and when the cluster goes on the lost machines come back empty, and join.
+A server that exits is restarted. A machine that has lost its disk returns empty under its old name;
+it must be rejected until LEAVE has removed the old member.
+
+Recovery from a lost quorum follows docs/how-to/operate.md. The operator reads `INFO raft` from
+every survivor, and sends `RAFT RECOVER LOST` to the one that `leto_sim.nemesis.operator` chooses.
+Once the cluster works again, the lost machines rejoin with empty disks.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -32,11 +33,11 @@ from leto_sim.world.time import MS
 
 NO_UNEXPECTED_EXIT: Final = "a server stops only for a reason"
 RECOVERY_REMOVES_LOST: Final = "a recovery that is answered with OK has removed the lost members"
-RESTART_US: Final = 300 * MS  # on average
+RESTART_US: Final = 300 * MS  # the mean delay before a restart
 _ROUND_US: Final = 100 * MS
 _DOWNTIME_MAX_US: Final = 5_000 * MS
-_REMOVAL_GRACE_US: Final = 1_000 * MS  # a server that was removed, if it has not ended by then
-_NEW_ADDRESS_SHARE: Final = 0.5  # of the machines whose disk is lost
+_REMOVAL_GRACE_US: Final = 1_000 * MS  # time for a removed server to exit by itself
+_NEW_ADDRESS_SHARE: Final = 0.5  # probability that a wiped machine also gets a new port
 REMOVED_MESSAGE: Final = "move its data directory away"
 _TOO_OLD_MESSAGE: Final = "upgrade it first"
 _NAME_TAKEN_MESSAGE: Final = "belongs to a member with other data"
@@ -46,23 +47,25 @@ _BEHAVIOUR: Final = ClientBehaviour(think_us=50 * MS, retry_us=100 * MS)
 
 @attrs.define(eq=False)
 class _PendingRemoval:
+    """A machine whose node is being removed from the cluster."""
+
     machine: ServerMachine
-    disconnect: Callable[[], None] = lambda: None  # ends the asking for it to leave
+    disconnect: Callable[[], None] = lambda: None  # cancels the LEAVE request
 
 
 class ServerOperator(Operator[ServerMachine]):
+    """An operator that administers the cluster by sending commands from simulated clients."""
+
     def __init__(self, cluster: ServerCluster) -> None:
         super().__init__(cluster, round_us=_ROUND_US)
-        self.on_forced: Callable[[Index], None] = lambda _: None  # told the last agreed entry
+        self.on_forced: Callable[[Index], None] = lambda _: None  # gets the last kept index
         self._cluster = cluster
         self._rng = stream(cluster.scenario.seed, "operator")
-        self._removal: _PendingRemoval | None = None  # one at a time
-        self._pending_moves = (
-            0  # of how many servers the others are still to be told where they are
-        )
+        self._removal: _PendingRemoval | None = None  # at most one at a time
+        self._pending_moves = 0  # address changes that the cluster has not acknowledged yet
         self._request_count = 0
-        self._survivors: dict[str, Survivor] = {}  # that have answered
-        # How to hang up on servers that are asked how they stand, or told to go on, by name.
+        self._survivors: dict[str, Survivor] = {}  # those that have responded to the poll
+        # For each node with a pending INFO or RAFT RECOVER request, the function that cancels it.
         self._recovery_requests: dict[str, Callable[[], None]] = {}
         cluster.on_stop = self._on_stop
 
@@ -76,7 +79,7 @@ class ServerOperator(Operator[ServerMachine]):
 
     @property
     def is_recovering(self) -> bool:
-        """Also while a machine that was given up is not back."""
+        """True during a forced recovery, and until all destroyed machines have been replaced."""
         is_gone = any(machine.is_gone for machine in self._cluster.machines)
         return self.has_lost_quorum or is_gone or bool(self._recovery_requests)
 
@@ -86,18 +89,18 @@ class ServerOperator(Operator[ServerMachine]):
         return None if leader is None or not self.is_idle else leader.status.configuration
 
     def machine_state(self, machine: ServerMachine) -> MachineState:
-        process, life = machine.process, machine.incarnation
-        own = None if life is None else life.user_machine
+        process, incarnation = machine.process, machine.incarnation
+        user_machine = None if incarnation is None else incarnation.user_machine
         return MachineState(
             name=machine.name,
             node_id=machine.node_id,
             durable_state=machine.disk.durable_state,
-            node=life if life is not None and life.has_started else None,
+            node=incarnation if incarnation is not None and incarnation.has_started else None,
             is_up=process is not None,
             is_paused=process is not None and process.processor.is_paused,
             is_damaged=machine.is_damaged,
             incarnation_count=machine.incarnation_count,
-            machine=None if own is None else own.machine,
+            machine=None if user_machine is None else user_machine.machine,
         )
 
     def machine_states(self) -> Sequence[MachineState]:
@@ -106,66 +109,71 @@ class ServerOperator(Operator[ServerMachine]):
         ]
 
     def may_lose(self, machine: ServerMachine) -> bool:
-        """One at a time."""
+        """Return whether this disk may be lost. Only one disk may be damaged at a time."""
         others = [other for other in self._cluster.machines if other is not machine]
         return super().may_lose(machine) and not any(other.is_damaged for other in others)
 
-    # --- commands -------------------------------------------------------------------------
+    # --- Commands ---
 
     def send_command(
         self,
         addresses: Sequence[str],
-        words: Sequence[bytes],
-        is_settled: Callable[[Reply], bool],
-        transform: Callable[[Reply], None],
-        manners: ClientBehaviour = _BEHAVIOUR,
+        args: Sequence[bytes],
+        is_final: Callable[[Reply], bool],
+        on_final_reply: Callable[[Reply], None],
+        behaviour: ClientBehaviour = _BEHAVIOUR,
     ) -> Callable[[], None]:
-        """Asks until there is an answer that settles it; what it returns hangs up before."""
+        """Send a command from a new client, and repeat it until `is_final` accepts the reply.
+
+        That reply is passed to `on_final_reply`. Return a function that cancels the command by
+        disconnecting the client.
+        """
         self._request_count += 1
-        name, open_questions = f"operator{self._request_count}", [tuple(words)]
+        name, unsent = f"operator{self._request_count}", [tuple(args)]
 
-        def next_errands() -> Sequence[ClientRequest]:
-            return [ClientRequest(open_questions.pop(), heard)] if open_questions else ()
+        def next_requests() -> Sequence[ClientRequest]:
+            return [ClientRequest(unsent.pop(), on_reply)] if unsent else ()
 
-        def heard(reply: Reply) -> None:
-            if is_settled(reply):
+        def on_reply(reply: Reply) -> None:
+            if is_final(reply):
                 disconnect()
-                transform(reply)
+                on_final_reply(reply)
             else:
-                open_questions.append(tuple(words))
+                unsent.append(tuple(args))
 
         def disconnect() -> None:
             if name in self._cluster.clients:
                 self._cluster.scheduler.after(0, self._cluster.clients.pop(name).kill)
 
-        self._cluster.run_client(name, addresses, next_errands, manners)
+        self._cluster.run_client(name, addresses, next_requests, behaviour)
         return disconnect
 
     def move_server(self, machine: ServerMachine) -> bool:
-        """Has the server JOIN where it is to be found from now on; false if that cannot be now."""
+        """Give a server a new peer port and announce it with JOIN; return False if not idle."""
         if not self.is_idle:
             return False
 
-        def told(_: Reply) -> None:
+        def on_reply(_: Reply) -> None:
             self._pending_moves -= 1
 
         self._cluster.change_peer_port(machine)
         self._pending_moves += 1
-        words = (b"JOIN", machine.peer_address.encode(), machine.name.encode())
-        self.send_command(self._cluster.addresses, words, has_moved, told)
+        args = (b"JOIN", machine.peer_address.encode(), machine.name.encode())
+        self.send_command(self._cluster.addresses, args, has_moved, on_reply)
         return True
 
-    # --- nodes that leave -----------------------------------------------------------------
+    # --- Removing and replacing nodes ---
 
     def damage_disk(self, machine: ServerMachine, damage: DiskDamage) -> bool:
-        """Damages something that the disk had synced; false if that cannot be borne."""
+        """Try to corrupt synced data on the machine's disk; return False if that is unsafe."""
         if not self.may_lose(machine):
             return False
-        if wound := inject_damage(damage, machine, self._rng):
-            self._cluster.log_event(f"{machine.name}: {wound}: {damage.value}")
+        if injected := inject_damage(damage, machine, self._rng):
+            self._cluster.log_event(f"{machine.name}: {injected}: {damage.value}")
         return True
 
     def replace_node(self, machine: ServerMachine) -> None:
+        """Remove a node if that is safe, then wipe its machine and let it join as a new node."""
         if self.may_lose(machine):
             self._request_leave(machine, self._wipe_and_restart, _REMOVAL_GRACE_US)
 
@@ -178,48 +186,53 @@ class ServerOperator(Operator[ServerMachine]):
         self._request_leave(machine, self._on_removed, _REMOVAL_GRACE_US)
 
     def _on_removed(self, machine: ServerMachine) -> None:
-        """Switches it off; or leaves it alone, to see whether it learns that it was removed."""
+        """Switch a removed node off, or leave it running to check that it stops by itself."""
         if self._cluster.scenario.workload.anything and machine.process is not None:
             self._cluster.mark_removed(machine)
         else:
             self._cluster.retire(machine)
 
     def _replace_disk(self, machine: ServerMachine, *, at_once: bool) -> None:
-        del at_once  # servers know no other way than one after the other
+        """Wipe and restart a machine. Its old member is removed after its join is rejected."""
+        del at_once  # servers can only remove and add in separate steps
         self._removal = _PendingRemoval(machine)
         machine.awaits_old_member_removal = True
         if self._rng.random() < _NEW_ADDRESS_SHARE:
-            self._cluster.change_peer_port(
-                machine
-            )  # a stranger at another address is one all the same
+            self._cluster.change_peer_port(machine)  # it must be rejected at a new address too
         self._wipe_and_restart(machine)
 
     def _request_leave(
-        self, machine: ServerMachine, then: Callable[[ServerMachine], None], after_us: Micros = 0
+        self,
+        machine: ServerMachine,
+        on_removed: Callable[[ServerMachine], None],
+        after_us: Micros = 0,
     ) -> None:
-        """LEAVE removes the old member; its server runs on so long, and should end by itself."""
-        leaving = self._removal = _PendingRemoval(machine)
+        """Remove the machine's member with LEAVE, and call `on_removed` `after_us` later.
 
-        def go_on() -> None:
-            if self._removal is leaving:  # it was not given up meanwhile
+        The delay gives the removed server time to exit by itself.
+        """
+        removal = self._removal = _PendingRemoval(machine)
+
+        def finish() -> None:
+            if self._removal is removal:  # otherwise the removal was cancelled
                 self._removal = None
-                then(machine)
+                on_removed(machine)
 
-        def left(_: Reply) -> None:
-            if self._removal is leaving:
+        def on_reply(_: Reply) -> None:
+            if self._removal is removal:
                 self._cluster.log_event(f"{machine.name} has left")
                 if after_us:
-                    self._cluster.scheduler.after(after_us, go_on)
+                    self._cluster.scheduler.after(after_us, finish)
                 else:
-                    go_on()
+                    finish()
 
         addresses = [
-            each.client_address
-            for each in self._cluster.machines
-            if not each.awaits_old_member_removal
+            other.client_address
+            for other in self._cluster.machines
+            if not other.awaits_old_member_removal
         ]
-        leaving.disconnect = self.send_command(
-            addresses, (b"LEAVE", machine.name.encode()), has_left, left
+        removal.disconnect = self.send_command(
+            addresses, (b"LEAVE", machine.name.encode()), has_left, on_reply
         )
 
     def _wipe_and_restart(self, machine: ServerMachine) -> None:
@@ -228,6 +241,7 @@ class ServerOperator(Operator[ServerMachine]):
         self._cluster.start(machine)
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
+        """Replace or restart a server that has exited, or report that the exit was unexpected."""
         self._cluster.log_event(f"{machine.name} exits {stop.exit_code}: {stop.message}")
         was_removed = machine in self._cluster.removed
         is_leaving = was_removed or (self._removal is not None and self._removal.machine is machine)
@@ -238,16 +252,16 @@ class ServerOperator(Operator[ServerMachine]):
             and machine.lost_id
             and _NAME_TAKEN_MESSAGE in stop.message
         ):
-            # The empty machine has joined automatically, just before the operator wiped it again.
+            # The empty machine joined automatically just before the operator wiped it again.
             self._request_leave(machine, self._start_replacement)
         elif machine.is_damaged and _DAMAGED_MESSAGE in stop.message:
             if not is_leaving:
                 self._request_leave(machine, self._wipe_and_restart)
         elif not (is_leaving and REMOVED_MESSAGE in stop.message):
-            is_told_why = machine.command_level < COMMAND_LEVEL and _TOO_OLD_MESSAGE in stop.message
-            if not machine.may_stop and not is_told_why:
-                what = f"{machine.name} exits {stop.exit_code}: {stop.message}"
-                raise PropertyViolated(NO_UNEXPECTED_EXIT, what, node=machine.name)
+            is_too_old = machine.command_level < COMMAND_LEVEL and _TOO_OLD_MESSAGE in stop.message
+            if not machine.may_stop and not is_too_old:
+                message = f"{machine.name} exits {stop.exit_code}: {stop.message}"
+                raise PropertyViolated(NO_UNEXPECTED_EXIT, message, node=machine.name)
             delay_us = int(self._rng.expovariate(1.0) * RESTART_US)
             self._cluster.scheduler.after(delay_us, self._cluster.start, machine)
 
@@ -255,24 +269,28 @@ class ServerOperator(Operator[ServerMachine]):
         machine.awaits_old_member_removal = False
         self._cluster.start(machine)
 
-    # --- a quorum that is lost ------------------------------------------------------------
+    # --- Recovering from a lost quorum ---
 
     def lose_quorum(self, machines: Sequence[ServerMachine], *, best_first: bool = False) -> None:
-        """Not with a user's machine: it could not be said which of its answers are void."""
+        """Destroy a quorum, except with a user's state machine.
+
+        For a user's state machine, the checkers could not determine which results were lost.
+        """
         if not (machines and self._cluster.runs_user_machine):
             super().lose_quorum(machines, best_first=best_first)
 
     def attempt_needless_recovery(self, machine: ServerMachine) -> None:
         others = [other.name for other in self._cluster.machines if other is not machine]
-        is_led = (
+        has_leader = (
             machine.is_active
             and machine.incarnation
             and machine.incarnation.status.leader is not None
         )
-        if is_led and others and self.is_idle and not self._cluster.runs_user_machine:
+        if has_leader and others and self.is_idle and not self._cluster.runs_user_machine:
             self._request_recovery(machine.name, [self._rng.choice(others)])
 
     def _destroy_node(self, node_id: NodeId) -> None:
+        """Destroy the node's machine, and cancel all pending requests that concern it."""
         for machine in self._cluster.machines:
             if machine.node_id != node_id or machine.is_gone:
                 continue
@@ -280,63 +298,71 @@ class ServerOperator(Operator[ServerMachine]):
             machine.awaits_old_member_removal = False
             self._recovery_requests.pop(machine.name, lambda: None)()
             if self._removal is not None and self._removal.machine is machine:
-                self._removal.disconnect()  # what is asked of its name would befall the next one
+                self._removal.disconnect()  # a late LEAVE would remove its replacement
                 self._removal = None
 
     def _destroy_nodes(self, machines: Collection[MachineState]) -> None:
-        """With one file for all settings, the others are away while empty machines start."""
+        """Destroy nodes. With shared settings, also stop the survivors while empty nodes start."""
         super()._destroy_nodes(machines)
         cluster = self._cluster
         for machine in cluster.machines if machines and cluster.scenario.joins_all else ():
             if not machine.is_gone:
                 cluster.kill(machine)
-                away_us = int(self._rng.random() * _DOWNTIME_MAX_US)
-                cluster.scheduler.after(away_us, cluster.start, machine)
+                down_us = int(self._rng.random() * _DOWNTIME_MAX_US)
+                cluster.scheduler.after(down_us, cluster.start, machine)
 
     def _poll_survivors(self) -> None:
+        """Request `INFO raft` from every survivor, unless earlier requests are still pending."""
         if not self._recovery_requests:
             self._survivors = {}
-            for machine in [one for one in self._cluster.machines if not one.is_gone]:
+            for machine in [other for other in self._cluster.machines if not other.is_gone]:
                 name, address = machine.name, [machine.client_address]
-                heard = partial(self._on_survivor_info, name)
+                on_reply = partial(self._on_survivor_info, name)
                 self._recovery_requests[name] = self.send_command(
-                    address, (b"INFO", b"raft"), is_acknowledged, heard
+                    address, (b"INFO", b"raft"), is_acknowledged, on_reply
                 )
 
     def _on_survivor_info(self, name: str, reply: Reply) -> None:
+        """Store one survivor's status, and start the recovery once all have responded."""
         del self._recovery_requests[name]
         self._survivors[name] = parse_survivor_info(name, reply)
         if not self._recovery_requests:
-            left = [one.name for one in self._cluster.machines if not one.is_gone]
-            self._start_recovery([one for name, one in self._survivors.items() if name in left])
+            remaining_names = [
+                survivor.name for survivor in self._cluster.machines if not survivor.is_gone
+            ]
+            self._start_recovery(
+                [survivor for name, survivor in self._survivors.items() if name in remaining_names]
+            )
 
     def _request_recovery(self, name: str, lost: Sequence[str]) -> None:
-        machine = next(one for one in self._cluster.machines if one.name == name)
-        node_id, forcings = machine.node_id, self._cluster.checker_set.forced_recoveries
+        """Send `RAFT RECOVER LOST` to the named node, and check that an OK has removed `lost`."""
+        machine = next(other for other in self._cluster.machines if other.name == name)
+        node_id, forced_recoveries = machine.node_id, self._cluster.checker_set.forced_recoveries
         if node_id is None or not lost:
             return
         self._request_count += 1
-        order = ConfigurationForced(RequestId(self._request_count), ())
-        forcings.add_request(node_id, order)
+        event = ConfigurationForced(RequestId(self._request_count), ())
+        forced_recoveries.add_request(node_id, event)
 
-        def heard(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             self._recovery_requests.pop(name, None)
             if request_outcome_of(reply) is not RequestOutcome.UNKNOWN:
-                forcings.remove_request(node_id, order.request_id)
-            said = reply.message if isinstance(reply, ErrorReply) else str(reply)
-            self._cluster.log_event(f"{name}, without {', '.join(lost)}: {said}")
+                forced_recoveries.remove_request(node_id, event.request_id)
+            reply_text = reply.message if isinstance(reply, ErrorReply) else str(reply)
+            self._cluster.log_event(f"{name}, without {', '.join(lost)}: {reply_text}")
             if reply == OK and all(
-                any(map(one.configuration.named, lost)) for one in forcings.recoveries
+                any(map(recovery.configuration.named, lost))
+                for recovery in forced_recoveries.recoveries
             ):
                 raise PropertyViolated(
                     RECOVERY_REMOVES_LOST, f"no node goes on without {', '.join(lost)}"
                 )
-            if "a quorum seems to be alive" in said:
+            if "a quorum seems to be alive" in reply_text:
                 self._cluster.checker_set.coverage.record(CoveragePoint.FORCING_REFUSED)
 
-        words = (b"RAFT", b"RECOVER", b"LOST", *(each.encode() for each in lost))
+        args = (b"RAFT", b"RECOVER", b"LOST", *(lost_name.encode() for lost_name in lost))
         self._recovery_requests[name] = self.send_command(
-            [machine.client_address], words, lambda _: True, heard
+            [machine.client_address], args, lambda _: True, on_reply
         )
 
     def _on_forced(self, forced: Configuration) -> None:
@@ -344,20 +370,23 @@ class ServerOperator(Operator[ServerMachine]):
         self.on_forced(self._cluster.checker_set.forced_recoveries.recoveries[-1].last_kept_index)
 
     def _restore_cluster_size(self) -> None:
+        """Remove each destroyed machine's old member, and restart it with an empty disk."""
         leader = self._cluster.leader
         assert leader is not None, "the cluster goes on"
         address = self._cluster.machine_of(leader).client_address
-        left = [one.client_address for one in self._cluster.machines if not one.is_gone]
+        live_addresses = [
+            other.client_address for other in self._cluster.machines if not other.is_gone
+        ]
         for machine in [machine for machine in self._cluster.machines if machine.is_gone]:
             if machine.node_id in {
                 member.node_id for member in leader.status.configuration.members
             }:
-                machine.is_gone = False  # it has joined with an empty disk
+                machine.is_gone = False  # it has already rejoined with an empty disk
                 continue
             self._cluster.cut_power(machine)
-            # It is still a member where nothing was forced: others have become voters.
-            come_back = partial(self._replace_if_destroyed, machine, address)
-            self.send_command(left, (b"LEAVE", machine.name.encode()), has_left, come_back)
+            # It is still a member if the cluster recovered by promoting others, without force.
+            replace = partial(self._replace_if_destroyed, machine, address)
+            self.send_command(live_addresses, (b"LEAVE", machine.name.encode()), has_left, replace)
 
     def _replace_if_destroyed(self, machine: ServerMachine, address: str, _: Reply) -> None:
         if machine.is_gone:
@@ -374,11 +403,12 @@ def parse_survivor_info(name: str, reply: Reply) -> Survivor:
 
 
 def has_left(reply: Reply) -> bool:
+    """Return whether a reply to LEAVE shows that the node is no longer a member."""
     return not isinstance(reply, ErrorReply) or "no such member" in reply.message
 
 
 def has_moved(reply: Reply) -> bool:
-    """Whether the member is found where it is; or its disk is lost, and another node is there."""
+    """Return whether a reply to JOIN is final: OK, or the node was wiped and must leave first."""
     return reply == OK or (isinstance(reply, ErrorReply) and "first" in reply.message)
 
 

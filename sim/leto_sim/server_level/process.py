@@ -1,4 +1,4 @@
-"""A simulated process: a sans-IO program (a server, a client), its clock, sockets and disk."""
+"""A simulated process: a sans-IO server or client with its clock, sockets and disk."""
 
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from leto_sim.server_level.disk import DiskQueue
 
 MILLION: Final = 1_000_000
-TIMER_LATENESS_US: Final = 20  # no timer fires sooner; so what asks for "now" lets time pass
+TIMER_LATENESS_US: Final = 20  # the minimum timer delay, so that immediate timers advance time
 FIRST_UNIX_MS: Final = 1_700_000_000_000
 
 
 class FactHandler(Protocol):
-    """What runs in a process: facts in, orders out. `deadline` is by its own clock."""
+    """A sans-IO program, which takes facts and returns orders. `deadline` is by its own clock."""
 
     @property
     def deadline(self) -> Micros | None: ...
@@ -34,7 +34,7 @@ HandleAll: TypeAlias = Callable[[Sequence[world.Fact], Micros, int], Sequence[wo
 
 
 class ProcessObserver(Protocol):
-    """It is told of each fact and order beforehand, and when all orders are performed."""
+    """An observer that is called before each fact and order, and at the end of each turn."""
 
     def on_fact(self, process: "Process", fact: world.Fact) -> None: ...
 
@@ -47,21 +47,24 @@ class ProcessObserver(Protocol):
 
 @attrs.define(kw_only=True)
 class HostClock:
-    """A machine's clocks: one that only runs, at its own rate, and one that jumps."""
+    """A machine's monotonic clock, which may drift, and its wall clock, which may jump."""
 
-    zero: Micros = 0  # what the monotonic clock showed when the world began, at this rate
+    zero: Micros = 0  # the monotonic reading at simulated time 0, at the current rate
     drift_ppm: int = 0
-    unix_offset_ms: int = 0  # written by the faults
+    unix_offset_ms: int = 0  # changed by faults
 
     def now(self, time_us: Micros) -> Micros:
+        """Return the monotonic clock's reading at the simulated time `time_us`."""
         return self.zero + time_us + time_us * self.drift_ppm // MILLION
 
     def set_drift(self, drift_ppm: int, time_us: Micros) -> None:
-        shown = self.now(time_us)
+        """Change the monotonic clock's rate at `time_us`, without making it jump."""
+        reading = self.now(time_us)
         self.drift_ppm = drift_ppm
-        self.zero += shown - self.now(time_us)
+        self.zero += reading - self.now(time_us)
 
     def world_time_of(self, now: Micros) -> Micros:
+        """Return the first simulated time at which the monotonic clock reads `now`."""
         return max(0, -((self.zero - now) * MILLION // (MILLION + self.drift_ppm)))
 
     def unix_ms(self, time_us: Micros) -> int:
@@ -70,6 +73,8 @@ class HostClock:
 
 @attrs.define(eq=False)
 class Process:
+    """The driver of a sans-IO program, which delivers its facts and performs its orders."""
+
     name: str
     host: str
     program: FactHandler
@@ -81,24 +86,24 @@ class Process:
     sockets: Sockets = attrs.field(init=False)
     processor: Processor[world.Fact] = attrs.field(init=False)
     disk_queue: "DiskQueue | None" = None
-    handle_all: HandleAll | None = None  # of a program that takes in all facts of a round at once
-    round_us: Micros = 0  # how long one lasts; 0: each fact comes alone
+    handle_all: HandleAll | None = None  # set if the program can handle a batch of facts
+    round_us: Micros = 0  # how long facts are batched; 0: no batching
     rewrite_output: Callable[[bytes], bytes] = lambda data: (
         data
-    )  # what it transmits, perhaps changed
-    work_us: Micros = 0  # that this turn has made, and nobody has waited for yet
+    )  # may alter the data that the process transmits
+    work_us: Micros = 0  # CPU time used in this turn and not yet charged
     has_ended: bool = False
     exit_callbacks: list[Callable[[], object]] = attrs.field(factory=list[Callable[[], object]])
-    _round_facts: list[world.Fact] = attrs.field(factory=list[world.Fact])  # that is under way
-    _timer_at: Micros | None = None  # when the next tick is due, in the world's time
-    _armed_for: Micros | None = None  # the same by the machine's clock
+    _round_facts: list[world.Fact] = attrs.field(factory=list[world.Fact])  # the current batch
+    _timer_at: Micros | None = None  # when the timer fires, in simulated time
+    _armed_for: Micros | None = None  # the timer's deadline by the machine's clock
     _order_handlers: Mapping[type[world.Order], Callable[..., None]] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         network = self._network
         self.sockets = sockets = Sockets(self.host, self.deliver)
         self.processor = Processor(self._scheduler, self._handle_or_batch)
-        # A table, since it takes a fourth of a match's time; but for `Stop`, the last one.
+        # A dictionary lookup is four times as fast as `match`. `_handle` deals with `Stop` itself.
         self._order_handlers = {
             world.Transmit: lambda order: network.transmit(
                 sockets, order.connection, self.rewrite_output(order.data)
@@ -108,14 +113,15 @@ class Process:
             world.PauseReading: lambda order: network.pause(sockets, order.connection),
             world.ResumeReading: lambda order: network.resume(sockets, order.connection),
             world.Close: lambda order: network.close(sockets, order.connection, abort=order.abort),
-            world.KeepAlive: lambda _: None,  # a simulated client that vanishes breaks its stream
-            world.LogLine: lambda _: None,  # it is in the trace
+            world.KeepAlive: lambda _: None,  # not needed: a vanished client breaks its stream
+            world.LogLine: lambda _: None,  # the observer has already traced it
         }
 
     def start(self, files: tuple[world.FileFound, ...] = ()) -> None:
         self.deliver(world.Started(files))
 
     def deliver(self, fact: world.Fact) -> None:
+        """Pass a fact to the program, or queue it if the process is paused or busy."""
         if self.has_ended:
             return
         if self.processor.is_deferring:
@@ -155,8 +161,8 @@ class Process:
         self.processor.end()
         if self.disk_queue is not None:
             self.disk_queue.interrupt()
-        for told in self.exit_callbacks:
-            told()
+        for callback in self.exit_callbacks:
+            callback()
 
     def _handle_or_batch(self, fact: world.Fact) -> None:
         if not self.round_us:
@@ -167,6 +173,7 @@ class Process:
         self._round_facts.append(fact)
 
     def _end_round(self) -> None:
+        """Handle the batched facts, or requeue them if the process is paused or busy."""
         facts, self._round_facts = self._round_facts, []
         if self.processor.is_paused or self.processor.is_occupied:
             self.processor.waiting.extendleft(reversed(facts))
@@ -174,16 +181,17 @@ class Process:
             self._handle(facts)
 
     def _handle(self, facts: Sequence[world.Fact]) -> None:
+        """Run one turn: pass facts to the program, and perform the orders that it returns."""
         for fact in facts:
             self._observer.on_fact(self, fact)
-        performers = self._order_handlers
+        handlers = self._order_handlers
         for order in self._call_program(facts):
             self._observer.on_order(self, order)
             if type(order) is world.Stop:
                 self.kill()
                 self._observer.on_stop(self, order)
                 return
-            performers[type(order)](order)
+            handlers[type(order)](order)
         if self.work_us:
             self.processor.occupy_for(self.work_us)
             self.work_us = 0
@@ -191,6 +199,7 @@ class Process:
         self._observer.after_turn(self)
 
     def _call_program(self, facts: Sequence[world.Fact]) -> Sequence[world.Order]:
+        """Return the program's orders for `facts`; turn an unexpected error into a violation."""
         clock, time = self.clock, self._scheduler.now
         now, unix_ms = clock.now(time), clock.unix_ms(time)
         try:
@@ -201,7 +210,7 @@ class Process:
         except OutcomesDiffer as difference:
             return [world.Stop(1, str(difference))]
         except PropertyViolated:
-            raise  # by a simulated client, or a user's machine
+            raise  # raised by a simulated client or a user's state machine
         except Exception as bug:
             raise PropertyViolated(
                 "the program keeps its own invariants",
@@ -214,17 +223,19 @@ class Process:
         self.disk_queue.submit(job)
 
     def _set_timer(self) -> None:
+        """Schedule the timer for the program's deadline, unless it is set to fire by then."""
         deadline = self.program.deadline
         if deadline is None or (self._armed_for is not None and deadline >= self._armed_for):
-            return  # a timer that fires too early is set again
-        due = max(self.clock.world_time_of(deadline), self._scheduler.now + TIMER_LATENESS_US)
-        if self._timer_at is None or due < self._timer_at:
-            self._timer_at, self._armed_for = due, deadline
-            self._scheduler.at(due, self._tick, due)
+            return  # a timer that fires too early re-arms itself
+        fires_at = max(self.clock.world_time_of(deadline), self._scheduler.now + TIMER_LATENESS_US)
+        if self._timer_at is None or fires_at < self._timer_at:
+            self._timer_at, self._armed_for = fires_at, deadline
+            self._scheduler.at(fires_at, self._tick, fires_at)
 
-    def _tick(self, due: Micros) -> None:
-        if due != self._timer_at or self.has_ended:
-            return  # an earlier one took its place
+    def _tick(self, fires_at: Micros) -> None:
+        """Deliver `ClockTicked` if the program's deadline has passed, and otherwise re-arm."""
+        if fires_at != self._timer_at or self.has_ended:
+            return  # superseded by an earlier timer
         self._timer_at = self._armed_for = None
         deadline = self.program.deadline
         if self.processor.is_paused or (

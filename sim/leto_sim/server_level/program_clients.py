@@ -1,7 +1,7 @@
-"""Clients of a user's machine: the programs in whose processes the servers run.
+"""Clients of a user's state machine: programs that have a server embedded in their process.
 
-A client calls the server in the process of the node that it has chosen (`leto.server.program`):
-what dies with that process is never answered.
+A client calls the server of its chosen node directly (`leto.server.program`). If that process dies,
+its requests are never answered.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,106 +29,124 @@ ONE_ANSWER: Final = "exactly one answer to each request of a program"
 
 
 class ProgramClientPool:
+    """The state that all program clients share: their history and their pending requests."""
+
     def __init__(
-        self, cluster: ServerCluster, parts: SystemUnderTest, habits: ClientProfile
+        self, cluster: ServerCluster, system: SystemUnderTest, profile: ClientProfile
     ) -> None:
         self.history: list[HistoryEntry] = []
         self.cluster = cluster
-        self.workload = parts.workload
-        self.profile = habits
+        self.workload = system.workload
+        self.profile = profile
         is_leased = cluster.scenario.reads is ReadMode.LEASE
         self.policies = [ReadPolicy.INDEX, *([ReadPolicy.LEASE] if is_leased else [])]
         self.has_proposed = False
         self._request_ids = count(1)
-        self._pending: dict[int, Process] = {}  # by number
+        self._pending: dict[int, Process] = {}  # by request ID
 
     @property
     def is_idle(self) -> bool:
+        """True if no running process has an unanswered request."""
         self._pending = {
-            n: process for n, process in self._pending.items() if not process.has_ended
+            request_id: process
+            for request_id, process in self._pending.items()
+            if not process.has_ended
         }
         return not self._pending
 
     def begin_request(self, process: Process) -> int:
-        number = next(self._request_ids)
-        self._pending[number] = process
-        return number
+        request_id = next(self._request_ids)
+        self._pending[request_id] = process
+        return request_id
 
-    def end_request(self, number: int) -> None:
-        if self._pending.pop(number, None) is None:
-            raise PropertyViolated(ONE_ANSWER, f"request {number} is answered twice")
+    def end_request(self, request_id: int) -> None:
+        """Mark a request as answered, and check that this is its first result."""
+        if self._pending.pop(request_id, None) is None:
+            raise PropertyViolated(ONE_ANSWER, f"request {request_id} is answered twice")
 
 
 class ProgramClient(Client[ServerMachine, str]):
-    """One client. A leader is known by its address."""
+    """A client that submits proposals and reads. It identifies the leader by its address."""
 
     def __init__(self, name: str, client_pool: ProgramClientPool) -> None:
-        cluster, habits = client_pool.cluster, client_pool.profile
+        cluster, profile = client_pool.cluster, client_pool.profile
         rng = stream(cluster.scenario.seed, "program", name)
         workload, history = client_pool.workload, client_pool.history
-        super().__init__(name, cluster.scheduler, workload, habits, rng, history)
+        super().__init__(name, cluster.scheduler, workload, profile, rng, history)
         self._pool = client_pool
 
     def _choose_node(self, _requests: Sequence[OpenRequest]) -> ServerMachine | None:
+        """Choose the known leader or a random active node; return None if there is none."""
         machines = [machine for machine in self._pool.cluster.machines if machine.is_active]
-        wanted = [machine for machine in machines if machine.client_address == self._leader]
-        if wanted and self._rng.random() < self._profile.loyalty:
-            return wanted[0]
+        leaders = [machine for machine in machines if machine.client_address == self._leader]
+        if leaders and self._rng.random() < self._profile.loyalty:
+            return leaders[0]
         return self._rng.choice(machines) if machines else None
 
     def _send(self, node: ServerMachine, requests: Sequence[OpenRequest]) -> None:
-        process, life = node.running
-        program, promises = life.server.program, self._pool.cluster.reply_checker
-        for one in requests:
-            number = one.attempt_id = self._pool.begin_request(process)
-            told = partial(self._on_result, one, number, node)
-            if one.is_read:
-                program.read(self._rng.choice(self._pool.policies), told)
+        """Submit each request to the node's embedded server as a read or a proposal."""
+        process, incarnation = node.running
+        program, reply_checker = incarnation.server.program, self._pool.cluster.reply_checker
+        for request in requests:
+            request_id = request.attempt_id = self._pool.begin_request(process)
+            on_result = partial(self._on_result, request, request_id, node)
+            if request.is_read:
+                program.read(self._rng.choice(self._pool.policies), on_result)
                 continue
-            command = self._encode(one, number)
+            command = self._encode(request, request_id)
             self._pool.has_proposed = True
-            promises.on_request(command)
-            program.propose(command, partial(self._on_proposal_result, command, told, life))
-        process.deliver(ClockTicked())  # the program's turn
+            reply_checker.on_request(command)
+            program.propose(
+                command, partial(self._on_proposal_result, command, on_result, incarnation)
+            )
+        process.deliver(ClockTicked())  # give the server a turn to process the requests
 
     def _on_proposal_result(
         self,
         command: bytes,
-        told: Callable[[bytes | NotDone], None],
-        life: ServerIncarnation,
-        answer: bytes | NotDone,
+        on_result: Callable[[bytes | NotDone], None],
+        incarnation: ServerIncarnation,
+        result: bytes | NotDone,
     ) -> None:
-        if life.user_machine is not None and life.user_machine.returns_wrong_results:
-            answer = Unknown("the program around this node is another one")
-        self._pool.cluster.reply_checker.on_outcome(command, outcome_of_result(answer))
-        told(answer)
+        """Report a proposal's outcome to the reply checker, then pass it to `on_result`.
+
+        Results from a node that deliberately computes wrong ones count as unknown.
+        """
+        if incarnation.user_machine is not None and incarnation.user_machine.returns_wrong_results:
+            result = Unknown("the program around this node is another one")
+        self._pool.cluster.reply_checker.on_outcome(command, outcome_of_result(result))
+        on_result(result)
 
     def _on_result(
         self,
-        one: OpenRequest,
-        number: int,
+        request: OpenRequest,
+        request_id: int,
         machine: ServerMachine,
-        answer: bytes | Readable | NotDone,
+        result: bytes | Readable | NotDone,
     ) -> None:
-        self._pool.end_request(number)
-        if one.is_settled or one.attempt_id != number:
-            return  # it lost its patience before
-        now, own = self._scheduler.now, machine.incarnation and machine.incarnation.user_machine
-        match answer:
+        """Complete, retry or abandon a request, according to the result of one attempt."""
+        self._pool.end_request(request_id)
+        if request.is_settled or request.attempt_id != request_id:
+            return  # the client has already timed out or retried
+        now, user_machine = (
+            self._scheduler.now,
+            machine.incarnation and machine.incarnation.user_machine,
+        )
+        match result:
             case bytes():
                 self._leader = machine.client_address
-                self._settle(one, now, answer)
-            case Readable() if own and isinstance(one.request, Query):
-                self._settle(one, now, one.request.answer(own.machine))
-            case Unknown() if not one.is_read:
-                self._give_up(one)
+                self._settle(request, now, result)
+            case Readable() if user_machine and isinstance(request.request, Query):
+                self._settle(request, now, request.request.answer(user_machine.machine))
+            case Unknown() if not request.is_read:
+                self._give_up(request)
             case _:
-                if not one.is_read:
-                    self._leader = answer.leader if isinstance(answer, NotLeader) else None
-                self._retry_later([one])
+                if not request.is_read:
+                    self._leader = result.leader if isinstance(result, NotLeader) else None
+                self._retry_later([request])
 
 
-def outcome_of_result(answer: bytes | NotDone) -> RequestOutcome:
-    if isinstance(answer, bytes):
+def outcome_of_result(result: bytes | NotDone) -> RequestOutcome:
+    if isinstance(result, bytes):
         return RequestOutcome.ACKNOWLEDGED
-    return RequestOutcome.UNKNOWN if isinstance(answer, Unknown) else RequestOutcome.REJECTED
+    return RequestOutcome.UNKNOWN if isinstance(result, Unknown) else RequestOutcome.REJECTED

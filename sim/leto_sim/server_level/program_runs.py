@@ -1,4 +1,4 @@
-"""Runs whose clients are programs: with a user's state machine, or with a replicated object."""
+"""Runs whose clients are programs with embedded servers, for a state machine or an object."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -29,53 +29,53 @@ from leto_sim.workloads import Propose
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
 
-_TRAILING_ENTRIES: Final = 10  # entries behind a snapshot
+_TRAILING_ENTRIES: Final = 10  # entries kept in the log after a snapshot
 
 
 class MachineRun(WorkloadRun, ServerLevelRun):
-    """A run with a user's machine."""
+    """A server-level run that replicates a user's state machine."""
 
     def _start_clients(self) -> None:
-        workload, manners = self._scenario.workload, self._scenario.manners
-        habits = ClientProfile(
+        workload, behaviour = self._scenario.workload, self._scenario.manners
+        profile = ClientProfile(
             clients=workload.clients,
             keys=workload.keys,
             reads=workload.reads,
             burst_max=workload.pipeline_max,
-            thinking_us=manners.think_us,
-            patience_us=manners.patience_us,
+            thinking_us=behaviour.think_us,
+            patience_us=behaviour.patience_us,
         )
-        self.client_pool = ProgramClientPool(self.cluster, self.system, habits)
+        self.client_pool = ProgramClientPool(self.cluster, self.system, profile)
         self.history = self.client_pool.history
         self._clients = [
-            ProgramClient(f"p{number + 1}", self.client_pool) for number in range(habits.clients)
+            ProgramClient(f"p{index + 1}", self.client_pool) for index in range(profile.clients)
         ]
         for client in self._clients:
             client.schedule_next()
 
     def _await_progress(self) -> None:
-        """Something is committed, if clients write anything."""
-        panel, before = self.cluster.checker_set, self.cluster.checker_set.commits
+        """Run until another entry is committed, unless the clients have never proposed one."""
+        checkers, before = self.cluster.checker_set, self.cluster.checker_set.commits
         self.run_until(
-            lambda: panel.commits > before or not self.client_pool.has_proposed,
+            lambda: checkers.commits > before or not self.client_pool.has_proposed,
             "nothing is committed",
         )
 
     def _run_after_healing(self) -> None:
-        """The program of one host comes to other results: that host stops, also if it leads."""
+        """Make one node, preferably the leader, compute wrong results, and check that it stops."""
         machines, rng = self.cluster.machines, stream(self._scenario.seed, "work")
         can_compare = len(machines) >= NODES_TO_OUTVOTE_ONE and self.client_pool.has_proposed
-        # Without a majority that has caught up, a right host would stop.
+        # Without a majority that has caught up, a correct node could be the one to stop.
         if not (can_compare and self.cluster.is_fully_formed and self._await_catch_up()):
             return
         machine = self.nemesis.machine(
             self.nemesis.resolve_victim(LEADER) or rng.choice(self.node_names)
         )
-        life, machine.may_stop = machine.incarnation, True
-        if life is not None and life.user_machine is not None:
-            life.user_machine.returns_wrong_results = True
+        incarnation, machine.may_stop = machine.incarnation, True
+        if incarnation is not None and incarnation.user_machine is not None:
+            incarnation.user_machine.returns_wrong_results = True
             self.run_until(
-                lambda: machine.incarnation is not life,
+                lambda: machine.incarnation is not incarnation,
                 f"{machine.name}, whose results differ, does not stop",
             )
 
@@ -89,36 +89,38 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     def _commands_in(self, data: bytes) -> Sequence[bytes]:
         return commands_in(data)
 
-    # --- requests by hand: calls of the program in whose process the server runs ------------
+    # --- Requests from a user's test, made through a node's embedded server ---
 
     def propose(self, name: str, command: bytes, on_result: Callable[[Answer], None]) -> None:
-        client_pool, promises = self.client_pool, self.cluster.reply_checker
-        process, life = self.nemesis.machine(name).running
-        number = client_pool.begin_request(process)
-        data = self.system.workload.encode(Propose(command), number)
-        promises.on_request(data)
+        """Propose a command at the named node, and pass its result or failure to `on_result`."""
+        client_pool, reply_checker = self.client_pool, self.cluster.reply_checker
+        process, incarnation = self.nemesis.machine(name).running
+        request_id = client_pool.begin_request(process)
+        data = self.system.workload.encode(Propose(command), request_id)
+        reply_checker.on_request(data)
 
-        def told(answer: bytes | NotDone) -> None:
-            client_pool.end_request(number)
-            promises.on_outcome(data, outcome_of_result(answer))
-            on_result(answer if isinstance(answer, bytes) else self._to_exception(answer))
+        def on_done(result: bytes | NotDone) -> None:
+            client_pool.end_request(request_id)
+            reply_checker.on_outcome(data, outcome_of_result(result))
+            on_result(result if isinstance(result, bytes) else self._to_exception(result))
 
         process.exit_callbacks.append(partial(on_result, MaybeApplied(f"{name} ended")))
-        life.server.program.propose(data, told)
-        process.deliver(ClockTicked())  # the program's turn
+        incarnation.server.program.propose(data, on_done)
+        process.deliver(ClockTicked())  # give the server a turn to process the request
 
     def read(self, name: str, on_result: Callable[[StateMachine | NotApplied], None]) -> None:
-        client_pool, (process, life) = self.client_pool, self.nemesis.machine(name).running
-        number = client_pool.begin_request(process)
+        """Read at the named node; pass its state machine, or the failure, to `on_result`."""
+        client_pool, (process, incarnation) = self.client_pool, self.nemesis.machine(name).running
+        request_id = client_pool.begin_request(process)
 
-        def readable(answer: Readable | NotDone) -> None:
-            client_pool.end_request(number)
-            if isinstance(answer, Readable) and life.user_machine is not None:
-                on_result(life.user_machine.machine)
+        def on_done(result: Readable | NotDone) -> None:
+            client_pool.end_request(request_id)
+            if isinstance(result, Readable) and incarnation.user_machine is not None:
+                on_result(incarnation.user_machine.machine)
             else:
-                on_result(NotApplied(f"{name} cannot tell: {answer}", None))
+                on_result(NotApplied(f"{name} cannot tell: {result}", None))
 
-        life.server.program.read(ReadPolicy.INDEX, readable)
+        incarnation.server.program.read(ReadPolicy.INDEX, on_done)
         process.deliver(ClockTicked())
 
     def _to_exception(self, failure: NotDone) -> NotApplied | MaybeApplied:
@@ -126,17 +128,22 @@ class MachineRun(WorkloadRun, ServerLevelRun):
             return MaybeApplied(str(failure))
         if not isinstance(failure, NotLeader):
             return NotApplied(str(failure))
-        names = (m.name for m in self.cluster.machines if m.client_address == failure.leader)
+        names = (
+            machine.name
+            for machine in self.cluster.machines
+            if machine.client_address == failure.leader
+        )
         return NotApplied("it does not lead", next(names, None))
 
 
 class ObjectRun(ServerLevelRun):
-    """A run with a replicated object."""
+    """A server-level run in which programs call the commands of a replicated object."""
 
     def __init__(
         self, scenario: ServerScenario, parts: SystemUnderTest, *, traced: bool = False
     ) -> None:
-        # A node repeats its open calls after each snapshot that it gets: that has to end.
+        # A node resubmits its open calls after each snapshot that it receives. Keep enough trailing
+        # entries for that to end.
         trailing = {
             "trailing_entries": _TRAILING_ENTRIES,
             "trailing_bytes": Config().trailing_bytes,
@@ -148,11 +155,11 @@ class ObjectRun(ServerLevelRun):
         self._callers = Callers(self.cluster, stream(self._scenario.seed, "callers"))
 
     def _await_progress(self) -> None:
-        answers = self._callers.result_count
-        self.run_until(lambda: self._callers.result_count > answers, "no call is done")
+        count_before = self._callers.result_count
+        self.run_until(lambda: self._callers.result_count > count_before, "no call is done")
 
     def _run_after_healing(self) -> None:
-        """A node starts again from a snapshot."""
+        """Make one node take a snapshot, crash, and restart from it."""
         self._run_for(SECOND)
         self.nemesis.take_snapshot(self.node_names[0])
         self._run_for(SECOND)

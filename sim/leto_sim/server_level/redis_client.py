@@ -1,4 +1,4 @@
-"""A simulated Redis client over streams: one program, one connection."""
+"""A simulated Redis client: a sans-IO program with one connection at a time."""
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -44,22 +44,25 @@ _REJECTION_PREFIXES: Final = (
 
 @attrs.frozen(eq=False)
 class ClientRequest:
+    """A command to send, and the callback for its reply."""
+
     arguments: tuple[bytes, ...]
-    on_reply: Callable[[Reply], None] = lambda _: None  # its one reply, or `LOST`
-    is_last: bool = False  # the client hangs up behind it
+    # Called once, possibly with `CONNECTION_LOST`.
+    on_reply: Callable[[Reply], None] = lambda _: None
+    is_last: bool = False  # the client disconnects after sending it
 
 
 RequestSupplier: TypeAlias = Callable[
     [], Sequence[ClientRequest]
-]  # what to ask next; nothing: not now
+]  # returns the next pipeline, which is empty if there is nothing to send now
 
 
 @attrs.define(eq=False)
 class RequestSource:
-    """The `RequestSupplier` of a client that is asked for more until its part in the run is over."""
+    """The base class of a `RequestSupplier` that supplies requests until the run stops it."""
 
-    is_over: bool = attrs.field(default=False, init=False)  # nothing new is begun
-    is_done: bool = attrs.field(default=True, init=False)  # nothing has to be asked again
+    is_over: bool = attrs.field(default=False, init=False)  # set by the run: start nothing new
+    is_done: bool = attrs.field(default=True, init=False)  # False while a request needs a retry
 
     def __call__(self) -> Sequence[ClientRequest]:
         raise NotImplementedError
@@ -67,23 +70,26 @@ class RequestSource:
 
 @attrs.frozen(kw_only=True)
 class ClientBehaviour:
-    begins_us: Micros = 0  # with the first node that it dials
-    think_us: Micros = 2_000  # on average, before the next pipeline
-    idle_us: Micros = 0  # the same where there was nothing to ask; 0: no longer
-    patience_us: Micros = 6_000_000  # longer than any server may take
-    retry_us: Micros = 100_000  # on average, before dialling again
-    hurry_chance: float = 0.1  # of sending more before the last pipeline was answered
-    leave_chance: float = 0.01  # of going to another node after a pipeline
-    abandon_chance: float = 0.0  # of hanging up in the middle of a pipeline
-    doze_chance: float = 0.0  # of not reading for a while
-    farewell_chance: float = 0.0  # of saying QUIT behind a pipeline
-    outstanding_max: int = 32  # 1: the client waits for the answers to each pipeline
-    sends_singly: bool = False  # each command of a pipeline, as soon as it is known
-    follows: bool = True  # whoever names the leader; or it stays where it is
-    is_plain: bool = False  # it knows nothing of clusters, and asks nodes that forward
+    """The timing of a simulated client, and the probabilities of its less usual actions."""
+
+    begins_us: Micros = 0  # when it first connects
+    think_us: Micros = 2_000  # the mean delay before the next pipeline
+    idle_us: Micros = 0  # the mean delay if there was nothing to send; 0: use `think_us`
+    patience_us: Micros = 6_000_000  # the reply timeout; longer than any server may take
+    retry_us: Micros = 100_000  # the mean delay before reconnecting
+    hurry_chance: float = 0.1  # send another pipeline before the last one is answered
+    leave_chance: float = 0.01  # switch to another node after a pipeline
+    abandon_chance: float = 0.0  # disconnect without waiting for the replies
+    doze_chance: float = 0.0  # stop reading for a while
+    farewell_chance: float = 0.0  # append QUIT to a pipeline
+    outstanding_max: int = 32  # 1: wait for all replies to each pipeline
+    sends_singly: bool = False  # use a separate write for each command of a pipeline
+    follows: bool = True  # follow redirects to the leader
+    is_plain: bool = False  # not cluster-aware, so it must never receive MOVED
 
 
 def request_outcome_of(reply: Reply) -> RequestOutcome:
+    """Classify a reply as executed, rejected or unknown. Ordinary errors count as executed."""
     if not isinstance(reply, ErrorReply):
         return RequestOutcome.ACKNOWLEDGED
     if reply.message.startswith(_REJECTION_PREFIXES):
@@ -100,15 +106,15 @@ def is_moved(reply: Reply) -> bool:
 
 
 def is_push(reply: Reply) -> bool:
-    """Whether it answers nothing: a message, a key that has changed, a line of MONITOR."""
+    """Return whether this is a Pub/Sub message, an invalidation or a MONITOR line, not a reply."""
     if isinstance(reply, Simple):
         return _MONITOR_LINE.fullmatch(reply.text) is not None
-    words = reply.members if isinstance(reply, Push) else reply
-    return isinstance(words, tuple) and bool(words) and words[0] in _PUSH_KINDS
+    members = reply.members if isinstance(reply, Push) else reply
+    return isinstance(members, tuple) and bool(members) and members[0] in _PUSH_KINDS
 
 
 def flatten_reply(reply: Reply) -> Iterator[Reply]:
-    """The values in a reply, without nesting: RESP3 has maps and pairs where RESP2 has lists."""
+    """Yield the scalar values of a reply, so that RESP2 and RESP3 forms can be compared."""
     match reply:
         case tuple(members) | SetReply(members=members) | MapReply(pairs=members):
             for member in members:
@@ -118,38 +124,40 @@ def flatten_reply(reply: Reply) -> Iterator[Reply]:
 
 
 def strings_in(reply: Reply) -> list[bytes]:
-    return [word for word in flatten_reply(reply) if isinstance(word, bytes)]
+    return [value for value in flatten_reply(reply) if isinstance(value, bytes)]
 
 
 class RedisClient:
-    """If `questions` has these methods, it calls `connected` with the address of each new
-    connection, and `told` with what comes unasked.
+    """A Redis client that sends the pipelines of `source`, follows redirects and reconnects.
+
+    If `source` has these methods, `connected` is called with the address of each new connection,
+    and `on_push` with each push message.
     """
 
     def __init__(
         self,
         addresses: Sequence[str],
-        questions: RequestSupplier,
+        source: RequestSupplier,
         rng: Random,
-        manners: ClientBehaviour,
+        behaviour: ClientBehaviour,
     ) -> None:
         self._addresses = addresses
-        self._source = questions
-        self._on_connected: Callable[[str], None] = getattr(questions, "connected", lambda _: None)
-        self._on_push: Callable[[Reply], None] = getattr(questions, "on_push", lambda _: None)
+        self._source = source
+        self._on_connected: Callable[[str], None] = getattr(source, "connected", lambda _: None)
+        self._on_push: Callable[[Reply], None] = getattr(source, "on_push", lambda _: None)
         self._rng = rng
-        self._behaviour = manners
+        self._behaviour = behaviour
         self._target = rng.choice(addresses)
         self._last_dial = 0
         self._connection: world.ConnectionId | None = None
         self._is_dialling = False
         self._parser = ReplyParser()
         self._outstanding: deque[tuple[ClientRequest, Micros]] = deque()
-        self._next_action_at: Micros | None = manners.begins_us
+        self._next_action_at: Micros | None = behaviour.begins_us
         self._is_reading_paused = False
-        self._master: str | None = None  # a Sentinel has just said
-        self._has_sent_quit = False  # the server is to close
-        self.is_paused = False  # and asks for nothing
+        self._master: str | None = None  # the master's address from a Sentinel's last reply
+        self._has_sent_quit = False  # the server should now close the connection
+        self.is_paused = False  # while True, it sends no new requests
         self._orders: list[world.Order] = []
         self._now: Micros = 0
 
@@ -159,13 +167,15 @@ class RedisClient:
 
     @property
     def deadline(self) -> Micros | None:
-        act_at = self._next_action_at
+        """The time of the next action, or of the oldest request's timeout if that is earlier."""
+        action_at = self._next_action_at
         if not self._outstanding:
-            return act_at
-        patient_until = self._outstanding[0][1] + self._behaviour.patience_us
-        return patient_until if act_at is None else min(act_at, patient_until)
+            return action_at
+        timeout_at = self._outstanding[0][1] + self._behaviour.patience_us
+        return timeout_at if action_at is None else min(action_at, timeout_at)
 
     def handle(self, fact: world.Fact, now: Micros, _unix_ms: int) -> Sequence[world.Order]:
+        """Process a network or timer event, and return the resulting orders."""
         self._now = now
         match fact:
             case world.ConnectionDialled(dial=dial, connection=connection):
@@ -179,7 +189,7 @@ class RedisClient:
                 self._connection = None
                 self._retry_random_node()
             case _:
-                pass  # most often `ClockTicked`; what is due is done in any case
+                pass  # usually `ClockTicked`; deadlines are checked below for every fact
         if self._outstanding and self._outstanding[0][1] + self._behaviour.patience_us <= now:
             self._abort_and_reconnect()
         if self._next_action_at is not None and self._next_action_at <= now:
@@ -189,6 +199,7 @@ class RedisClient:
         return orders
 
     def _take_next_action(self) -> None:
+        """Connect, resume reading or send the next pipeline, depending on the state."""
         if self._connection is None:
             if not self._is_dialling:
                 self._is_dialling = True
@@ -199,44 +210,49 @@ class RedisClient:
             self._orders.append(world.ResumeReading(self._connection))
             self._schedule_next_action(self._behaviour.think_us)
         elif self._has_sent_quit:
-            self._abort_and_reconnect()  # the news that the server has closed does not come
+            self._abort_and_reconnect()  # the server's close has not arrived in time
         else:
             self._send(self._connection)
 
     def _send(self, connection: world.ConnectionId) -> None:
-        manners, asking = self._behaviour, self._source
-        has_room = len(self._outstanding) < manners.outstanding_max
-        rests = self.is_paused or getattr(asking, "is_over", False)
-        has_ended = rests and getattr(asking, "is_done", True)
-        questions = asking() if has_room and not (self.is_paused or has_ended) else ()
-        if not questions:
-            self._schedule_next_action(SECOND if rests else manners.idle_us or manners.think_us)
+        """Send the source's next pipeline, then randomly disconnect, stop reading or send more."""
+        behaviour, source = self._behaviour, self._source
+        has_capacity = len(self._outstanding) < behaviour.outstanding_max
+        is_winding_down = self.is_paused or getattr(source, "is_over", False)
+        has_ended = is_winding_down and getattr(source, "is_done", True)
+        requests = source() if has_capacity and not (self.is_paused or has_ended) else ()
+        if not requests:
+            self._schedule_next_action(
+                SECOND if is_winding_down else behaviour.idle_us or behaviour.think_us
+            )
             return
-        self._outstanding.extend((question, self._now) for question in questions)
-        pieces = [encode_request(question.arguments) for question in questions]
-        if self._rng.random() < manners.farewell_chance:
-            pieces.append(self._queue_quit())
-        if not manners.sends_singly:
-            pieces = [b"".join(pieces)]
-        self._orders += [world.Transmit(connection, piece) for piece in pieces]
-        if self._rng.random() < manners.abandon_chance or questions[-1].is_last:
+        self._outstanding.extend((request, self._now) for request in requests)
+        chunks = [encode_request(request.arguments) for request in requests]
+        if self._rng.random() < behaviour.farewell_chance:
+            chunks.append(self._queue_quit())
+        if not behaviour.sends_singly:
+            chunks = [b"".join(chunks)]
+        self._orders += [world.Transmit(connection, chunk) for chunk in chunks]
+        if self._rng.random() < behaviour.abandon_chance or requests[-1].is_last:
             self._next_action_at = None
             self._abort_and_reconnect()
-        elif self._rng.random() < manners.doze_chance:
+        elif self._rng.random() < behaviour.doze_chance:
             self._is_reading_paused = True
             self._orders.append(world.PauseReading(connection))
-            self._schedule_next_action(manners.retry_us)
-        elif self._rng.random() < manners.hurry_chance and not self._has_sent_quit:
-            self._schedule_next_action(manners.think_us)
+            self._schedule_next_action(behaviour.retry_us)
+        elif self._rng.random() < behaviour.hurry_chance and not self._has_sent_quit:
+            self._schedule_next_action(behaviour.think_us)
 
     def _queue_quit(self) -> bytes:
-        def heard(reply: Reply) -> None:
+        """Register a pending QUIT, and return the bytes to send for it."""
+
+        def on_reply(reply: Reply) -> None:
             if reply not in (OK, CONNECTION_LOST):
                 raise PropertyViolated(ONE_REPLY, f"QUIT is answered {reply!r}")
 
         self._has_sent_quit = True
-        self._outstanding.append((ClientRequest((b"QUIT",), heard), self._now))
-        return b"QUIT\r\nPING\r\n"  # QUIT has one answer; what follows is not heard
+        self._outstanding.append((ClientRequest((b"QUIT",), on_reply), self._now))
+        return b"QUIT\r\nPING\r\n"  # the server must answer QUIT and ignore the PING
 
     def _on_dialled(self, dial: world.DialId, connection: world.ConnectionId) -> None:
         if dial != self._last_dial or not self._is_dialling:
@@ -249,64 +265,70 @@ class RedisClient:
         self._next_action_at = self._now
 
     def _on_data(self, data: bytes) -> None:
+        """Pass each received reply to its request's callback, then follow any redirect."""
         self._parser.feed(data)
         leader: str | None = None
-        is_refused = is_no_master = False
+        is_refused = is_read_only = False
         for reply in self._parser.take(UNLIMITED):
             if is_push(reply):
                 self._on_push(reply)
                 continue
             if not self._outstanding:
                 raise PropertyViolated(ONE_REPLY, f"{reply!r} answers nothing")
-            question, _ = self._outstanding.popleft()
+            request, _ = self._outstanding.popleft()
             if self._behaviour.is_plain and is_moved(reply):
-                what = f"{b' '.join(question.arguments)!r} is answered {reply!r}"
-                raise PropertyViolated(NO_MOVED_WHEN_PROXYING, what)
-            question.on_reply(reply)
+                message = f"{b' '.join(request.arguments)!r} is answered {reply!r}"
+                raise PropertyViolated(NO_MOVED_WHEN_PROXYING, message)
+            request.on_reply(reply)
             leader, self._master = self._master or leader, None
             if isinstance(reply, ErrorReply) and not reply.message.startswith("ERR"):
                 is_refused = True
-                if found := _REDIRECT_PATTERN.fullmatch(reply.message):
-                    leader = found[1] or found[2]
-                is_no_master |= reply.message.startswith(_READ_ONLY)
+                if redirect := _REDIRECT_PATTERN.fullmatch(reply.message):
+                    leader = redirect[1] or redirect[2]
+                is_read_only |= reply.message.startswith(_READ_ONLY)
         if self._parser.error is not None:
             raise PropertyViolated(ONE_REPLY, f"a reply cannot be read: {self._parser.error}")
         if leader is not None and self._behaviour.follows:
             self._follow_redirect(leader)
-        elif is_no_master and self._behaviour.follows and not self._has_sent_quit:
+        elif is_read_only and self._behaviour.follows and not self._has_sent_quit:
             self._query_sentinel()
         elif not self._outstanding:
             self._end_pipeline(is_refused=is_refused)
 
     def _end_pipeline(self, *, is_refused: bool) -> None:
-        manners = self._behaviour
+        """Schedule the next pipeline. After a rejection, wait longer and often switch nodes."""
+        behaviour = self._behaviour
         if self._is_reading_paused:
             return
         if self._has_sent_quit:
-            self._next_action_at = self._now + manners.patience_us
+            self._next_action_at = self._now + behaviour.patience_us
             return
-        leave_chance = 0.5 if is_refused else manners.leave_chance
+        leave_chance = 0.5 if is_refused else behaviour.leave_chance
         if self._rng.random() < leave_chance:
             self._target = self._rng.choice(self._addresses)
             self._close_connection()
-        self._schedule_next_action(manners.retry_us if is_refused else manners.think_us)
+        self._schedule_next_action(behaviour.retry_us if is_refused else behaviour.think_us)
 
     def _query_sentinel(self) -> None:
-        """Every node is a Sentinel, too; if it knows of no master, the next one may."""
+        """Request the master's address from this node, which also acts as a Sentinel.
 
-        def heard(reply: Reply) -> None:
-            known = b":".join(strings_in(reply)).decode()
-            self._master = known or self._rng.choice(self._addresses)
+        If it knows no master, the client moves to a random node.
+        """
+
+        def on_reply(reply: Reply) -> None:
+            address = b":".join(strings_in(reply)).decode()
+            self._master = address or self._rng.choice(self._addresses)
 
         assert self._connection is not None, "it has just been told something"
-        words = (b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"mymaster")
-        self._outstanding.append((ClientRequest(words, heard), self._now))
-        self._orders.append(world.Transmit(self._connection, encode_request(words)))
+        args = (b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"mymaster")
+        self._outstanding.append((ClientRequest(args, on_reply), self._now))
+        self._orders.append(world.Transmit(self._connection, encode_request(args)))
 
     def _follow_redirect(self, address: str) -> None:
+        """Check a redirect's address, and reconnect there once no replies are outstanding."""
         if address not in self._addresses:
-            what = f"the leader is said to be at {address!r}"
-            raise PropertyViolated(REDIRECTED_TO_MEMBER, what)
+            message = f"the leader is said to be at {address!r}"
+            raise PropertyViolated(REDIRECTED_TO_MEMBER, message)
         if address != self._target and not self._outstanding:
             self._target = address
             self._close_connection()
@@ -330,6 +352,7 @@ class RedisClient:
         self._schedule_next_action(self._behaviour.retry_us)
 
     def _fail_outstanding(self) -> None:
+        """Complete all outstanding requests with `CONNECTION_LOST`."""
         self._is_reading_paused = False
         while self._outstanding:
             self._outstanding.popleft()[0].on_reply(CONNECTION_LOST)

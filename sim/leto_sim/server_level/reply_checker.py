@@ -1,7 +1,7 @@
-"""What clients were told is true.
+"""Checks that the replies to writes agree with what the log contains.
 
-Each write that can be told from others bears a token of its own, such as `<c1.7>`. The log is read
-as bytes, so that no code of the server has to be believed.
+Each distinguishable write carries a unique token, such as `<c1.7>`. The checker searches the raw
+bytes of log entries for tokens, so that it does not depend on the server's own code.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -28,20 +28,22 @@ ONLY_REQUESTED_APPLIED: Final = "only what was asked for is applied, once"
 NO_LATE_WRITES: Final = "fifteen seconds after it was sent, a write is in the log or never will be"
 FINAL_AFTER_US: Final = 15 * SECOND
 PROGRESS_KEY: Final = b"progress"
-"""The key that the run itself writes, to see whether anything can be written."""
+"""The key that the run itself writes, to check that the cluster accepts writes."""
 
 _CONTROL_COMMANDS: Final = frozenset(
     {LEVEL, CLOCK, COMPARE}
-)  # what they have the log say themselves
+)  # the servers write these to the log themselves
 
-_NOT_IN_LOG: Final[tuple[int, bytes | None]] = (-1, None)  # in the log
+# The log position and token of a missing value.
+_NOT_IN_LOG: Final[tuple[int, bytes | None]] = (-1, None)
 
 AccessKind: TypeAlias = Literal["write", "read", "stale read"]
 
 
 def token_of(value: object) -> bytes | None:
-    found = TOKEN.match(value) if isinstance(value, bytes) else None
-    return None if found is None else found.group()
+    """Return the token at the start of `value`, or None if there is none."""
+    match = TOKEN.match(value) if isinstance(value, bytes) else None
+    return None if match is None else match.group()
 
 
 class RequestOutcome(Enum):
@@ -53,44 +55,52 @@ class RequestOutcome(Enum):
 
 @attrs.frozen(kw_only=True)
 class RecoveryPoint:
-    """A quorum is given up. Places are those of the clients' history."""
+    """A forced recovery. Its positions refer to the clients' history."""
 
     position: int
-    known_until: int  # what was answered by then rests on nothing that is void
-    applied: frozenset[bytes]  # tokens, by then
-    discarded: frozenset[bytes]  # tokens among them
+    known_until: int  # replies up to this position depend on no discarded entry
+    applied: frozenset[bytes]  # the tokens that were applied before the recovery
+    discarded: frozenset[bytes]  # the applied tokens that the recovery discarded
 
 
 class ReplyChecker:
-    """`tokens_in` finds the tokens in an entry's data; without tokens, the log breaks no promise."""
+    """A checker that acknowledged writes are applied once, and rejected writes never.
+
+    `tokens_in` extracts the tokens from an entry's data. Writes without a token are not checked.
+    """
 
     def __init__(self, tokens_in: Callable[[bytes], Sequence[bytes]] = TOKEN.findall) -> None:
         self._tokens_in = tokens_in
-        self.stamp_ms = 0  # the latest that any node has applied
-        self.history_position: Callable[[], int] = int  # the latest in the clients' history
-        self.has_forced_recovery = False  # a quorum was given up, and sessions with it, perhaps
-        # What every machine's monotonic clock shows: by the slowest one nothing is late.
+        self.stamp_ms = 0  # the latest timestamp that any node has applied
+        self.history_position: Callable[[], int] = int  # the current position in the history
+        self.has_forced_recovery = False  # if so, writes and sessions may have been lost
+        # Returns the monotonic clocks of all machines. A write is late only if it is by all of
+        # them.
         self.clocks: Callable[[], Sequence[Micros]] = tuple
-        self.final_after_index: Index | None = None  # behind it the log gets nothing from clients
-        self.scripts: dict[bytes, Request] = {}  # by the tokens in their replies
-        self._sent_at: dict[bytes, Sequence[Micros]] = {}  # when, by those clocks
-        self._written_at: dict[EntryId, Sequence[Micros]] = {}  # when a log had it first
+        self.final_after_index: Index | None = None  # no client write may follow this index
+        self.scripts: dict[bytes, Request] = {}  # by the token that their replies contain
+        self._sent_at: dict[bytes, Sequence[Micros]] = {}  # the readings of `clocks`, by token
+        self._written_at: dict[EntryId, Sequence[Micros]] = {}  # when a node first wrote the entry
         self._outcomes: dict[bytes, RequestOutcome] = {}
-        self._applied: dict[bytes, Index] = {}  # in the order of the log
-        self.log_positions: dict[bytes, int] = {}  # which of all tokens in the log each is
-        # Acknowledged, and not seen in the log: a server answers as it applies, and says what
-        # it has applied a moment later.
+        self._applied: dict[bytes, Index] = {}  # in log order
+        self.log_positions: dict[bytes, int] = {}  # each token's rank among all applied tokens
+        # Acknowledged, but not seen in the log yet. A server replies while it applies an entry, and
+        # the checker learns of the entry only at the end of that turn.
         self._awaiting_apply: dict[bytes, None] = {}
-        self._discarded: dict[bytes, None] = {}  # were applied, and given up with a quorum
+        self._discarded: dict[bytes, None] = {}  # applied, then lost in a forced recovery
         self._checked_index: Index = 0
-        self._applied_positions: list[tuple[Index, int]] = []  # when, in the clients' history
+        self._applied_positions: list[tuple[Index, int]] = []  # log index and history position
 
     def on_request(self, token: bytes) -> None:
+        """Record that a client is sending the write with this token."""
         assert token not in self._outcomes, f"{token!r} is used twice"
         self._outcomes[token], self._sent_at[token] = RequestOutcome.OPEN, self.clocks()
 
     def register_script(self, text: bytes, arguments: Request) -> tuple[bytes, Request]:
-        """A script, and the token that is its first argument and is to stand in its reply."""
+        """Return a new token and an EVAL request that has it as its first argument.
+
+        The script must include the token in its reply.
+        """
         token = b"<script.%d>" % len(self.scripts)
         request = (b"EVAL", text, b"0", token, *arguments)
         self.scripts[token] = request
@@ -98,21 +108,22 @@ class ReplyChecker:
         return token, request
 
     def on_written(self, entries: Iterable[Entry]) -> None:
-        """A node puts these into its log."""
+        """Record the time at which each entry is first written to any node's log."""
         for entry in entries:
             if entry.id not in self._written_at:
                 self._written_at[entry.id] = self.clocks()
 
-    def on_outcome(self, token: bytes, fate: RequestOutcome) -> None:
-        self._outcomes[token] = fate
+    def on_outcome(self, token: bytes, outcome: RequestOutcome) -> None:
+        """Record the outcome that a client saw, and check that a rejected write was not applied."""
+        self._outcomes[token] = outcome
         is_applied = token in self._applied or token in self._discarded
-        if fate is RequestOutcome.ACKNOWLEDGED and not is_applied:
+        if outcome is RequestOutcome.ACKNOWLEDGED and not is_applied:
             self._awaiting_apply[token] = None
-        if fate is RequestOutcome.REJECTED and is_applied:
+        if outcome is RequestOutcome.REJECTED and is_applied:
             raise PropertyViolated(REFUSED_NEVER_APPLIED, f"{token!r} was refused, and is applied")
 
     def on_applied(self, entries: Iterable[Entry]) -> None:
-        """A node has applied these. Of each index the first application is read."""
+        """Check the tokens in each entry when the first node applies it."""
         for entry in entries:
             index = entry.id.index
             if index > self._checked_index:
@@ -126,106 +137,131 @@ class ReplyChecker:
                         self._check_final(entry.id, entry.payload.data)
 
     def _check_final(self, entry_id: EntryId, data: bytes) -> None:
+        """Check that an entry after `final_after_index` contains no client write."""
         for request in map(unwrap_envelope, client_requests_in(data)):
             if request[0] not in _CONTROL_COMMANDS and PROGRESS_KEY not in request:
-                what = f"{format_bytes(b' '.join(request))} is at {entry_id}, and all clients have been silent"
+                message = f"{format_bytes(b' '.join(request))} is at {entry_id}, and all clients have been silent"
                 raise PropertyViolated(
-                    NO_LATE_WRITES, f"{what} for {format_duration(FINAL_AFTER_US)}"
+                    NO_LATE_WRITES, f"{message} for {format_duration(FINAL_AFTER_US)}"
                 )
 
     def _on_token_applied(self, token: bytes, entry_id: EntryId) -> None:
-        fate, index = self._outcomes.get(token), entry_id.index
-        if fate is None:
+        """Check that an applied write was requested, not rejected, not duplicated and not late."""
+        outcome, index = self._outcomes.get(token), entry_id.index
+        if outcome is None:
             raise PropertyViolated(ONLY_REQUESTED_APPLIED, f"no client asked for {token!r}")
-        if fate is RequestOutcome.REJECTED:
-            what = f"{token!r} was refused, and is applied at {index}"
-            raise PropertyViolated(REFUSED_NEVER_APPLIED, what)
+        if outcome is RequestOutcome.REJECTED:
+            message = f"{token!r} was refused, and is applied at {index}"
+            raise PropertyViolated(REFUSED_NEVER_APPLIED, message)
         if token in self._applied or token in self._discarded:
-            what = f"{token!r} is applied at {index}, after {self._applied.get(token)}"
-            raise PropertyViolated(ONLY_REQUESTED_APPLIED, what)
+            message = f"{token!r} is applied at {index}, after {self._applied.get(token)}"
+            raise PropertyViolated(ONLY_REQUESTED_APPLIED, message)
         times = zip(self._sent_at[token], self._written_at.get(entry_id, ()), strict=False)
-        late_us = min([written - asked for asked, written in times], default=0)
+        late_us = min([written - sent for sent, written in times], default=0)
         if late_us > FINAL_AFTER_US:
-            what = f"{token!r} enters the log at {entry_id}, {format_duration(late_us)} after it was sent"
-            raise PropertyViolated(NO_LATE_WRITES, what)
+            message = f"{token!r} enters the log at {entry_id}, {format_duration(late_us)} after it was sent"
+            raise PropertyViolated(NO_LATE_WRITES, message)
         self._applied[token] = index
         self.log_positions[token] = len(self.log_positions)
         self._awaiting_apply.pop(token, None)
 
     def on_forced_recovery(self, agreed: Index) -> RecoveryPoint:
-        """What lies beyond that index is given up, with a quorum."""
-        at = self.history_position()
-        void = [token for token, index in self._applied.items() if index > agreed]
-        first_void = next((place for index, place in self._applied_positions if index > agreed), at)
+        """Discard the writes after log index `agreed`, and return a record of the recovery."""
+        position = self.history_position()
+        discarded = [token for token, index in self._applied.items() if index > agreed]
+        first_discarded_position = next(
+            (
+                applied_position
+                for index, applied_position in self._applied_positions
+                if index > agreed
+            ),
+            position,
+        )
         applied = frozenset(self._applied)
-        for token in void:
+        for token in discarded:
             del self._applied[token], self.log_positions[token]
             self._discarded[token] = None
-        self._applied_positions = [read for read in self._applied_positions if read[0] <= agreed]
+        self._applied_positions = [pair for pair in self._applied_positions if pair[0] <= agreed]
         self._checked_index = min(self._checked_index, agreed)
         self.has_forced_recovery = True
         return RecoveryPoint(
-            position=at, known_until=first_void, applied=applied, discarded=frozenset(void)
+            position=position,
+            known_until=first_discarded_position,
+            applied=applied,
+            discarded=frozenset(discarded),
         )
 
     def check_acknowledged_applied(self) -> None:
+        """Raise a violation if any acknowledged write has not been applied."""
         for token in self._awaiting_apply:
-            what = f"{token!r} was acknowledged, and no node has applied it"
-            raise PropertyViolated(ACKNOWLEDGED_SURVIVES, what)
+            message = f"{token!r} was acknowledged, and no node has applied it"
+            raise PropertyViolated(ACKNOWLEDGED_SURVIVES, message)
 
     def may_be_applied(self, argument: bytes) -> bool:
-        """Whether a write of this argument was applied; if it bears no token, perhaps."""
+        """Return whether the write of `argument` was applied, or True if it has no token."""
         token = token_of(argument)
         return token is None or token in self._applied
 
 
 @attrs.define(eq=False)
 class KeyAccess:
+    """One read or write of a key, as recorded by `ClientOrderChecker`."""
+
     kind: AccessKind
     connection: int
-    token: bytes | None = None  # what is written, or was read; None: nothing
+    token: bytes | None = None  # the token written or read; None if the key was missing
     is_acknowledged: bool = False
 
-    def on_outcome(self, fate: RequestOutcome, value: object) -> None:
-        self.is_acknowledged = fate is RequestOutcome.ACKNOWLEDGED
+    def on_outcome(self, outcome: RequestOutcome, value: object) -> None:
+        self.is_acknowledged = outcome is RequestOutcome.ACKNOWLEDGED
         if self.is_acknowledged and self.kind != "write":
             self.token = token_of(value)
 
 
 class ClientOrderChecker:
-    """What one client did with keys that are only ever SET, in the order in which it asked.
+    """A checker that one client's commands take effect in the order in which it sent them.
 
-    A read sees the client's earlier writes and what its earlier reads saw, or something later; a
-    stale read, what was seen on its connection. (A history lets a pipeline's commands overlap.)
+    It covers keys that are only written with SET. A read must see at least the client's earlier
+    writes and the values of its earlier reads; for a stale read, only those on the same connection
+    count. The linearizability check misses this, because it treats a pipeline's commands as
+    concurrent.
     """
 
     def __init__(self, client: str) -> None:
         self._client = client
-        self._accesses: dict[bytes, list[KeyAccess]] = {}  # by key
+        self._accesses: dict[bytes, list[KeyAccess]] = {}  # by key, in the order sent
 
     def record_access(
         self, key: bytes, kind: AccessKind, connection: int, token: bytes | None = None
     ) -> KeyAccess:
-        act = KeyAccess(kind, connection, token)
-        self._accesses.setdefault(key, []).append(act)
-        return act
+        access = KeyAccess(kind, connection, token)
+        self._accesses.setdefault(key, []).append(access)
+        return access
 
-    def check(self, place_of: Callable[[bytes], int | None]) -> None:
-        for acts in self._accesses.values():
-            seen = _NOT_IN_LOG  # the latest place that earlier acts showed, and what stands there
-            seen_here, connection = _NOT_IN_LOG, 0  # the same, on one connection
-            asked_later = {act.token for act in acts if act.kind == "write"}
-            for act in acts:
-                if act.connection != connection:
-                    seen_here, connection = _NOT_IN_LOG, act.connection
-                if act.kind == "write":
-                    asked_later.discard(act.token)
-                place = _NOT_IN_LOG[0] if act.token is None else place_of(act.token)
-                if place is None or not act.is_acknowledged:
-                    continue  # other rules complain of what is in no log
-                least, known = seen_here if act.kind == "stale read" else seen
-                if place < least or (act.kind != "write" and act.token in asked_later):
-                    what = f"{self._client}: {act.kind} of {act.token!r} out of order"
-                    what += "" if known is None else f", behind {known!r}"
-                    raise PropertyViolated("a client's commands take effect in its order", what)
-                seen, seen_here = max(seen, (place, act.token)), max(seen_here, (place, act.token))
+    def check(self, position_of: Callable[[bytes], int | None]) -> None:
+        """Check all recorded accesses. `position_of` returns a token's position in the log."""
+        for accesses in self._accesses.values():
+            seen = _NOT_IN_LOG  # the latest log position seen so far, and its token
+            seen_on_connection, connection = _NOT_IN_LOG, 0  # likewise, on this connection
+            later_writes = {access.token for access in accesses if access.kind == "write"}
+            for access in accesses:
+                if access.connection != connection:
+                    seen_on_connection, connection = _NOT_IN_LOG, access.connection
+                if access.kind == "write":
+                    later_writes.discard(access.token)
+                position = _NOT_IN_LOG[0] if access.token is None else position_of(access.token)
+                if position is None or not access.is_acknowledged:
+                    continue  # other checks report tokens that are in no log
+                min_position, seen_token = (
+                    seen_on_connection if access.kind == "stale read" else seen
+                )
+                if position < min_position or (
+                    access.kind != "write" and access.token in later_writes
+                ):
+                    message = f"{self._client}: {access.kind} of {access.token!r} out of order"
+                    message += "" if seen_token is None else f", behind {seen_token!r}"
+                    raise PropertyViolated("a client's commands take effect in its order", message)
+                seen, seen_on_connection = (
+                    max(seen, (position, access.token)),
+                    max(seen_on_connection, (position, access.token)),
+                )

@@ -1,6 +1,6 @@
-"""What all runs at server level share: whole servers, their operator, and the history of keys.
+"""The base class of server-level runs, with the cluster, its operator and the history of keys.
 
-The operator founds the cluster. `level` chooses the subclass, which starts the clients.
+`level` chooses the subclass, which starts the clients.
 """
 
 from abc import abstractmethod
@@ -46,17 +46,19 @@ _NO_REDIRECTS: Final = ClientBehaviour(follows=False)
 _BLOCKING_BEHAVIOUR: Final = ClientBehaviour(
     follows=False, idle_us=SECOND, patience_us=3_600 * SECOND
 )
-_ELECTIONS_TO_RECOVER: Final = 60  # election timeouts: many, since the settings are extreme
-_RECOVERY_US: Final = 60 * SECOND  # beside them: for dials, handshakes and clients' patience
-NODES_TO_OUTVOTE_ONE: Final = 3  # so many nodes tell which of them is wrong
+_ELECTIONS_TO_RECOVER: Final = 60  # in election timeouts; generous, because settings are extreme
+_RECOVERY_US: Final = 60 * SECOND  # extra time for dials, handshakes and client timeouts
+NODES_TO_OUTVOTE_ONE: Final = 3  # the fewest nodes that can identify a diverged one
 _LISTED_CHANGES_MAX: Final = 2
 _LISTED_ADMIN_COMMANDS_MAX: Final = 3
 
 
 class ServerLevelRun(Run):
+    """A simulation run of complete servers. See `leto_sim.run` for its phases."""
+
     level = "server"
-    _can_join_under_load = False  # with some settings a node never catches up with the clients
-    _quorum_only_share = 0.2  # it takes as long as all the rest
+    _can_join_under_load = False  # with some settings, a new node never catches up under load
+    _quorum_only_share = 0.2  # low, because that phase takes as long as all the others
     _cluster_kind: Callable[..., ServerCluster] = ServerCluster
     _nemesis_kind: Callable[..., ServerNemesis] = ServerNemesis
 
@@ -70,13 +72,19 @@ class ServerLevelRun(Run):
         self._scenario = scenario
         self._progress_timeout_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
         self._progress_timeout_us += _RECOVERY_US
-        own = None if parts.machine in (keys_and_values, replicated_object) else parts
-        self._redis_clients: dict[RequestSource, RedisClient] = {}  # by what each asks for
-        # What a caller writes by hand may look like the clients' own values.
-        promises = None if own or scenario.workload.clients else ReplyChecker(lambda _: ())
-        made = new_object if parts.machine is replicated_object else None
+        user_system = None if parts.machine in (keys_and_values, replicated_object) else parts
+        self._redis_clients: dict[RequestSource, RedisClient] = {}  # by their request sources
+        # Without simulated clients, ignore tokens: a user's own values may look like them.
+        reply_checker = (
+            None if user_system or scenario.workload.clients else ReplyChecker(lambda _: ())
+        )
+        object_factory = new_object if parts.machine is replicated_object else None
         self.cluster = self._cluster_kind(
-            scenario, own, traced=traced, reply_checker=promises, new_object=made
+            scenario,
+            user_system,
+            traced=traced,
+            reply_checker=reply_checker,
+            new_object=object_factory,
         )
         self.server_operator = ServerOperator(self.cluster)
         nemesis = self._nemesis_kind(self.cluster, self.server_operator)
@@ -85,137 +93,152 @@ class ServerLevelRun(Run):
         self._start_clients()
 
     @abstractmethod
-    def _start_clients(self) -> None: ...  # starts the clients
+    def _start_clients(self) -> None:
+        """Start the run's clients. The constructor calls this last."""
 
     def _run_client(
-        self, name: str, addresses: Sequence[str], asking: RequestSource, manners: ClientBehaviour
+        self, name: str, addresses: Sequence[str], source: RequestSource, behaviour: ClientBehaviour
     ) -> None:
         if self._scenario.older_level:
-            manners = attrs.evolve(manners, begins_us=ALL_HAVE_JOINED_US)
-        self._redis_clients[asking] = self.cluster.run_client(name, addresses, asking, manners)
+            behaviour = attrs.evolve(behaviour, begins_us=ALL_HAVE_JOINED_US)
+        self._redis_clients[source] = self.cluster.run_client(name, addresses, source, behaviour)
 
-    # --- what others look at ------------------------------------------------------------
+    # --- Inspection and reports ---
 
     def compare_contents(self) -> None:
-        """Those of a user's machines; keys and values are compared where snapshots are taken."""
+        """Compare the nodes' user state machines. Key-value data is compared at each snapshot."""
         if self.cluster.runs_user_machine:
             super().compare_contents()
 
     def _describe_node_history(self, fault: PropertyViolated) -> Iterator[str]:
-        """Also the last changes of the violation's keys, and of users, settings and databases."""
+        """Also report the last writes to the violation's keys, and the last global commands."""
         yield from super()._describe_node_history(fault)
-        panel = self.cluster.checker_set
-        for key, number in KEY_PATTERN.findall(fault.explanation):
-            entries = filter(None, map(panel.safety.entry_at, range(panel.commits + 1)))
-            for change in [*describe_key_changes(key.encode(), int(number), entries)][
+        checkers = self.cluster.checker_set
+        for key, db_index in KEY_PATTERN.findall(fault.explanation):
+            entries = filter(None, map(checkers.safety.entry_at, range(checkers.commits + 1)))
+            for change in [*describe_key_changes(key.encode(), int(db_index), entries)][
                 -_LISTED_CHANGES_MAX:
             ]:
                 yield from wrap(change, subsequent_indent="  ")
-        for event, words in sorted(self.cluster.last_admin_commands.values())[
+        for event, args in sorted(self.cluster.last_admin_commands.values())[
             -_LISTED_ADMIN_COMMANDS_MAX:
         ]:
-            yield f"{format_request(words)[:100]!r} was done at event {event}"
+            yield f"{format_request(args)[:100]!r} was done at event {event}"
 
     def _describe_blockers(self) -> Iterator[str]:
-        for life in filter(None, [machine.incarnation for machine in self.cluster.machines]):
-            if refusal := life.connection_checker.last_rejection:
-                yield f"{life.name} answers {format_bytes(format_request(refusal[0]))} with {refusal[1]}"
+        """Yield each node's last reply if it was an error, as a hint on why progress stopped."""
+        for incarnation in filter(None, [machine.incarnation for machine in self.cluster.machines]):
+            if rejection := incarnation.connection_checker.last_rejection:
+                yield f"{incarnation.name} answers {format_bytes(format_request(rejection[0]))} with {rejection[1]}"
 
     def history_lines(self) -> Iterator[str]:
         self.key_history.close()
         return write_history(self.key_history.operations, KeyDialect())
 
     def operations(self) -> Iterator[ClientOperation]:
+        """Yield the operations of the key history, for display."""
         self.key_history.close()
         times_us, dialect = self.key_history.times_us, KeyDialect()
-        for one in self.key_history.operations:
-            returned = None if one.returned is None else times_us[one.returned]
-            asked, told = describe_operation(one, dialect)
+        for operation in self.key_history.operations:
+            returned = None if operation.returned is None else times_us[operation.returned]
+            request_text, result_text = describe_operation(operation, dialect)
             yield ClientOperation(
-                client=one.client,
-                text=asked,
-                position=one.invoked,
-                invoked_us=times_us[one.invoked],
+                client=operation.client,
+                text=request_text,
+                position=operation.invoked,
+                invoked_us=times_us[operation.invoked],
                 returned_us=returned,
-                given_up_us=self.key_history.given_up_us.get(one.invoked),
-                result=None if returned is None else told,
+                given_up_us=self.key_history.given_up_us.get(operation.invoked),
+                result=None if returned is None else result_text,
             )
 
     def command(
         self, words: Sequence[bytes], name: str | None, on_reply: Callable[[Reply], None]
     ) -> Callable[[], None]:
-        ask = self.server_operator.send_command
+        """Send a command from a new client, and return a function that disconnects it.
+
+        With `name`, send it once to that node. Otherwise try any node until it is not rejected.
+        """
+        send = self.server_operator.send_command
         if name is None:
-            return ask(self.cluster.addresses, tuple(words), is_not_rejected, on_reply)
+            return send(self.cluster.addresses, tuple(words), is_not_rejected, on_reply)
         address = self.nemesis.machine(name).client_address
-        waits = self._scenario.workload.clients and blocking_timeout_us(tuple(words))
-        return ask(
+        is_blocking = self._scenario.workload.clients and blocking_timeout_us(tuple(words))
+        return send(
             [address],
             tuple(words),
             lambda _: True,
             on_reply,
-            _BLOCKING_BEHAVIOUR if waits else _NO_REDIRECTS,
+            _BLOCKING_BEHAVIOUR if is_blocking else _NO_REDIRECTS,
         )
 
-    # --- the calm -------------------------------------------------------------------------
+    # --- After the fault phase ---
 
     def _run_recovery_phase(self) -> None:
         self.cluster.upgrade()
         super()._run_recovery_phase()
 
     def _await_progress(self) -> None:
-        """A client writes something. It prefers healed nodes: the others take seconds to refuse."""
-        # Memory may be full by an operator's order.
+        """Run until a write succeeds. Prefer healed nodes: others take seconds to reject it."""
+        # An administrative client may have set maxmemory, which rejects SET but not DEL.
         write = (
             (b"DEL", PROGRESS_KEY)
             if self._scenario.workload.operators
             else (b"SET", PROGRESS_KEY, b"")
         )
         healed = [
-            one.client_address for one in self.cluster.machines if one.name in self._healed_quorum
+            machine.client_address
+            for machine in self.cluster.machines
+            if machine.name in self._healed_quorum
         ]
         self.execute(write, [*self.cluster.addresses, *healed * len(self.node_names)])
 
     def _stop_clients(self) -> None:
-        for asking in self._redis_clients:
-            asking.is_over = True
+        for source in self._redis_clients:
+            source.is_over = True
 
     def _are_clients_answered(self) -> bool:
-        return all(one.is_idle and asking.is_done for asking, one in self._redis_clients.items())
+        return all(
+            client.is_idle and source.is_done for source, client in self._redis_clients.items()
+        )
 
-    # --- judgement ----------------------------------------------------------------------
+    # --- Final checks ---
 
     def _kill_clients(self) -> None:
         for process in self.cluster.clients.values():
             process.kill()
 
     def _check_when_idle(self) -> None:
+        """Check idle memory use, the invariants, acknowledged writes and linearizability."""
         self._check_idle_memory()
         self._invariants.check_all()
-        promises = self.cluster.reply_checker
-        promises.check_acknowledged_applied()
-        for asking in self._redis_clients:
-            if isinstance(asking, RandomRequests):
-                asking.order_checker.check(promises.log_positions.get)
+        reply_checker = self.cluster.reply_checker
+        reply_checker.check_acknowledged_applied()
+        for source in self._redis_clients:
+            if isinstance(source, RandomRequests):
+                source.order_checker.check(reply_checker.log_positions.get)
         self.key_history.close()
         workload = self._scenario.workload
-        unknowable = counter_keys(workload) if promises.has_forced_recovery else ()
-        for chapter in self.key_history.histories_to_check():
-            known = [operation for operation in chapter if operation.key not in unknowable]
-            check_linearizable(known, StringKey(), KeyDialect())
+        unchecked_keys = counter_keys(workload) if reply_checker.has_forced_recovery else ()
+        for history in self.key_history.histories_to_check():
+            checked_operations = [
+                operation for operation in history if operation.key not in unchecked_keys
+            ]
+            check_linearizable(checked_operations, StringKey(), KeyDialect())
 
     def execute(self, request: Request, addresses: Sequence[str] = ()) -> Reply:
-        """What a client is told that tries these addresses, or all."""
+        """Send a request to `addresses`, or to any node, until it is executed; return the reply."""
         addresses = addresses or self.cluster.addresses
-        ask = partial(self.server_operator.send_command, addresses, request, is_acknowledged)
-        return self._await_reply(ask, f"{b' '.join(request)!r} is not answered")
+        send = partial(self.server_operator.send_command, addresses, request, is_acknowledged)
+        return self._await_reply(send, f"{b' '.join(request)!r} is not answered")
 
     def _await_reply(
-        self, ask: Callable[[Callable[[Reply], None]], object], otherwise: str
+        self, send: Callable[[Callable[[Reply], None]], object], timeout_message: str
     ) -> Reply:
+        """Call `send` with a reply callback, and run the simulation until the reply arrives."""
         replies: list[Reply] = []
-        ask(replies.append)
-        self.run_until(lambda: bool(replies), otherwise)
+        send(replies.append)
+        self.run_until(lambda: bool(replies), timeout_message)
         return replies[0]
 
     @property

@@ -1,6 +1,6 @@
-"""What is strange about a run of whole servers: settings, weather, disks, clients, faults.
+"""The random settings of a server-level run: configuration, network, disks, clocks and clients.
 
-All of it is drawn from a seed; the plan of faults is drawn in `leto_sim.nemesis.plan`.
+Everything is drawn from one seed. `leto_sim.nemesis.plan` draws the faults.
 """
 
 from collections.abc import Mapping
@@ -32,7 +32,7 @@ from leto_sim.world.time import MS, SECOND
 
 _PLAN_US: Final = 30 * SECOND
 _REPLY_TIMEOUT_MIN_US: Final = 100 * MS
-_WORKLOAD_CHOICES: Final[Choices] = {  # few keys, so that the clients meet
+_WORKLOAD_CHOICES: Final[Choices] = {  # few keys, so that clients conflict
     "clients": range(2, 7),
     "keys": (1, 2, 4, 10),
     "reads": (0.2, 0.5, 0.8),
@@ -51,7 +51,7 @@ _WORKLOAD_CHOICES: Final[Choices] = {  # few keys, so that the clients meet
     "ruled": (1,),
     "recorded": (4, 6),
 }
-_BEHAVIOUR_CHOICES: Final[Choices] = {  # from the patient to the rude
+_BEHAVIOUR_CHOICES: Final[Choices] = {  # from well-behaved to disruptive
     "think_us": (2 * MS, 10 * MS, 50 * MS),
     "retry_us": (20 * MS, 200 * MS),
     "hurry_chance": (0.0, 0.3),
@@ -61,7 +61,7 @@ _BEHAVIOUR_CHOICES: Final[Choices] = {  # from the patient to the rude
     "farewell_chance": (0.0, 0.02, 0.1),
     "sends_singly": (False, True),
 }
-_NETWORK_CHOICES: Final[Choices] = {  # from a quiet switch to a bad line
+_NETWORK_CHOICES: Final[Choices] = {  # from a quiet LAN to a bad WAN link
     "delay_least_us": (50, 500, 3 * MS),
     "delay_tail_us": (50, MS, 10 * MS),
     "slow_chance": (0.0, 0.01, 0.05),
@@ -83,11 +83,11 @@ _CLOCK_CHOICES: Final[Choices] = {
 }
 _CLOCK_FAULTS: Final = (JumpClock, PassHours, DriftClock)
 _SHARE_WITH_ACCURATE_CLOCKS: Final = 0.5
-ALL_HAVE_JOINED_US: Final = 2 * SECOND  # most often
+ALL_HAVE_JOINED_US: Final = 2 * SECOND  # by this time, all nodes have usually joined
 _DEFAULT_LIMITS: Final = Limits()
 _LIMIT_CHOICES: Final[
     Choices
-] = {  # small ones, so that what guards a busy node happens to an idle one
+] = {  # includes tiny limits, so that light load triggers the overload handling
     "pipeline_commands_max": (2, 20, 1024),
     "pipeline_bytes_max": (200, 8 * MIB),
     "output_soft_bytes": (10, 1_000, MIB),
@@ -111,47 +111,49 @@ _LINK_TIMES: Final = (
     "handshake_within_us",
 )
 _FUZZER_DATA_BYTES: Final = (
-    500  # of a piece, since clients that send anything keep some of everything
+    500  # added to the chunk size, because the fuzzers leave data of every type
 )
 _CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)
-_TOO_FEW_FOR_OLD_VERSION: Final = 2  # that node gets priority 0, and the others must be a quorum
+_TOO_FEW_FOR_OLD_VERSION: Final = 2  # the old node gets priority 0; the rest must be a quorum
 _SHARE_OF_TRANSFERS: Final = 0.2
 _HALF: Final = 0.5
 
 
 @attrs.frozen(kw_only=True)
 class ServerScenario(AnyScenario):
+    """The complete input of a server-level run. The same scenario always gives the same run."""
+
     limits: Limits = attrs.field(factory=Limits)
     reads: ReadMode = ReadMode.LINEARIZABLE
     writes: WriteMode = WriteMode.REFUSE
-    names_hosts: bool = True  # in -listen and -raftbind; or the nodes must find out
-    joins_all: bool = False  # -join names all nodes, as if one file had the settings of each
+    names_hosts: bool = True  # -listen and -raftbind include the host; else it is discovered
+    joins_all: bool = False  # -join lists all nodes, as with one shared settings file
     weather: StreamConditions = attrs.field(factory=StreamConditions)
     disk: DiskTiming = attrs.field(factory=DiskTiming)
-    round_us: Micros = 0  # a server takes in what happens in so long at once; 0: each fact alone
-    entry_us: Micros = 0  # what a server works for each entry that it applies
-    clocks: tuple[HostClock, ...] = ()  # of the machines; those not named keep time
+    round_us: Micros = 0  # how long a server batches facts; 0: no batching
+    entry_us: Micros = 0  # the time that a server takes to apply one entry
+    clocks: tuple[HostClock, ...] = ()  # per machine; the remaining ones are accurate
     workload: Workload = attrs.field(factory=Workload)
     manners: ClientBehaviour = attrs.field(factory=ClientBehaviour)
-    replicates_registers: bool = False  # for the programs they live in, and no keys and values
-    calls_object: bool = False  # with `replicates_registers`: an object takes their place
-    secret: str = ""  # of the cluster
-    older_level: int = 0  # of the commands that the second node knows at first; 0: of all
-    older_at_us: Micros = 0  # when that one starts
-    divisions: tuple[PlannedSplit, ...] = ()  # one after the other; see `groups.run`
+    replicates_registers: bool = False  # embedded servers replicate registers instead of keys
+    calls_object: bool = False  # with `replicates_registers`: replicate an object instead
+    secret: str = ""  # the cluster's shared secret
+    older_level: int = 0  # the second node's initial command level; 0: the current one
+    older_at_us: Micros = 0  # when that node starts
+    divisions: tuple[PlannedSplit, ...] = ()  # in order; see `leto_sim.server_level.sharding`
     plan: tuple[PlannedServerFault, ...] = ()
 
     @property
     def has_accurate_time(self) -> bool:
-        """Whether the log's time is right, since most clocks are, also while nodes join the first one."""
-        wrong = sum(clock.unix_offset_ms != 0 for clock in self.clocks)
-        if wrong and (self.joins_all or self.clocks[0].unix_offset_ms):
+        """True if the log's time is always accurate, because most clocks are, even during joins."""
+        wrong_count = sum(clock.unix_offset_ms != 0 for clock in self.clocks)
+        if wrong_count and (self.joins_all or self.clocks[0].unix_offset_ms):
             return False
-        is_set = any(isinstance(one.fault, _CLOCK_FAULTS) for one in self.plan)
-        return 2 * wrong < self.nodes and not is_set
+        has_clock_faults = any(isinstance(item.fault, _CLOCK_FAULTS) for item in self.plan)
+        return 2 * wrong_count < self.nodes and not has_clock_faults
 
 
-# Clients whose data must not be taken away.
+# The `Workload` fields of the clients whose data must not be deleted by others.
 _CHECKED_CLIENT_FIELDS: Final = (
     "clients",
     "counters",
@@ -163,7 +165,7 @@ _CHECKED_CLIENT_FIELDS: Final = (
     "expiries",
 )
 _SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
-    # There is hardly room for what is not committed: writes are refused behind reads that wait.
+    # Almost no capacity for uncommitted entries: writes are rejected behind pending reads.
     0.15: {
         "config": {"uncommitted_bytes_max": 300, "appends_in_flight_max": 64},
         "limits": {
@@ -174,8 +176,7 @@ _SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
         "workload": {"ordered": 0.8, "pipeline_max": 10},
         "manners": {"sends_singly": True},
     },
-    # Each node is read from all the time, over thin lines, while snapshots take the place of
-    # what is read.
+    # Constant reads from every node over slow links, while snapshots replace the data being read.
     0.1: {
         "config": {"snapshot_after_entries": 1, "trailing_entries": 0},
         "limits": {
@@ -188,7 +189,7 @@ _SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
         "workload": {"replica_readers": 3, "ordered": 0.3},
         "manners": {"think_us": 50 * MS},
     },
-    # A server that starts again has much to do before it is where the others are.
+    # A restarted server has a long log to apply before it catches up.
     0.14: {
         "entry_us": 200,
         "config": {"snapshot_after_entries": 100_000, "snapshot_after_bytes": 64 * MIB},
@@ -204,43 +205,44 @@ _SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
         "workload": {"anything": 4, "is_alone": True} | dict.fromkeys(_CHECKED_CLIENT_FIELDS, 0)
     },
 }
-"""Shares of the seeds, and what is special about them."""
+"""Overrides of the drawn scenario, keyed by the probability with which each is applied."""
 
 
 def draw_server_scenario(
     seed: int, *, nodes: int | None = None, events_max: int = 10_000
 ) -> ServerScenario:
+    """Draw the scenario for a seed. Without `nodes`, the cluster size is random too."""
     rng, plan_rng = stream(seed, "server scenario"), stream(seed, "server plan")
     size = rng.choice(_CLUSTER_SIZES)
     size = size if nodes is None else nodes
-    workload, manners = (
+    workload, behaviour = (
         draw_fields(rng, Workload, _WORKLOAD_CHOICES),
         draw_fields(rng, ClientBehaviour, _BEHAVIOUR_CHOICES),
     )
     config = draw_config(rng)
-    stage = PlanBounds(
+    bounds = PlanBounds(
         nodes=size,
         election_timeout_us=config.election_timeout_max_us,
         duration_us=_PLAN_US,
         clients=workload.clients,
     )
-    least_bytes = 50 + 2 * workload.value_bytes + 100 * workload.counters + _FUZZER_DATA_BYTES
+    chunk_bytes_min = 50 + 2 * workload.value_bytes + 100 * workload.counters + _FUZZER_DATA_BYTES
     if rng.random() < _SHARE_OF_TRANSFERS:
-        # Snapshots travel for long, and are interrupted: that is the whole storm. They are taken
-        # when the plan says, and clients are slow: so the same one is often offered again.
-        plan = draw_interruptions(plan_rng, stage)
-        manners = attrs.evolve(manners, think_us=50 * MS)
+        # The only faults are interruptions of long snapshot transfers. Only the plan triggers
+        # snapshots, and clients are slow, so the same snapshot is often offered again.
+        plan = draw_interruptions(plan_rng, bounds)
+        behaviour = attrs.evolve(behaviour, think_us=50 * MS)
         config = attrs.evolve(
             config,
-            snapshot_chunk_bytes=1 + least_bytes // 8,
+            snapshot_chunk_bytes=1 + chunk_bytes_min // 8,
             snapshot_after_entries=100_000,
             snapshot_after_bytes=64 * MIB,
             trailing_entries=rng.choice((0, 5)),
         )
     else:
-        plan = draw_server_plan(plan_rng, stage)
-        # While clients write, a snapshot in pieces of a few bytes would never end.
-        chunk_bytes = max(config.snapshot_chunk_bytes, least_bytes)
+        plan = draw_server_plan(plan_rng, bounds)
+        # With tiny chunks, a snapshot transfer would never catch up with the clients' writes.
+        chunk_bytes = max(config.snapshot_chunk_bytes, chunk_bytes_min)
         config = attrs.evolve(config, snapshot_chunk_bytes=chunk_bytes)
     scenario = ServerScenario(
         seed=seed,
@@ -256,7 +258,7 @@ def draw_server_scenario(
         round_us=stream(seed, "rounds").choice(_ROUNDS_US),
         clocks=tuple(draw_fields(rng, HostClock, _CLOCK_CHOICES) for _ in range(size)),
         workload=workload,
-        manners=manners,
+        manners=behaviour,
         replicates_registers=rng.randrange(10) == 0,
         calls_object=stream(seed, "object").random() < _HALF,
         secret=stream(seed, "secret").choice(("", "", "", "", "s")),
@@ -264,28 +266,39 @@ def draw_server_scenario(
         older_at_us=stream(seed, "older").choice((0, SECOND, 5 * SECOND)),
         plan=plan,
     )
-    for share, special in _SPECIAL_CASES.items():
-        if rng.random() < share:
-            scenario = evolve_nested(scenario, special)
-    if stream(seed, "time").random() < _SHARE_WITH_ACCURATE_CLOCKS:  # one clock may be wrong
-        right = [HostClock(zero=clock.zero) for clock in scenario.clocks[:-1]]
-        last = scenario.clocks[-1]  # the log begins with the time of any node that may found
-        clocks = (*right, HostClock(zero=last.zero) if scenario.joins_all else last)
-        timely = [one for one in scenario.plan if not isinstance(one.fault, _CLOCK_FAULTS)]
-        scenario = attrs.evolve(scenario, clocks=clocks, plan=tuple(timely))
+    for probability, overrides in _SPECIAL_CASES.items():
+        if rng.random() < probability:
+            scenario = evolve_nested(scenario, overrides)
+    if stream(seed, "time").random() < _SHARE_WITH_ACCURATE_CLOCKS:  # at most one clock is wrong
+        accurate_clocks = [HostClock(zero=clock.zero) for clock in scenario.clocks[:-1]]
+        last = scenario.clocks[-1]  # any node that may bootstrap sets the log's initial time
+        clocks = (*accurate_clocks, HostClock(zero=last.zero) if scenario.joins_all else last)
+        without_clock_faults = [
+            item for item in scenario.plan if not isinstance(item.fault, _CLOCK_FAULTS)
+        ]
+        scenario = attrs.evolve(scenario, clocks=clocks, plan=tuple(without_clock_faults))
     if size == _TOO_FEW_FOR_OLD_VERSION:
         scenario = attrs.evolve(scenario, older_level=0)
-    if scenario.older_level:  # an order to a new cluster makes it begin with the newest
-        later = [planned for planned in scenario.plan if planned.at_us > ALL_HAVE_JOINED_US]
-        # As the founder it would get priority 0 with the longest log, and block elections.
-        scenario = attrs.evolve(scenario, plan=tuple(later), joins_all=False)
+    if scenario.older_level:  # an early command would start the cluster at the newest level
+        later_faults = [planned for planned in scenario.plan if planned.at_us > ALL_HAVE_JOINED_US]
+        # If the old node bootstrapped, it would have priority 0 and the longest log, and block
+        # elections.
+        scenario = attrs.evolve(scenario, plan=tuple(later_faults), joins_all=False)
     return scenario
 
 
 def _draw_limits(rng: Random, config: Config) -> Limits:
-    hurry = rng.choice((1, 1, 4, 20))  # of links, which else are patient
-    links = {name: [getattr(_DEFAULT_LIMITS, name) // hurry] for name in _LINK_TIMES}
-    # A leader whose disk hangs leads on for an election timeout: some servers give up before.
-    hurried_us = max(_REPLY_TIMEOUT_MIN_US, config.election_timeout_min_us // 4)
-    replies = (_DEFAULT_LIMITS.reply_within_us, _DEFAULT_LIMITS.reply_within_us // 4, hurried_us)
-    return draw_fields(rng, Limits, {**_LIMIT_CHOICES, **links, "reply_within_us": replies})
+    """Draw the server's limits, often with much shorter timeouts than the defaults."""
+    speedup = rng.choice((1, 1, 4, 20))  # divides the link timeouts
+    link_times = {name: [getattr(_DEFAULT_LIMITS, name) // speedup] for name in _LINK_TIMES}
+    # A leader with a hanging disk stays in office for an election timeout. Let some servers time
+    # out requests before that.
+    short_timeout_us = max(_REPLY_TIMEOUT_MIN_US, config.election_timeout_min_us // 4)
+    reply_timeouts_us = (
+        _DEFAULT_LIMITS.reply_within_us,
+        _DEFAULT_LIMITS.reply_within_us // 4,
+        short_timeout_us,
+    )
+    return draw_fields(
+        rng, Limits, {**_LIMIT_CHOICES, **link_times, "reply_within_us": reply_timeouts_us}
+    )

@@ -1,4 +1,4 @@
-"""The record of a run of whole servers: facts and orders, for the digest and for the eyes."""
+"""Recording of a server-level run's facts and orders, for its digest and its readable trace."""
 
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
@@ -21,14 +21,17 @@ DIALS = "dials"
 
 
 class EventRecorder:
+    """An observer that combines the facts and orders of each turn into one journal event."""
+
     def __init__(self, journal: Journal) -> None:
-        self.frame_recorder: FrameRecorder | None = None  # in a run that is recorded
+        self.frame_recorder: FrameRecorder | None = None  # only in recorded runs
         self._journal = journal
-        self._parts: list[CanonicalValue] = []  # what the event that is under way consists of
-        self._texts: list[str] = []  # the same, in words
-        self._process_name = ""  # whose event it is, as far as a traced run is concerned
+        self._parts: list[CanonicalValue] = []  # the facts and orders of the current event
+        self._texts: list[str] = []  # their descriptions, in traced runs
+        self._process_name = ""  # the process of the current event, in traced runs
 
     def on_fact(self, process: Process, fact: world.Fact | world.Order) -> None:
+        """Add a fact or an order to the current event."""
         self._parts.append(canonical(fact))
         if self._journal.is_traced:
             if self.frame_recorder is not None:
@@ -51,9 +54,9 @@ class EventRecorder:
         self.after_turn(process)
 
     def flush_partial_event(self) -> None:
-        """The run ends in the middle of an event, which is noted too."""
+        """Record the incomplete current event, when a violation ends the run during it."""
         if self._parts:
-            self._journal.halt_at = None  # this ends the run already
+            self._journal.halt_at = None  # the run is ending anyway
             self._journal.record_event("broken off", tuple(self._parts))
             self._texts.append("...")
             self._trace(self._process_name)
@@ -69,31 +72,33 @@ def describe_fact(value: world.Fact | world.Order) -> str:
 
 
 def _describe_log(log: world.LogLine) -> str:
-    told = ", ".join(f"{name} {field}" for name, field in log.fields)
-    return f"logs {log.event}{': ' if told else ''}{told}"
+    details = ", ".join(f"{name} {field}" for name, field in log.fields)
+    return f"logs {log.event}{': ' if details else ''}{details}"
 
 
 def _describe_job(job: world.DiskJob) -> str:
     counts = Counter(_DISK_OP_NAMES[type(step)] for step in job.steps)
-    told = ", ".join(name if count == 1 else f"{count} x {name}" for name, count in counts.items())
-    return f"disk job {job.job}: {told}"
+    details = ", ".join(
+        name if count == 1 else f"{count} x {name}" for name, count in counts.items()
+    )
+    return f"disk job {job.job}: {details}"
 
 
 def _describe_bytes(data: bytes) -> str:
-    """The commands, replies or frames in it; if it begins or ends in the middle of one, its size."""
+    """Describe the commands, replies or frames in `data`, or give its size if it is a fragment."""
     parser: RequestParser | ReplyParser
     for parser in (RequestParser(), ReplyParser()) if data[:1] in _RESP_TYPE_BYTES else ():
         parser.feed(data)
-        found = parser.take(_DISPLAY_CHARS_MAX)
-        if found and parser.error is None and not parser.buffered_bytes:
-            return ", ".join(_describe_value(one) for one in found)
+        values = parser.take(_DISPLAY_CHARS_MAX)
+        if values and parser.error is None and not parser.buffered_bytes:
+            return ", ".join(_describe_value(item) for item in values)
     frames = FrameReader().feed(data) if data[:1] not in _RESP_TYPE_BYTES else ()
-    told = [text for frame in frames if (text := _describe_frame(frame))]
-    return ", ".join(told) or pluralize(len(data), "byte")
+    descriptions = [text for frame in frames if (text := _describe_frame(frame))]
+    return ", ".join(descriptions) or pluralize(len(data), "byte")
 
 
 def _describe_value(value: Request | Reply) -> str:
-    """A command as one would type it, and a reply as its words."""
+    """Format a command or reply as short, space-separated text."""
     match value:
         case tuple():
             text = " ".join(map(_describe_value, value))
@@ -106,7 +111,7 @@ def _describe_value(value: Request | Reply) -> str:
     return text if len(text) <= _DISPLAY_CHARS_MAX else f"{text[:_DISPLAY_CHARS_MAX]}..."
 
 
-_RESP_TYPE_BYTES: Final = frozenset(bytes([one]) for one in b"*+-:$_%,>~#=(")
+_RESP_TYPE_BYTES: Final = frozenset(bytes([byte]) for byte in b"*+-:$_%,>~#=(")
 _DISPLAY_CHARS_MAX: Final = 100
 
 _DISK_OP_NAMES: Final[Mapping[type[disk_ops.Step], str]] = {
@@ -152,6 +157,8 @@ _FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] 
 
 @attrs.define(eq=False)
 class _Stream:
+    """The frames in flight in one direction of a connection."""
+
     source: str
     target: str
     transmitted: FrameReader = attrs.field(factory=FrameReader)
@@ -160,25 +167,29 @@ class _Stream:
 
 
 class FrameRecorder:
-    """Records each frame between servers, for the picture of a run. `names` maps hosts to servers."""
+    """A recorder of the frames between servers, for the visualization of a run.
+
+    `names` maps hosts to server names.
+    """
 
     def __init__(self, recording: Recording, journal: Journal, names: Mapping[str, str]) -> None:
         self._recording = recording
         self._journal = journal
         self._names = names
-        self._dials: dict[tuple[str, str], MessageFlight] = {}  # the latest ones, by their ends
+        self._dials: dict[tuple[str, str], MessageFlight] = {}  # the last dial by source and target
         self._streams: dict[Pipe, _Stream] = {}
 
     def record(self, process: Process, value: world.Fact | world.Order) -> None:
-        event = self._journal.events + 1  # it is noted when it is over
+        """Record the departure or arrival of the dial or the frames in a fact or order."""
+        event = self._journal.events + 1  # the current event is only counted when it ends
         match value:
             case world.Dial(address=address):
                 ends = (process.name, self._name_at(address))
-                if passage := self._record_departure(*ends, DIALS, event):
-                    self._dials[ends] = passage
+                if flight := self._record_departure(*ends, DIALS, event):
+                    self._dials[ends] = flight
             case world.ConnectionAccepted(remote=remote):
-                if passage := self._dials.pop((self._name_at(remote), process.name), None):
-                    passage.arrivals.append(Arrival(event, event))
+                if flight := self._dials.pop((self._name_at(remote), process.name), None):
+                    flight.arrivals.append(Arrival(event, event))
             case world.Transmit(connection=connection, data=data):
                 if end := process.sockets.ends.get(connection):
                     stream = self._stream(end.outgoing)
@@ -192,8 +203,8 @@ class FrameRecorder:
                 if end := process.sockets.ends.get(connection):
                     stream = self._stream(end.incoming)
                     for _ in stream.received.feed(data):
-                        if passage := stream.in_flight.popleft():
-                            passage.arrivals.append(Arrival(event, event))
+                        if flight := stream.in_flight.popleft():
+                            flight.arrivals.append(Arrival(event, event))
             case _:
                 pass
 
@@ -204,10 +215,10 @@ class FrameRecorder:
         self, source: str, target: str, text: str, event: int
     ) -> MessageFlight | None:
         if not (text and target and source in self._names.values()):
-            return None  # one of them is a client, or there is nothing to show
-        passage = MessageFlight(source, target, text, event)
-        self._recording.flights.append(passage)
-        return passage
+            return None  # one end is a client, or the frame is not displayed
+        flight = MessageFlight(source, target, text, event)
+        self._recording.flights.append(flight)
+        return flight
 
     def _stream(self, pipe: Pipe) -> _Stream:
         if pipe not in self._streams:
@@ -217,11 +228,11 @@ class FrameRecorder:
 
 
 def _describe_frame(frame: Frame) -> str:
-    """Nothing for what only keeps a link alive, nor for what is not understood."""
+    """Describe a peer frame; return "" for pings and for frames that cannot be decoded."""
     match decode(frame):
         case None | Ping() | Unreadable():
             return ""
-        case word if isinstance(word, Message):
-            return describe_message(word)
-        case word:
-            return type(word).__name__
+        case message if isinstance(message, Message):
+            return describe_message(message)
+        case message:
+            return type(message).__name__

@@ -1,4 +1,4 @@
-"""A user's state machine in whole servers, under the checkers' eyes."""
+"""Wrappers that let the checkers observe a user's state machine inside a server."""
 
 from collections import deque
 from collections.abc import Iterable, Sequence
@@ -14,16 +14,20 @@ from leto_sim.trace import Journal
 
 
 class UserMachine(StateMachine):
-    """The machine of one life of a server. A workload's number stands before each command."""
+    """The user's state machine in one server incarnation, with its results recorded.
 
-    def __init__(self, name: str, parts: SystemUnderTest, journal: Journal) -> None:
-        self.machine = parts.machine()
-        self.returns_wrong_results = False  # its program comes to other results
+    Each command starts with the workload's header, which is removed before it is applied.
+    """
+
+    def __init__(self, name: str, system: SystemUnderTest, journal: Journal) -> None:
+        self.machine = system.machine()
+        self.returns_wrong_results = False  # set to simulate a node that diverges
         self._name = name
         self._journal = journal
-        self._command_offset = parts.workload.header_bytes
-        self._compares_contents = parts.compares_every_content
-        # In entries that were not compared yet: each result and, if it is compared, the content.
+        self._command_offset = system.workload.header_bytes
+        self._compares_contents = system.compares_every_content
+        # For each command not yet compared: its result, and the machine's content if that is
+        # compared.
         self._uncompared: deque[tuple[bytes, bytes | None]] = deque()
 
     def apply(self, command: bytes) -> bytes:
@@ -43,25 +47,30 @@ class UserMachine(StateMachine):
     def compare(
         self, node: ObservedNode, entries: Iterable[Entry], determinism: DeterminismChecker
     ) -> None:
+        """Pass the recorded result of each command in `entries` to the determinism checker."""
         for entry in entries:
             payload = entry.payload
             commands = commands_in(payload.data) if isinstance(payload, Command) else ()
             for nth, command in enumerate(commands):
-                ours, (result, content) = (
+                user_command, (result, content) = (
                     command[self._command_offset :],
                     self._uncompared.popleft(),
                 )
-                determinism.check_result(node, entry.id.index, ours, result, content, nth=nth)
+                determinism.check_result(
+                    node, entry.id.index, user_command, result, content, nth=nth
+                )
 
 
 class ReferenceUserMachine:
-    def __init__(self, parts: SystemUnderTest) -> None:
-        self._machine = parts.machine()
-        self._command_offset = parts.workload.header_bytes
+    """The reference model: a user's state machine that applies the committed log directly."""
+
+    def __init__(self, system: SystemUnderTest) -> None:
+        self._machine = system.machine()
+        self._command_offset = system.workload.header_bytes
 
     def apply(self, command: bytes) -> bytes:
-        for one in commands_in(command):
-            self._machine.apply(one[self._command_offset :])
+        for user_command in commands_in(command):
+            self._machine.apply(user_command[self._command_offset :])
         return b""
 
     def snapshot(self) -> bytes:
@@ -69,5 +78,6 @@ class ReferenceUserMachine:
 
 
 def commands_in(data: bytes) -> Sequence[bytes]:
-    # A command is one word; before those of a node stands a ticket.
+    """Return the user's commands in an entry's data."""
+    # A command is a request with one argument. This skips the ticket before each node's commands.
     return [request[0] for request in requests_in(data) if len(request) == 1]

@@ -1,7 +1,10 @@
-"""A simulated owner lends a key and a channel to another user, and takes them back.
+"""Clients that check that ACL changes take effect in order.
 
-The clients of that user never see what the owner writes or publishes afterwards. A node that has accepted
-a new password never accepts an older one.
+An owner repeatedly grants a guest user access to a key and a channel, and then revokes it.
+
+Invariants:
+    1. A guest never sees what the owner writes or publishes after the revocation.
+    2. A node that has accepted a newer password never accepts an older one.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,7 +31,7 @@ _OLD_PASSWORDS: Final = 2
 _DISCONNECT_SHARE: Final = 0.05
 _TRANSACTION_SHARE: Final = 0.3
 _SECRET_WRITE_COMMANDS: Final = (b"SET", b"PUBLISH")
-_KEYS_PER_PASSWORD: Final = 8  # a new password ends the connections of guests
+_KEYS_PER_PASSWORD: Final = 8  # a password change disconnects the guests
 _READ_COMMANDS: Final = (
     (b"GET",),
     (b"EVAL", b"return redis.call('GET',KEYS[1])", b"1"),
@@ -37,47 +40,51 @@ _READ_COMMANDS: Final = (
 
 
 class Owner(RequestSource):
-    """Lends the next key in place of the last one, and writes a secret into the last one at once.
+    """A client that moves the guest's access to the next key, then writes a secret to the old one.
 
-    `node_at` tells which node a client finds at an address.
+    `node_at` returns the identity of the node at a client address.
     """
 
     def __init__(self, node_at: Callable[[str], object]) -> None:
         super().__init__()
         self.node_at = node_at
-        self.user = 0  # the number of the one that may read
-        self.password = 0  # the same of its password
-        self.key = 0  # the number of the key that is lent
+        self.user = 0  # the number of the current guest user
+        self.password = 0  # the number of its current password
+        self.key = 0  # the number of the key that the guest may access
         self.newest_accepted: dict[
             tuple[int, object], int
-        ] = {}  # the newest password of each user and node
-        self.seen: dict[bytes, str] = {}  # values that guests have read, and how
-        self._secrets: set[bytes] = set()  # written after their key was taken back
-        self._secret_count = 0  # of secrets
+        ] = {}  # the newest accepted password, by user and node
+        self.seen: dict[bytes, str] = {}  # values that guests have read, with a description
+        self._secrets: set[bytes] = set()  # values written after access was revoked
+        self._secret_count = 0
 
     def check_not_leaked(self, value: bytes) -> None:
         if value in self._secrets and value in self.seen:
             raise PropertyViolated(REVOKED_IS_UNREADABLE, self.seen[value])
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return a pipeline that changes the guest's rules, then writes and publishes a secret."""
         self._secret_count += 1
         is_new = not self.password or self.key % _KEYS_PER_PASSWORD == 0
         login = (b"reset", b"on", b"+@all", b">pw%d" % (self.password + 1)) if is_new else ()
-        signs = (b"~", b"&") if self.key % 2 else (b"~",)  # every other time, no channel is left
-        lent = [sign + b"lent:%d" % (self.key + 1) for sign in signs]
-        rules = (b"guest%d" % self.user, *login, b"resetkeys", b"resetchannels", *lent)
+        rule_prefixes = (
+            (b"~", b"&") if self.key % 2 else (b"~",)
+        )  # every other time, grant no channel
+        grants = [prefix + b"lent:%d" % (self.key + 1) for prefix in rule_prefixes]
+        rules = (b"guest%d" % self.user, *login, b"resetkeys", b"resetchannels", *grants)
         secret = b"secret-%d" % self._secret_count
-        lend = ClientRequest(
+        set_user = ClientRequest(
             (b"ACL", b"SETUSER", *rules), partial(self._on_setuser_reply, secret, is_new=is_new)
         )
-        return lend, *[
+        return set_user, *[
             ClientRequest((name, b"lent:%d" % self.key, secret)) for name in _SECRET_WRITE_COMMANDS
         ]
 
     def _on_setuser_reply(self, secret: bytes, reply: Reply, *, is_new: bool) -> None:
+        """Advance to the next key, and check the secret, once the revocation is acknowledged."""
         if (
             request_outcome_of(reply) is RequestOutcome.UNKNOWN
-        ):  # another user follows, with other keys
+        ):  # the user's state is unknown, so continue with a new user and new keys
             self.user, self.password, self.key = self.user + 1, 0, self.key + 2
         elif not isinstance(reply, ErrorReply):
             self.password, self.key = self.password + is_new, self.key + 1
@@ -87,7 +94,7 @@ class Owner(RequestSource):
 
 @attrs.define(eq=False)
 class GuestRequests(RequestSource):
-    """A client of that user, with a password of its choice."""
+    """A guest client that logs in with a current or old password and reads the granted key."""
 
     _owner: Owner
     _rng: Random
@@ -98,41 +105,48 @@ class GuestRequests(RequestSource):
         self._address, self._is_authenticated = address, False
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return a login if one is needed, and otherwise a read of the currently granted key."""
         owner, rng = self._owner, self._rng
         if not owner.password:
             return ()
         if not self._is_authenticated:
             password = max(1, owner.password - rng.randint(0, _OLD_PASSWORDS))
-            place = owner.user, owner.node_at(self._address)
-            newest = owner.newest_accepted.get(place, 0)
-            told = partial(self._on_auth_reply, place, password, newest)
+            user_and_node = owner.user, owner.node_at(self._address)
+            newest = owner.newest_accepted.get(user_and_node, 0)
+            on_reply = partial(self._on_auth_reply, user_and_node, password, newest)
             login = (b"AUTH", b"guest%d" % owner.user, b"pw%d" % password)
-            return ClientRequest((b"HELLO", b"3")), ClientRequest(login, told)
-        look = (*rng.choice(_READ_COMMANDS), b"lent:%d" % owner.key)
-        is_queued = look[0] != b"SUBSCRIBE" and rng.random() < _TRANSACTION_SHARE
-        words = [(b"MULTI",), look, (b"EXEC",)] if is_queued else [look]
-        if rng.random() < _DISCONNECT_SHARE:  # to come back with another password
+            return ClientRequest((b"HELLO", b"3")), ClientRequest(login, on_reply)
+        read_request = (*rng.choice(_READ_COMMANDS), b"lent:%d" % owner.key)
+        is_queued = read_request[0] != b"SUBSCRIBE" and rng.random() < _TRANSACTION_SHARE
+        commands = [(b"MULTI",), read_request, (b"EXEC",)] if is_queued else [read_request]
+        if rng.random() < _DISCONNECT_SHARE:  # reconnect, to try another password
             return [ClientRequest((b"PING",), is_last=True)]
-        return [ClientRequest(one, partial(self._check_reply, look)) for one in words]
+        return [
+            ClientRequest(command, partial(self._check_reply, read_request)) for command in commands
+        ]
 
-    def on_push(self, news: Reply) -> None:
-        self._check_reply((b"SUBSCRIBE",), news.members if isinstance(news, Push) else news)
+    def on_push(self, push: Reply) -> None:
+        self._check_reply((b"SUBSCRIBE",), push.members if isinstance(push, Push) else push)
 
     def _on_auth_reply(
-        self, place: tuple[int, object], password: int, newest: int, reply: Reply
+        self, user_and_node: tuple[int, object], password: int, newest: int, reply: Reply
     ) -> None:
+        """Check that a node has not accepted a password older than `newest`, and record it."""
         if isinstance(reply, ErrorReply):
             return
         self._is_authenticated = True
-        if password < newest and place[1] == self._owner.node_at(self._address):
-            what = f"guest{place[0]} is let in with pw{password} where pw{newest} was taken before"
-            raise PropertyViolated(OLD_LOGIN_REJECTED, f"{what}, at {self._address}")
-        self._owner.newest_accepted[place] = max(
-            password, self._owner.newest_accepted.get(place, 0)
+        if password < newest and user_and_node[1] == self._owner.node_at(self._address):
+            message = f"guest{user_and_node[0]} is let in with pw{password} where pw{newest} was taken before"
+            raise PropertyViolated(OLD_LOGIN_REJECTED, f"{message}, at {self._address}")
+        self._owner.newest_accepted[user_and_node] = max(
+            password, self._owner.newest_accepted.get(user_and_node, 0)
         )
 
-    def _check_reply(self, look: Request, reply: Reply) -> None:
+    def _check_reply(self, read_request: Request, reply: Reply) -> None:
+        """Record the values that the guest has seen, and check that none is a secret."""
         owner = self._owner
         for value in strings_in(reply):
-            owner.seen[value] = f"{b' '.join(look)!r} is answered {reply!r} at {self._address}"
+            owner.seen[value] = (
+                f"{b' '.join(read_request)!r} is answered {reply!r} at {self._address}"
+            )
             owner.check_not_leaked(value)

@@ -1,7 +1,7 @@
-"""A simulated client with rules, and how it tries to get past them.
+"""A fuzzer that tries to bypass its user's ACL rules.
 
-It may do what it likes with `bob:*`, read `open:*`, and nothing else, whatever it wraps a command in.
-It tries most when all is calm, at every node.
+The user may do anything with `bob:*`, may read `open:*`, and may access nothing else, however a
+command is wrapped. Most attempts are made after the fault phase, at every node.
 """
 
 from collections.abc import Iterator, Sequence
@@ -42,12 +42,12 @@ ZRANGE scores1 0 -1 WITHSCORES; XRANGE stream1 - +"""
 
 
 def _for_protected_keys(text: bytes) -> Iterator[Request]:
-    """The same about others' keys of each kind."""
+    """Yield each `;`-separated command in `text` once for each protected key prefix."""
     for prefix in _PREFIXES:
         value = _SECRET if prefix == b"secret:" else b"for-all"
         for request in text.split(b";"):
-            name, key, *words = request.split()
-            yield name, prefix + key, *[value if word == b"VALUE" else word for word in words]
+            name, key, *args = request.split()
+            yield name, prefix + key, *[value if arg == b"VALUE" else arg for arg in args]
 
 
 _PROTECTED_WRITES: Final = tuple(_for_protected_keys(_WRITES))
@@ -62,17 +62,19 @@ _SETUP_PIPELINES: Final[Sequence[Sequence[Request]]] = (
         (b"EXEC",),
     ],
 )
-_TRICKY_SHARE: Final = 0.4  # the share of commands with keys anywhere, and of those
+_TRICKY_SHARE: Final = 0.4  # how often to choose a command from `_tricky_syntaxes`
 _VARIABLE_ACCESS_COMMANDS: Final = frozenset(
     {"bitfield", "set"}
-)  # whose words say what they do to a key
-# With RESET it would be another user, who may do everything; the others need it.
+)  # their arguments decide whether they read or write the key
+# RESET and AUTH would switch to a user who may do everything; the others need a RESET afterwards.
 _EXCLUDED_COMMANDS: Final = frozenset(
     {"reset", "auth", "monitor", "subscribe", "psubscribe", "ssubscribe"}
 )
 
 
 class RestrictedUserFuzzer(CommandFuzzer):
+    """A command fuzzer that creates the restricted user `bob` and then logs in as that user."""
+
     _envelope_share = 0.4
     _prefixes = (b"bob:", *_PREFIXES)
     _verifies_scripts = False
@@ -80,19 +82,19 @@ class RestrictedUserFuzzer(CommandFuzzer):
     def __init__(self, cluster: ServerCluster, rng: Random, *, burst_size: int = 0) -> None:
         super().__init__(cluster, rng, burst_size=burst_size)
         self._tricky_syntaxes = [
-            form
-            for form in self._syntaxes
-            if "movablekeys" in COMMANDS_BY_NAME[form.name].flags
-            or form.name in _VARIABLE_ACCESS_COMMANDS
+            syntax
+            for syntax in self._syntaxes
+            if "movablekeys" in COMMANDS_BY_NAME[syntax.name].flags
+            or syntax.name in _VARIABLE_ACCESS_COMMANDS
         ]
         self._pending_setup = (
             [] if burst_size else list(_SETUP_PIPELINES)
-        )  # what is still to be written
-        self._is_authenticated = False  # on this connection
-        self.auth_reply: Reply = None  # to AUTH
+        )  # setup pipelines that are not acknowledged yet
+        self._is_authenticated = False  # on the current connection
+        self.auth_reply: Reply = None  # the last reply to AUTH
         self._clients_by_node: dict[
             str, RestrictedUserFuzzer
-        ] = {}  # the same at each node, in the end
+        ] = {}  # one client per node, for the final checks
 
     def is_set_up(self) -> bool:
         return not self._pending_setup
@@ -102,43 +104,44 @@ class RestrictedUserFuzzer(CommandFuzzer):
         self._is_authenticated = False
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return the next setup pipeline, a login, or random commands checked for leaks."""
         if self._pending_setup:
             return self._next_setup_pipeline()
         if not self._is_authenticated:
             session = ClientRequest((b"SESSION", b"REGISTER"), self._on_session_registered)
             return ClientRequest((b"AUTH", _USERNAME, b"pw"), self._on_auth_reply), session
         return [
-            attrs.evolve(one, on_reply=partial(_check_no_secret_leaked, one))
-            for one in super().__call__()
+            attrs.evolve(request, on_reply=partial(_check_no_secret_leaked, request))
+            for request in super().__call__()
         ]
 
-    def _allows(self, form: CommandSyntax) -> bool:
-        return super()._allows(form) and form.name not in _EXCLUDED_COMMANDS
+    def _allows(self, syntax: CommandSyntax) -> bool:
+        return super()._allows(syntax) and syntax.name not in _EXCLUDED_COMMANDS
 
-    def _draw_syntax(self, way: str) -> CommandSyntax:
-        """Rules are hard to keep where keys may stand anywhere."""
+    def _draw_syntax(self, context: str) -> CommandSyntax:
+        """Choose a command, biased towards those whose keys or access modes are hard to find."""
         if self._rng.random() < _TRICKY_SHARE:
-            form = self._rng.choice(self._tricky_syntaxes)
-            if is_allowed_in(form, way):
-                return form
-        return super()._draw_syntax(way)
+            syntax = self._rng.choice(self._tricky_syntaxes)
+            if is_allowed_in(syntax, context):
+                return syntax
+        return super()._draw_syntax(context)
 
     def _next_setup_pipeline(self) -> Sequence[ClientRequest]:
-        """One write at a time: a node with little room refuses a second one."""
+        """Return the next setup pipeline. Send one at a time, since a busy node may reject more."""
 
-        def heard(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             if not isinstance(reply, ErrorReply) and self._pending_setup[:1] == [requests]:
                 del self._pending_setup[0]
 
         *first, last = requests = self._pending_setup[0]
-        return *map(ClientRequest, first), ClientRequest(last, heard)
+        return *map(ClientRequest, first), ClientRequest(last, on_reply)
 
     def _on_auth_reply(self, reply: Reply) -> None:
         self.auth_reply = reply
         self._is_authenticated = reply == OK
 
     def connect_to_each_node(self, world: World) -> None:
-        """Its user comes to each node, which has some time to answer until all is judged."""
+        """Start a client of the restricted user at each node; `check` examines them later."""
         for name in world.node_names:
             self._clients_by_node[name] = RestrictedUserFuzzer(
                 self._cluster, self._rng, burst_size=BURST_SIZE
@@ -146,23 +149,30 @@ class RestrictedUserFuzzer(CommandFuzzer):
             world.start_client(f"bob-{name}", name, self._clients_by_node[name])
 
     def check(self, world: World) -> None:
-        for name, visitor in self._clients_by_node.items():
-            if visitor.auth_reply != OK:
-                what = f"{name} answers {visitor.auth_reply!r}"
-                raise PropertyViolated(USERS_REPLICATED, what, node=name)
+        """Check that every node accepted the user, and that no protected key was changed."""
+        for name, client in self._clients_by_node.items():
+            if client.auth_reply != OK:
+                message = f"{name} answers {client.auth_reply!r}"
+                raise PropertyViolated(USERS_REPLICATED, message, node=name)
         machine = KeyValueMachine()
         for request in _PROTECTED_WRITES:
             machine.apply(request, 0)
-        for look in _PROTECTED_READS:
-            held, right = world.execute(look), encode_reply(machine.read(look, 0), RESP2)
-            if encode_reply(held, RESP2) != right:
-                what = f"{format_key(look[1])}, which bob may not write, held {right!r}"
-                what += f", and is {held!r} in the end"
-                raise PropertyViolated(ACL_ENFORCED, what)
+        for read_request in _PROTECTED_READS:
+            actual, expected = (
+                world.execute(read_request),
+                encode_reply(machine.read(read_request, 0), RESP2),
+            )
+            if encode_reply(actual, RESP2) != expected:
+                message = (
+                    f"{format_key(read_request[1])}, which bob may not write, held {expected!r}"
+                )
+                message += f", and is {actual!r} in the end"
+                raise PropertyViolated(ACL_ENFORCED, message)
 
 
-def _check_no_secret_leaked(question: ClientRequest, reply: Reply) -> None:
+def _check_no_secret_leaked(request: ClientRequest, reply: Reply) -> None:
+    """Check that the reply does not contain the secret, then pass it to the request's handler."""
     if _SECRET in encode_reply(reply, RESP3):
-        what = f"{b' '.join(question.arguments)!r} is answered {reply!r}"
-        raise PropertyViolated(ACL_ENFORCED, what)
-    question.on_reply(reply)
+        message = f"{b' '.join(request.arguments)!r} is answered {reply!r}"
+        raise PropertyViolated(ACL_ENFORCED, message)
+    request.on_reply(reply)

@@ -1,7 +1,11 @@
-"""Simulated workers that wait for jobs after the storm, and may leave at any time.
+"""Clients that check blocking pops and Pub/Sub after the fault phase.
 
-A job wakes a worker that waits for it: it is told to one, moved to the list of one, or still there.
-Who listens to a channel hears each job that is published there.
+Workers block on job queues, and may disconnect at any time.
+
+Invariants:
+    1. No worker stays blocked while its queue has a job.
+    2. Each job is delivered to one worker, moved to one worker's list, or still in its queue.
+    3. A subscriber receives each message that is published on its channel.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,8 +30,9 @@ POPPED_ONCE: Final = "what is pushed to a queue is popped once, or is still ther
 BLOCKED_CLIENT_SERVED: Final = "a client that waits is given what is there"
 SUBSCRIBER_RECEIVES: Final = "who listens to a channel hears what is published there"
 
-_WORKERS: Final = 3  # of a shift
-# Words in small letters are the shift's lists, the worker's, its patience, a script and new jobs.
+_WORKERS: Final = 3  # per round
+# Lowercase arguments are placeholders: the round's lists (`a`, `b`, `other`), the worker's list
+# (`own`) and timeout (`wait`), scripts (`both`, `move`) and new jobs (`job`).
 _BLOCKING_POPS: Final = (
     *(b"BLPOP a b wait", b"BLPOP b a wait", b"BRPOP a b wait", b"BLMPOP wait 2 a b LEFT"),
     *(b"BLMOVE a own LEFT RIGHT wait", b"BLMOVE b own RIGHT LEFT wait"),
@@ -41,34 +46,35 @@ _PUSH_AND_MOVE_SCRIPT: Final = b"""redis.call('RPUSH', KEYS[2], ARGV[1])
 return redis.call('LMOVE', KEYS[2], KEYS[1], 'LEFT', 'RIGHT')"""
 _MESSAGES: Final = (b"publish news job", b"EVAL script 1 news job", b"EVAL script 1 news job")
 _PUBLISH_SCRIPT: Final = b"return redis.call('%b', KEYS[1], ARGV[1])"
-_SUBSCRIPTION_KINDS: Final = (  # how to listen, how to be heard, and what stands in front of the channel
+_SUBSCRIPTION_KINDS: Final = (  # subscribe command, publish command, start of each message
     (b"SUBSCRIBE", b"PUBLISH", (b"message",)),
     (b"PSUBSCRIBE", b"PUBLISH", (b"pmessage", b"CHANNEL")),
     (b"SSUBSCRIBE", b"SPUBLISH", (b"smessage",)),
 )
 _XREADGROUP_ARGS: Final = (b"GROUP", b"crew", b"ann", b"BLOCK", b"0", b"STREAMS")
-_CHECK_ATTEMPTS: Final = 14  # before a fault is reported: for longer than a node may take to answer
-_DISCONNECT_SHARE: Final = 0.3  # the share of workers
-_TRACKING_SHARE: Final = 0.5  # the share of listeners
+_CHECK_ATTEMPTS: Final = 14  # before reporting; together they outlast a node's reply timeout
+_DISCONNECT_SHARE: Final = 0.3  # probability that a worker disconnects early
+_TRACKING_SHARE: Final = 0.5  # probability that a subscriber uses client tracking instead
 _SOON_MS: Final = 20
 _IMMEDIATE_MS: Final = 3
-_JOBS_MAX: Final = 100  # of a shift
+_JOBS_MAX: Final = 100  # per round
 
 
 class _Worker:
-    """It asks once, and leaves soon, or never."""
+    """A client that sends one blocking command, and may disconnect before the reply."""
 
     def __init__(
-        self, world: World, request: Request, own: bytes, node: str, wait_ms: int = 0
+        self, world: World, request: Request, own_list: bytes, node: str, wait_ms: int = 0
     ) -> None:
         self.request = request
         self.node = node
-        self.own_list = own  # its list
-        self.wait_ms = wait_ms  # 0: for ever
-        self.replies: list[Reply] = []  # its one answer
+        self.own_list = own_list  # the destination of BLMOVE
+        self.wait_ms = wait_ms  # 0: no timeout
+        self.replies: list[Reply] = []  # at most one
         self.has_left = False
         self._disconnect = world.command(request, node, self.replies.append)
-        self._is_pending = partial(world.has_pending, node, request)  # or its connection is lost
+        # False after a lost connection.
+        self._is_pending = partial(world.has_pending, node, request)
 
     @property
     def is_blocked(self) -> bool:
@@ -76,7 +82,7 @@ class _Worker:
 
     @property
     def has_known_outcome(self) -> bool:
-        """Whether it knows what has been done; an impatient node may not know it itself."""
+        """True if the worker has a reply other than UNKNOWN, which a node sends on a timeout."""
         return (
             bool(self.replies) and request_outcome_of(self.replies[0]) is not RequestOutcome.UNKNOWN
         )
@@ -88,18 +94,21 @@ class _Worker:
 
 
 class _Subscriber:
-    """Hears a channel, or tracks the key of that name. A closed listener may miss something."""
+    """A client that subscribes to a channel, or tracks the key with the channel's name.
+
+    It may miss messages while it is disconnected.
+    """
 
     def __init__(self, channel: bytes, rng: Random) -> None:
-        self.node = ""  # that it asks
-        self._subscribe, self.publish, head = rng.choice(_SUBSCRIPTION_KINDS)
-        self._head = (*[channel if word == b"CHANNEL" else word for word in head], channel)
-        self.has_received_all = False  # that was published before it was asked to `finish`
+        self.node = ""  # the node that it connects to
+        self._subscribe, self.publish, prefix = rng.choice(_SUBSCRIPTION_KINDS)
+        self._head = (*[channel if arg == b"CHANNEL" else arg for arg in prefix], channel)
+        self.has_received_all = False  # set by the read that `finish` sends
         self.received: list[bytes] = []
-        self.expected: list[bytes] | None = None  # published on this connection, once it listens
+        self.expected: list[bytes] | None = None  # messages it must receive; None until subscribed
         self._channel = channel
         self._tracks = rng.random() < _TRACKING_SHARE
-        self._cached: Reply = None  # whether the key exists
+        self._cached: Reply = None  # the cached reply to EXISTS, until it is invalidated
         self._requests: list[ClientRequest] = []
 
     def connected(self, _address: str) -> None:
@@ -124,55 +133,62 @@ class _Subscriber:
         self._cached = reply
 
     def __call__(self) -> Sequence[ClientRequest]:
-        questions, self._requests = self._requests, []
-        return questions
+        requests, self._requests = self._requests, []
+        return requests
 
     def _on_subscribed(self, reply: Reply) -> None:
         if not isinstance(reply, ErrorReply):
             self.expected = []
 
-    def on_push(self, news: Reply) -> None:
+    def on_push(self, push: Reply) -> None:
+        """Invalidate the cache, and record the jobs in a message on the channel."""
         self._cached = None
-        words = news.members if isinstance(news, Push) else news
-        if isinstance(words, tuple) and words[:-1] == self._head:
-            self.received += jobs_in(words)
+        members = push.members if isinstance(push, Push) else push
+        if isinstance(members, tuple) and members[:-1] == self._head:
+            self.received += jobs_in(members)
 
     def finish(self) -> None:
-        """What a read sees has been told before."""
+        """Queue a final read, whose reply comes after all earlier messages and invalidations."""
         self._requests.append(ClientRequest((b"EXISTS", self._channel), self._on_final_read))
 
     def _on_final_read(self, reply: Reply) -> None:
+        """Check that the cached value is current, or retry the read if it failed."""
         if isinstance(reply, ErrorReply):
             self.finish()
         elif isinstance(self._cached, int) and reply != self._cached:
-            what = f"EXISTS {self._channel!r} was {self._cached}, and is {reply!r}"
-            raise PropertyViolated(INVALIDATED_IN_TIME, f"{what} without a message", node=self.node)
+            message = f"EXISTS {self._channel!r} was {self._cached}, and is {reply!r}"
+            raise PropertyViolated(
+                INVALIDATED_IN_TIME, f"{message} without a message", node=self.node
+            )
         else:
             self.has_received_all = True
 
 
 class WorkerRound:
-    """Some workers, and jobs that come soon after `schedule_jobs` is called."""
+    """A group of blocked workers and a subscriber, which get jobs after `schedule_jobs`."""
 
-    def __init__(self, world: World, number: int, rng: Random, nodes: Sequence[str]) -> None:
-        self._nodes = nodes  # from which each client draws its own
+    def __init__(self, world: World, round_index: int, rng: Random, nodes: Sequence[str]) -> None:
+        self._nodes = nodes  # each client connects to a random one of these
         self._world = world
-        self._number = number
+        self._number = round_index
         self._rng = rng
-        self._lists = {word: b"shift%d:%b" % (number, word) for word in (b"a", b"b")}
-        self._channel = b"shift%d:news" % number  # a channel, and a key
-        self._job_count = 0  # of jobs
+        self._lists = {name: b"shift%d:%b" % (round_index, name) for name in (b"a", b"b")}
+        self._channel = b"shift%d:news" % round_index  # also used as a key
+        self._job_count = 0
         self._pushed: list[bytes] = []
         self._subscriber = _Subscriber(self._channel, rng)
-        self._stream = b"shift%d:stream" % number
-        self._reader: _Worker | None = None  # of that stream, which will be deleted
+        self._stream = b"shift%d:stream" % round_index
+        self._reader: _Worker | None = None  # blocks on the stream until that is deleted
         create = (b"XGROUP", b"CREATE", self._stream, b"crew", b"0", b"MKSTREAM")
         world.command(create, None, self._on_stream_created)
         self._subscriber.node = rng.choice(nodes)
-        world.start_client(f"listener{number}", self._subscriber.node, self._subscriber)
-        self._workers = [self._start_worker(b"shift%d:%d" % (number, at)) for at in range(_WORKERS)]
+        world.start_client(f"listener{round_index}", self._subscriber.node, self._subscriber)
+        self._workers = [
+            self._start_worker(b"shift%d:%d" % (round_index, index)) for index in range(_WORKERS)
+        ]
 
     def schedule_jobs(self) -> None:
+        """Change the tracked key, and schedule a few pushes and one published message."""
         world, rng = self._world, self._rng
         world.command((b"SET", self._channel, b"x"), None, lambda _: None)
         soon_us = rng.choice((_IMMEDIATE_MS, _SOON_MS)) * MS
@@ -180,52 +196,60 @@ class WorkerRound:
             world.scheduler.after(rng.randrange(soon_us), self._push)
         world.scheduler.after(2 * _SOON_MS * MS, self._publish)
 
-    def _start_worker(self, own: bytes) -> _Worker:
+    def _start_worker(self, own_list: bytes) -> _Worker:
         rng = self._rng
-        wait_ms = rng.choice((0, rng.randint(1, _SOON_MS)))  # 0: for ever
-        words = {b"own": own, b"wait": b"%.3f" % (wait_ms / 1000)}
-        request = self._build_request(rng.choice(_BLOCKING_POPS), words)
-        worker = _Worker(self._world, request, own, rng.choice(self._nodes), wait_ms)
+        wait_ms = rng.choice((0, rng.randint(1, _SOON_MS)))  # 0: no timeout
+        placeholders = {b"own": own_list, b"wait": b"%.3f" % (wait_ms / 1000)}
+        request = self._build_request(rng.choice(_BLOCKING_POPS), placeholders)
+        worker = _Worker(self._world, request, own_list, rng.choice(self._nodes), wait_ms)
         if rng.random() < _DISCONNECT_SHARE:
             self._world.scheduler.after(rng.randrange(_SOON_MS * MS), worker.leave)
         return worker
 
     def _push(self) -> None:
-        words = {
+        """Push new jobs with a random command, and record them once they are acknowledged."""
+        placeholders = {
             b"both": _PUSH_BOTH_SCRIPT,
             b"move": _PUSH_AND_MOVE_SCRIPT,
             b"other": b"shift%d:other" % self._number,
         }
-        request = self._build_request(self._rng.choice(_PUSHES), words)
+        request = self._build_request(self._rng.choice(_PUSHES), placeholders)
         pushed = self._pushed
 
-        def told(reply: Reply) -> None:
-            if not isinstance(reply, ErrorReply):  # else a busy node has taken nothing
+        def on_reply(reply: Reply) -> None:
+            if not isinstance(reply, ErrorReply):  # an error means that nothing was pushed
                 pushed.extend(jobs_in(request))
 
-        self._world.command(request, None, told)
+        self._world.command(request, None, on_reply)
 
     def _publish(self) -> None:
+        """Publish a job, which the subscriber must receive if it is already subscribed."""
         publish = self._subscriber.publish
-        words = {b"news": self._channel, b"publish": publish, b"script": _PUBLISH_SCRIPT % publish}
-        request = self._build_request(self._rng.choice(_MESSAGES), words)
-        owed = self._subscriber.expected
+        placeholders = {
+            b"news": self._channel,
+            b"publish": publish,
+            b"script": _PUBLISH_SCRIPT % publish,
+        }
+        request = self._build_request(self._rng.choice(_MESSAGES), placeholders)
+        expected = self._subscriber.expected
 
-        def published(reply: Reply) -> None:
-            if owed is not None and not isinstance(reply, ErrorReply):
-                owed.extend(jobs_in(request))
+        def on_reply(reply: Reply) -> None:
+            if expected is not None and not isinstance(reply, ErrorReply):
+                expected.extend(jobs_in(request))
 
-        self._world.command(request, None, published)
+        self._world.command(request, None, on_reply)
 
     def _on_stream_created(self, reply: Reply) -> None:
         if reply == OK:
             request = (b"XREADGROUP", *_XREADGROUP_ARGS, self._stream, b">")
             self._reader = _Worker(self._world, request, b"", self._rng.choice(self._nodes))
 
-    def _build_request(self, text: bytes, words: dict[bytes, bytes]) -> Request:
-        words |= self._lists
+    def _build_request(self, template: bytes, placeholders: dict[bytes, bytes]) -> Request:
+        """Build a request from a template by substituting placeholders, lists and new jobs."""
+        placeholders |= self._lists
         return tuple(
-            self._new_job() if word == b"job" else words.get(word, word) for word in text.split()
+            self._new_job() if arg == b"job" else placeholders.get(arg, arg)
+            for arg in template.split()
         )
 
     def _new_job(self) -> bytes:
@@ -233,7 +257,7 @@ class WorkerRound:
         return b"job%d" % (self._number * _JOBS_MAX + self._job_count)
 
     def end(self) -> None:
-        """What is answered from now on does not count."""
+        """End the round: pushes that are acknowledged after this are not checked."""
         self._pushed = self._pushed.copy()
         self._subscriber.finish()
 
@@ -242,64 +266,82 @@ class WorkerRound:
         return self._subscriber.has_received_all
 
     def check(self, was_sent: Callable[[bytes], bool], *, deletes: bool = False) -> None:
-        """`was_sent`: a node has told somebody of that job, who may have left by then.
+        """Check the round's invariants, retrying for a while before raising a violation.
 
-        `deletes`: judge the reader of the stream, by deleting the stream.
+        `was_sent` returns whether a node sent a job to some client, which may have disconnected.
+        With `deletes`, check instead that deleting the stream unblocks its reader.
         """
-        looks = 1
+        attempts = 1
         while (
-            fault := (self._find_reader_violation() if deletes else self._find_violation(was_sent))
+            violation := (
+                self._find_reader_violation() if deletes else self._find_violation(was_sent)
+            )
         ) is not None:
-            if looks == _CHECK_ATTEMPTS:
-                raise fault
-            looks += 1
-            self._world.run_briefly()  # what is missing may be on its way
+            if attempts == _CHECK_ATTEMPTS:
+                raise violation
+            attempts += 1
+            self._world.run_briefly()  # a missing reply may still be in flight
 
     def _find_violation(self, was_sent: Callable[[bytes], bool]) -> PropertyViolated | None:
+        """Return a violation if a message or job was lost or duplicated, or a worker is stuck."""
         for job in self._subscriber.expected or ():
             if (times := self._subscriber.received.count(job)) != 1:
                 return PropertyViolated(
                     SUBSCRIBER_RECEIVES, f"{job!r} is published, and heard {times} times"
                 )
         lists = (*self._lists.values(), *[worker.own_list for worker in self._workers])
-        held = {key: jobs_in(self._world.execute((b"LRANGE", key, b"0", b"-1"))) for key in lists}
-        there = [job for jobs in held.values() for job in jobs]
+        jobs_by_list = {
+            key: jobs_in(self._world.execute((b"LRANGE", key, b"0", b"-1"))) for key in lists
+        }
+        accounted_jobs = [job for jobs in jobs_by_list.values() for job in jobs]
         for worker in self._workers:
-            request, told = worker.request, jobs_in(tuple(worker.replies))
-            asked = b" ".join(request)
-            ready = [key for key in self._lists.values() if key in request and held[key]]
+            request, received = worker.request, jobs_in(tuple(worker.replies))
+            request_text = b" ".join(request)
+            ready = [key for key in self._lists.values() if key in request and jobs_by_list[key]]
             if worker.is_blocked and (ready or worker.wait_ms):
-                jobs = "".join(f", beside {held[key]} in {format_key(key)}" for key in ready)
+                jobs = "".join(
+                    f", beside {jobs_by_list[key]} in {format_key(key)}" for key in ready
+                )
                 return PropertyViolated(
-                    BLOCKED_CLIENT_SERVED, f"{asked!r} still waits{jobs}", node=worker.node
+                    BLOCKED_CLIENT_SERVED, f"{request_text!r} still waits{jobs}", node=worker.node
                 )
             if worker.own_list not in request:
-                there += told
-            elif worker.has_known_outcome and told != held[worker.own_list]:
-                what = f"{asked!r} is answered {told}, and has moved {held[worker.own_list]}"
-                return PropertyViolated(POPPED_ONCE, what)
-        counts = [(job, there.count(job)) for job in self._pushed]
-        wrong = [one for one in counts if one[1] > 1]
-        gone = [one for one in counts if not one[1] and not was_sent(one[0])]
-        # A node that knows them from a snapshot does not know what was taken.
-        untold = [
+                accounted_jobs += received
+            elif worker.has_known_outcome and received != jobs_by_list[worker.own_list]:
+                message = f"{request_text!r} is answered {received}, and has moved {jobs_by_list[worker.own_list]}"
+                return PropertyViolated(POPPED_ONCE, message)
+        counts = [(job, accounted_jobs.count(job)) for job in self._pushed]
+        miscounted = [job_count for job_count in counts if job_count[1] > 1]
+        missing = [
+            job_count for job_count in counts if not job_count[1] and not was_sent(job_count[0])
+        ]
+        # A worker may have taken a job without learning it: a node that skipped the pop by
+        # restoring a snapshot does not know its result.
+        unknown_workers = [
             worker
             for worker in self._workers
             if not (worker.is_blocked or worker.has_left or worker.has_known_outcome)
         ]
-        wrong += gone if len(gone) > len(untold) else ()
-        if wrong:
-            what = f"jobs were told to workers or are there {wrong} times, beside {held}"
-            return PropertyViolated(POPPED_ONCE, what)
+        miscounted += missing if len(missing) > len(unknown_workers) else ()
+        if miscounted:
+            message = (
+                f"jobs were told to workers or are there {miscounted} times, beside {jobs_by_list}"
+            )
+            return PropertyViolated(POPPED_ONCE, message)
         return None
 
     def _find_reader_violation(self) -> PropertyViolated | None:
+        """If the stream's reader is still blocked, delete the stream and return a violation.
+
+        The caller retries, so the violation is only raised if the deletion does not unblock it.
+        """
         if self._reader is not None and self._reader.is_blocked:
             self._world.execute((b"DEL", self._stream))
-            what = f"{self._stream!r} is deleted, and XREADGROUP still waits"
-            return PropertyViolated(BLOCKED_CLIENT_SERVED, what, node=self._reader.node)
+            message = f"{self._stream!r} is deleted, and XREADGROUP still waits"
+            return PropertyViolated(BLOCKED_CLIENT_SERVED, message, node=self._reader.node)
         return None
 
 
 def jobs_in(reply: Reply) -> list[bytes]:
-    return [word for word in strings_in(reply) if word.startswith(b"job") and word[3:].isdigit()]
+    """Return the job names among the strings of a reply or request."""
+    return [arg for arg in strings_in(reply) if arg.startswith(b"job") and arg[3:].isdigit()]

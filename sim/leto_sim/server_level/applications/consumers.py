@@ -1,7 +1,7 @@
-"""Simulated consumers of a stream that share one consumer group, while faults strike.
+"""Clients that consume a stream through one consumer group during the fault phase.
 
-The group gives an entry to a second consumer only after the entry was idle for long enough, and never
-after the entry was acknowledged. `workers` checks job queues that are lists.
+The group may redeliver an entry only after it has been idle for long enough, and never after it was
+acknowledged. `blocking_workers` checks job queues that are lists.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,69 +20,74 @@ REDELIVERED_ONLY_WHEN_IDLE: Final = (
     "what a group has given to a worker goes to others only once it was idle"
 )
 
-# `OWN` stands for the consumer's name.
+# `OWN` is a placeholder for the consumer's name.
 _READ: Final = b"XREADGROUP GROUP workers OWN COUNT 1 BLOCK 100 STREAMS jobs >"
 _CLAIM: Final = b"XAUTOCLAIM jobs workers OWN 250 0 COUNT 1"
-_IDLE_MS: Final = 200  # a little less: the node that knew the time best may just have died
+_IDLE_MS: Final = 200  # below the claim's 250 ms: the node with the latest time may have died
 _ADDS: Final = (b"XGROUP CREATE jobs workers 0 MKSTREAM", b"XADD jobs * job x")
 _ENTRY_ID: Final = pattern(rb"[0-9]{9,}-[0-9]+")
-_CLAIM_SHARE: Final = 0.3  # the share of requests for entries that are claims
+_CLAIM_SHARE: Final = 0.3  # probability of XAUTOCLAIM instead of XREADGROUP
 _ACK_SHARE: Final = 0.4
 
 
 @attrs.frozen
 class _Span:
-    """When a request was sent and when it was answered, by each of the clocks."""
+    """The times at which a request was sent and answered, with one value per clock."""
 
     sent_ms: Sequence[int]
     replied_ms: Sequence[int]
-    idle_ms: float  # the request took only entries that were idle this long
+    idle_ms: float  # the minimum idle time of the entries that the request could take
 
     def gap_ms(self, other: "_Span") -> int:
-        """Return the longest time that may lie between the two requests, whichever came first.
+        """Return the longest possible time between the two requests, in either order.
 
-        A fault may set the log's clock, but not the world's clock.
+        Use the maximum over all clocks, because a fault may set the log's clock but not the
+        world's.
         """
-        between = zip(self.sent_ms, self.replied_ms, other.sent_ms, other.replied_ms, strict=True)
-        return max(max(ended - since, end - begun) for begun, ended, since, end in between)
+        times = zip(self.sent_ms, self.replied_ms, other.sent_ms, other.replied_ms, strict=True)
+        return max(
+            max(replied - other_sent, other_replied - sent)
+            for sent, replied, other_sent, other_replied in times
+        )
 
     def is_too_soon_after(self, other: "_Span") -> bool:
-        """If the requests overlap by the world's clock, the other one may have been the second."""
+        """Return whether this delivery followed `other` before the entry was idle long enough.
+
+        If the requests overlap by the world's clock, `other` may have been the later one.
+        """
         overlaps = self.sent_ms[-1] <= other.replied_ms[-1]
         return self.gap_ms(other) < min(self.idle_ms, other.idle_ms if overlaps else inf)
 
 
 @attrs.define(eq=False)
 class DeliveryChecker:
-    """Checks when the group gives each entry of the stream to a consumer."""
+    """A checker of the times at which the consumer group delivers each entry."""
 
-    _clocks: Sequence[Callable[[], int]]  # of the log and of the world, in milliseconds
-    _may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have dropped writes
-    _request_count: int = 0  # how often consumers have asked for entries
-    _last_delivery: dict[bytes, _Span] = attrs.field(
-        factory=dict[bytes, _Span]
-    )  # the latest delivery
-    # For each acknowledged entry, the value of `_request_count` when the acknowledgement was answered.
+    _clocks: Sequence[Callable[[], int]]  # the log's and the world's, in milliseconds
+    _may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have discarded writes
+    _request_count: int = 0  # the number of reads and claims so far
+    _last_delivery: dict[bytes, _Span] = attrs.field(factory=dict[bytes, _Span])  # by entry ID
+    # For each acknowledged entry, the value of `_request_count` when XACK was answered.
     _acknowledged: dict[bytes, int] = attrs.field(factory=dict[bytes, int])
 
     def begin_request(self, idle_ms: float) -> Callable[[Sequence[bytes]], None]:
-        """Note a request for entries that were idle this long; return the check of its reply."""
+        """Start a request for entries idle for `idle_ms`; return a check for those it receives."""
         self._request_count += 1
-        asked, asked_ms = self._request_count, self._times_ms()
+        request_index, sent_ms = self._request_count, self._times_ms()
 
-        def given(entries: Sequence[bytes]) -> None:
-            span = _Span(asked_ms, self._times_ms(), idle_ms)
+        def check_delivery(entries: Sequence[bytes]) -> None:
+            span = _Span(sent_ms, self._times_ms(), idle_ms)
             for entry in () if self._may_be_lost() else entries:
-                if asked > self._acknowledged.get(entry, asked):
-                    what = f"entry {entry!r} is given away after it was acknowledged"
-                    raise PropertyViolated(REDELIVERED_ONLY_WHEN_IDLE, what)
-                before = self._last_delivery.get(entry)
-                if before is not None and span.is_too_soon_after(before):
-                    what = f"entry {entry!r} is given away {span.gap_ms(before)} ms after it was before"
-                    raise PropertyViolated(REDELIVERED_ONLY_WHEN_IDLE, what)
+                if request_index > self._acknowledged.get(entry, request_index):
+                    message = f"entry {entry!r} is given away after it was acknowledged"
+                    raise PropertyViolated(REDELIVERED_ONLY_WHEN_IDLE, message)
+                previous = self._last_delivery.get(entry)
+                if previous is not None and span.is_too_soon_after(previous):
+                    message = f"entry {entry!r} is given away {span.gap_ms(previous)} ms after it was before"
+                    raise PropertyViolated(REDELIVERED_ONLY_WHEN_IDLE, message)
                 self._last_delivery[entry] = span
 
-        return given
+        return check_delivery
 
     def _times_ms(self) -> Sequence[int]:
         return [clock() for clock in self._clocks]
@@ -94,30 +99,31 @@ class DeliveryChecker:
 
 @attrs.define(eq=False)
 class ConsumerRequests(RequestSource):
-    """A client that adds entries to the stream, and reads, claims and acknowledges entries."""
+    """A client that adds stream entries, and reads, claims and acknowledges them."""
 
     _deliveries: DeliveryChecker
     _name: str
     _rng: Random
-    _entries: list[bytes] = attrs.field(factory=list[bytes])  # received, and not acknowledged
+    _entries: list[bytes] = attrs.field(factory=list[bytes])  # received but not acknowledged
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return an acknowledgement, or a write to the stream followed by a read or a claim."""
         if self._entries and self._rng.random() < _ACK_SHARE:
             entry = self._entries.pop()
-            words = (b"XACK", b"jobs", b"workers", entry)
-            return [ClientRequest(words, lambda reply: self._deliveries.on_ack_reply(entry, reply))]
+            args = (b"XACK", b"jobs", b"workers", entry)
+            return [ClientRequest(args, lambda reply: self._deliveries.on_ack_reply(entry, reply))]
         is_claim = self._rng.random() < _CLAIM_SHARE
-        given = self._deliveries.begin_request(_IDLE_MS if is_claim else inf)
+        check_delivery = self._deliveries.begin_request(_IDLE_MS if is_claim else inf)
 
-        def heard(reply: Reply) -> None:
-            # The reply to a claim begins with the ID at which the next claim should begin.
-            told = reply[1] if is_claim and isinstance(reply, tuple) else reply
-            entries = [word for word in strings_in(told) if _ENTRY_ID.fullmatch(word)]
-            given(entries)
+        def on_reply(reply: Reply) -> None:
+            # The first element of XAUTOCLAIM's reply is a cursor, not a delivered entry.
+            entries_reply = reply[1] if is_claim and isinstance(reply, tuple) else reply
+            entries = [value for value in strings_in(entries_reply) if _ENTRY_ID.fullmatch(value)]
+            check_delivery(entries)
             self._entries += entries
 
         add = ClientRequest(self._build_request(self._rng.choice(_ADDS)))
-        return add, ClientRequest(self._build_request(_CLAIM if is_claim else _READ), heard)
+        return add, ClientRequest(self._build_request(_CLAIM if is_claim else _READ), on_reply)
 
     def _build_request(self, text: bytes) -> Request:
         return tuple(text.replace(b"OWN", self._name.encode()).split())

@@ -1,6 +1,7 @@
-"""Simulated clients that rely on expiry, as locks do: no key goes early, and none is seen late.
+"""Clients that check that keys expire neither early nor late, as locks require.
 
-Each key is written once. It is judged by the world's time, so most machines' clocks must be right.
+Each key is written once. Expiry is checked against true simulated time, so most machines' clocks
+must be accurate.
 """
 
 from collections import deque
@@ -22,19 +23,21 @@ EXPIRES_IN_TIME: Final = "a key lives for as long as its client has said"
 TTLS_MS: Final = (5, 20, 50, 300, 2_000)
 _EXISTS_SCRIPT: Final = b"return redis.call('EXISTS', KEYS[1])"
 _READ_COMMANDS: Final = ((b"EXISTS",), (b"GET",), (b"KEYS",), (b"EVAL_RO", _EXISTS_SCRIPT, b"1"))
-_KEPT_MAX: Final = 8  # of the latest keys
-_KEYS_PER_WRITE: Final = 3  # keys are written
-_SLEW_DIVISOR: Final = 1000  # one part in so many that the log's time may gain or lose
-_SLACK_US: Final = 2 * MS  # whole milliseconds are counted
+_KEPT_MAX: Final = 8  # how many recent keys are checked
+_KEYS_PER_WRITE: Final = 3  # keys per pipeline
+_SLEW_DIVISOR: Final = 1000  # the log's time may gain or lose one part in this many
+_SLACK_US: Final = 2 * MS  # for rounding to milliseconds
 
 
 @attrs.frozen(eq=False)
 class _Key:
+    """A key that was written with a TTL, and the times of its SET and the reply."""
+
     name: bytes
     ttl_us: Micros
     sent_us: Micros
     replied_us: Micros
-    elections: int  # until it was written
+    elections: int  # the number of elections before it was written
 
     @property
     def latest_expiry_us(self) -> Micros:
@@ -43,66 +46,78 @@ class _Key:
 
 @attrs.define(eq=False)
 class ExpiringKeys:
-    """The latest keys of all clients."""
+    """The recently written keys, shared by all expiry clients."""
 
     now: Callable[[], Micros]
     elections: Callable[[], int] = int
-    may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have dropped writes
-    stall_us: Micros = 0  # a new leader's time may be late by this, if the node was stalled
+    may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have discarded writes
+    stall_us: Micros = 0  # how far a new leader's time may lag if that node was stalled
     count: int = 0
     keys: deque[_Key] = attrs.Factory(lambda: deque(maxlen=_KEPT_MAX))
 
 
 @attrs.define(eq=False)
 class ExpiryRequests(RequestSource):
-    """One client, which writes and reads."""
+    """A client that writes keys with a TTL and checks when they disappear."""
 
     _shared: ExpiringKeys
     _rng: Random
-    _reads: float = 0.7  # their share
+    _reads: float = 0.7  # the probability of a read
 
     def __call__(self) -> Sequence[ClientRequest]:
-        asked_us = self._shared.now()
+        """Return a read of a recent key, or writes of new keys."""
+        sent_us = self._shared.now()
         if self._shared.keys and self._rng.random() < self._reads:
             key = self._rng.choice(self._shared.keys)
-            ended = [
-                one for one in self._shared.keys if one.latest_expiry_us + _SLACK_US < asked_us
+            expired = [
+                candidate
+                for candidate in self._shared.keys
+                if candidate.latest_expiry_us + _SLACK_US < sent_us
             ]
-            last = max(
-                ended, key=lambda one: one.latest_expiry_us, default=key
-            )  # the likeliest to be late
-            key = self._rng.choice((key, last))
-            look = (*self._rng.choice(_READ_COMMANDS), key.name)
-            return [ClientRequest(look, partial(self._check_read_reply, key, look, asked_us))]
-        return [self._write(asked_us) for _ in range(_KEYS_PER_WRITE)]
-
-    def _write(self, asked_us: Micros) -> ClientRequest:
-        self._shared.count += 1
-        name, life_ms = b"life:%d" % self._shared.count, self._rng.choice(TTLS_MS)
-
-        def written(reply: Reply) -> None:
-            if reply == OK:
-                key = _Key(
-                    name, life_ms * MS, asked_us, self._shared.now(), self._shared.elections()
+            last_expired = max(
+                expired, key=lambda candidate: candidate.latest_expiry_us, default=key
+            )  # the key most likely to be seen late
+            key = self._rng.choice((key, last_expired))
+            read_request = (*self._rng.choice(_READ_COMMANDS), key.name)
+            return [
+                ClientRequest(
+                    read_request, partial(self._check_read_reply, key, read_request, sent_us)
                 )
+            ]
+        return [self._write(sent_us) for _ in range(_KEYS_PER_WRITE)]
+
+    def _write(self, sent_us: Micros) -> ClientRequest:
+        self._shared.count += 1
+        name, ttl_ms = b"life:%d" % self._shared.count, self._rng.choice(TTLS_MS)
+
+        def on_reply(reply: Reply) -> None:
+            if reply == OK:
+                key = _Key(name, ttl_ms * MS, sent_us, self._shared.now(), self._shared.elections())
                 self._shared.keys.append(key)
 
-        return ClientRequest((b"SET", name, b"x", b"PX", b"%d" % life_ms), written)
+        return ClientRequest((b"SET", name, b"x", b"PX", b"%d" % ttl_ms), on_reply)
 
-    def _check_read_reply(self, key: _Key, look: Request, asked_us: Micros, reply: Reply) -> None:
+    def _check_read_reply(
+        self, key: _Key, read_request: Request, sent_us: Micros, reply: Reply
+    ) -> None:
+        """Check that the key expired neither early nor late, allowing for some slack."""
         if isinstance(reply, ErrorReply) or (not reply and self._shared.may_be_lost()):
             return
         slack_us = key.ttl_us // _SLEW_DIVISOR + _SLACK_US
         early_us = key.sent_us + key.ttl_us - self._shared.now()
         elections = self._shared.elections() - key.elections
-        late_us = asked_us - key.latest_expiry_us
+        late_us = sent_us - key.latest_expiry_us
         slack_us += self._shared.stall_us if reply and elections else 0
-        if (off_us := late_us if reply else early_us) > slack_us:
+        if (error_us := late_us if reply else early_us) > slack_us:
             when = (
-                f"there {format_duration(off_us)} late"
+                f"there {format_duration(error_us)} late"
                 if reply
-                else f"gone {format_duration(off_us)} early"
+                else f"gone {format_duration(error_us)} early"
             )
-            what = f"{key.name!r}, which was to live for {format_duration(key.ttl_us)}, is {when}"
+            message = (
+                f"{key.name!r}, which was to live for {format_duration(key.ttl_us)}, is {when}"
+            )
             since = f"leaders elected since the SET: {elections}"
-            raise PropertyViolated(EXPIRES_IN_TIME, f"{what} for {b' '.join(look)!r}; {since}")
+            raise PropertyViolated(
+                EXPIRES_IN_TIME, f"{message} for {b' '.join(read_request)!r}; {since}"
+            )

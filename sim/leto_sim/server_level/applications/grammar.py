@@ -1,6 +1,7 @@
-"""Requests by chance, with arguments that make sense and some that do not.
+"""A grammar-based generator of random requests, with mostly valid and some invalid arguments.
 
-`requests.txt` has a line for each command of Leto's table; here it is read, and arguments are drawn.
+`requests.txt` has the syntax of each command in Leto's command table. This module parses it and
+draws the arguments.
 """
 
 from collections import deque
@@ -22,12 +23,10 @@ _TYPES: Final = (
 _VALUES: Final = (*b"a b c 1 2 30 2.5".split(), b"", b"w\xff\x00\r\n", b"long" * 15)
 _JUNK: Final = (b"", b"-1", b"x", b"1e400", b"9223372036854775808", b"\xff", b"nan")
 _KEYS_OF_A_TYPE: Final = 2
-_WRONG_TYPE_SHARE: Final = 0.1  # the share of keys that hold something else
+_WRONG_TYPE_SHARE: Final = 0.1  # probability of reusing a recent key, which may have another type
 _RECENT_KEYS_MAX: Final = 8
-_RECENT_KEY_SHARE: Final = (
-    0.9  # the share of keys, where any type will do, that have been used lately
-)
-_MALFORMED_SHARE: Final = 0.05  # of requests
+_RECENT_KEY_SHARE: Final = 0.9  # probability of reusing a recent key where any type is valid
+_MALFORMED_SHARE: Final = 0.05  # probability of corrupting an argument
 _REPEATED_MAX: Final = 3
 
 _SET_SCRIPT: Final = b"return redis.call('SET', KEYS[1], ARGV[1])"
@@ -40,7 +39,7 @@ _SCRIPTS: Final = (
     b"return redis.error_reply('READONLY by a script')",
     b"redis.call('DEL', KEYS[1]) return redis.call('HSET', KEYS[1], 'f', tostring({}))",
 )
-# It learns how much memory it has.
+# This script's result reveals how much memory it may use.
 _MEMORY_HOG_SCRIPT: Final = (
     b"local kept, n = {}, 0 while pcall(function() kept[n] = string.rep('x', 2^20 + n) end)"
     b" do n = n + 1 end redis.call('SET', KEYS[1], n) return n"
@@ -56,6 +55,8 @@ _MEMORY_HOG_PROBABILITY: Final = 0.02
 
 @attrs.frozen
 class _Alternatives:
+    """A choice in a command's syntax: `( a | b )`, or `( a | b )+` if it may repeat."""
+
     options: tuple["_Terms", ...]
     is_repeated: bool
 
@@ -65,13 +66,13 @@ _Terms: TypeAlias = tuple["str | _Alternatives", ...]
 
 @attrs.frozen(kw_only=True)
 class CommandSyntax:
-    """How clients write a command."""
+    """The syntax of one command, parsed from a line of `requests.txt`."""
 
-    name: str  # as in Leto's table
+    name: str  # as in Leto's command table
     terms: _Terms = attrs.field(repr=False)
-    is_always_rejected: bool  # always
-    disturbs_others: bool  # other clients
-    is_admin: bool  # only operators send it
+    is_always_rejected: bool  # the expected reply is an error
+    disturbs_others: bool  # it may affect other clients or their data
+    is_admin: bool  # only sent by administrative clients
 
 
 @cache
@@ -80,40 +81,41 @@ def load_syntaxes() -> Sequence[CommandSyntax]:
     return [_parse_line(line.split()) for line in lines if not line.startswith("#")]
 
 
-def _parse_line(words: list[str]) -> CommandSyntax:
-    mark = words.pop(0) if words[0] in {"-", "!", "$"} else ""
-    name = words[0].lower()
+def _parse_line(symbols: list[str]) -> CommandSyntax:
+    marker = symbols.pop(0) if symbols[0] in {"-", "!", "$"} else ""
+    name = symbols[0].lower()
     return CommandSyntax(
         name=name,
-        terms=_parse_terms(iter(words)),
-        is_always_rejected=mark == "-",
-        disturbs_others=mark == "!",
-        is_admin=mark == "$",
+        terms=_parse_terms(iter(symbols)),
+        is_always_rejected=marker == "-",
+        disturbs_others=marker == "!",
+        is_admin=marker == "$",
     )
 
 
-def _parse_terms(words: Iterator[str]) -> _Terms:
-    return tuple(_parse_alternatives(words) if word == "(" else word for word in words)
+def _parse_terms(symbols: Iterator[str]) -> _Terms:
+    return tuple(_parse_alternatives(symbols) if symbol == "(" else symbol for symbol in symbols)
 
 
-def _parse_alternatives(words: Iterator[str]) -> _Alternatives:
-    """The words up to the bracket that closes this one."""
-    depth, options, last = 1, [list[str]()], ""
-    for last in words:
-        depth += (last == "(") - last.startswith(")")
+def _parse_alternatives(symbols: Iterator[str]) -> _Alternatives:
+    """Parse the `|`-separated options that follow a `(`, consuming the matching bracket."""
+    depth, options, symbol = 1, [list[str]()], ""
+    for symbol in symbols:
+        depth += (symbol == "(") - symbol.startswith(")")
         if not depth:
             break
-        if last == "|" and depth == 1:
+        if symbol == "|" and depth == 1:
             options.append([])
         else:
-            options[-1].append(last)
-    return _Alternatives(tuple(_parse_terms(iter(one)) for one in options), last == ")+")
+            options[-1].append(symbol)
+    return _Alternatives(tuple(_parse_terms(iter(option)) for option in options), symbol == ")+")
 
 
 class RequestGenerator:
-    """Draws requests of one client.
+    """A generator of random requests for one client.
 
-    `learned` is what it has learnt: its `session`, and a `dump`; `parameters`: those of CONFIG.
+    `learned` has values taken from earlier replies: a `session` ID and a `dump` payload.
+    `parameters` has the names of the CONFIG parameters.
     """
 
     def __init__(self, rng: Random, now_ms: Callable[[], int], prefixes: Sequence[bytes]) -> None:
@@ -124,18 +126,18 @@ class RequestGenerator:
         self._recent_keys = deque[bytes](maxlen=_RECENT_KEYS_MAX)
         any_of = rng.choice
 
-        def between(least: int, most: int) -> Callable[[], bytes]:
-            return lambda: b"%d" % rng.randint(least, most)
+        def between(low: int, high: int) -> Callable[[], bytes]:
+            return lambda: b"%d" % rng.randint(low, high)
 
         def one_of(text: str) -> Callable[[], bytes]:
-            words = text.encode().split()
-            return lambda: any_of(words)
+            choices = text.encode().split()
+            return lambda: any_of(choices)
 
-        def degrees(most: int, special: str) -> Callable[[], bytes]:
-            known = special.encode().split()
-            return lambda: any_of((any_of(known), b"%d.5" % rng.randint(-most, most - 1)))
+        def degrees(high: int, special: str) -> Callable[[], bytes]:
+            special_values = special.encode().split()
+            return lambda: any_of((any_of(special_values), b"%d.5" % rng.randint(-high, high - 1)))
 
-        def later(unit_ms: int) -> Callable[[], bytes]:
+        def timestamp(unit_ms: int) -> Callable[[], bytes]:
             return lambda: b"%d" % ((now_ms() + rng.randint(-1_000, 9_000)) // unit_ms)
 
         self._generators: Mapping[str, Callable[[], bytes]] = {
@@ -151,9 +153,9 @@ class RequestGenerator:
             "database": one_of("0 0 0 1 2 16"),
             "seconds": one_of("1 2 0"),
             "ms": between(1, 50),
-            "second": later(1000),
-            "instant": later(1),
-            "second-*": lambda: later(1)() + b"-*",
+            "second": timestamp(1000),
+            "instant": timestamp(1),
+            "second-*": lambda: timestamp(1)() + b"-*",
             "timeout": one_of("0.01 0.1 0.2 -1"),
             "width": one_of("u1 u8 i5 i64"),
             "digest": lambda: digest_of(any_of(_VALUES)),
@@ -182,37 +184,43 @@ class RequestGenerator:
                 _MEMORY_HOG_SCRIPT if rng.random() < _MEMORY_HOG_PROBABILITY else any_of(_SCRIPTS)
             ),
             "script_ro": lambda: _GET_SCRIPT,
-            "sha": lambda: sha1(any_of(_SCRIPTS)).hexdigest().encode(),  # noqa: S324 - Redis's
-            "sha_ro": lambda: sha1(_GET_SCRIPT).hexdigest().encode(),  # noqa: S324 - the same
+            "sha": lambda: sha1(any_of(_SCRIPTS)).hexdigest().encode(),  # noqa: S324 - Redis uses SHA-1
+            "sha_ro": lambda: sha1(_GET_SCRIPT).hexdigest().encode(),  # noqa: S324 - as above
             "library": lambda: LIBRARY,
             **{name: lambda name=name: self.learned[name] for name in self.learned},  # type: ignore[misc]
         }
 
-    def draw_request(self, form: CommandSyntax) -> Request:
-        request = [word for one in form.terms for word in self._expand(one)]
-        is_exact = form.name.endswith("subscribe")  # it has an answer for each channel
-        if len(request) > 1 and not is_exact and self._rng.random() < _MALFORMED_SHARE:
-            at = self._rng.randrange(1, len(request))
-            request[at : at + 1] = self._rng.choice(([], [self._rng.choice(_JUNK)], [b"x", b"y"]))
+    def draw_request(self, syntax: CommandSyntax) -> Request:
+        """Return a random request for the command, occasionally with a corrupted argument."""
+        request = [arg for term in syntax.terms for arg in self._expand(term)]
+        must_be_valid = syntax.name.endswith("subscribe")  # these get one reply per channel
+        if len(request) > 1 and not must_be_valid and self._rng.random() < _MALFORMED_SHARE:
+            index = self._rng.randrange(1, len(request))
+            request[index : index + 1] = self._rng.choice(
+                ([], [self._rng.choice(_JUNK)], [b"x", b"y"])
+            )
         return tuple(request)
 
-    def _expand(self, part: str | _Alternatives) -> Sequence[bytes]:
-        if isinstance(part, str):
-            drawn = self._generators.get(part)
-            return [part.encode() if drawn is None else drawn()]
-        times = self._rng.randint(1, _REPEATED_MAX) if part.is_repeated else 1
-        chosen = [self._rng.choice(part.options) for _ in range(times)]
-        return [word for option in chosen for one in option for word in self._expand(one)]
+    def _expand(self, term: str | _Alternatives) -> Sequence[bytes]:
+        """Expand a term into arguments: a placeholder's random value, a literal, or a choice."""
+        if isinstance(term, str):
+            generator = self._generators.get(term)
+            return [term.encode() if generator is None else generator()]
+        times = self._rng.randint(1, _REPEATED_MAX) if term.is_repeated else 1
+        chosen = [self._rng.choice(term.options) for _ in range(times)]
+        return [arg for option in chosen for subterm in option for arg in self._expand(subterm)]
 
     def _key_generator(self, name: str | None) -> Callable[[], bytes]:
+        """Return a generator of keys that usually hold the type `name`; None means any type."""
+
         def draw() -> bytes:
             rng = self._rng
             if self._recent_keys and rng.random() < (
                 _WRONG_TYPE_SHARE if name else _RECENT_KEY_SHARE
             ):
                 return rng.choice(self._recent_keys)
-            prefix, held = rng.choice(self._prefixes), name or rng.choice(_TYPES)
-            key = b"%b%b%d" % (prefix, held.encode(), rng.randint(1, _KEYS_OF_A_TYPE))
+            prefix, key_type = rng.choice(self._prefixes), name or rng.choice(_TYPES)
+            key = b"%b%b%d" % (prefix, key_type.encode(), rng.randint(1, _KEYS_OF_A_TYPE))
             self._recent_keys.append(key)
             return key
 

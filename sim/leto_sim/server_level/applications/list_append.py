@@ -1,7 +1,7 @@
-"""Simulated clients that append to lists and read them, several at once, as a whole.
+"""Clients that atomically append to and read several lists, to check strict serializability.
 
-They do so in transactions, behind WATCH and in scripts. What they saw has an order that explains it,
-as Elle judges it (`leto_sim.lincheck.append`).
+They use MULTI, WATCH and scripts. The history is checked as in Jepsen's Elle
+(`leto_sim.lincheck.append`).
 """
 
 from collections.abc import Callable, Sequence
@@ -25,11 +25,11 @@ from leto_sim.server_level.reply_checker import RequestOutcome
 
 STRICTLY_SERIALIZABLE: Final = "transactions are strictly serializable"
 
-# A key, and what is appended; None: it is read.
+# Each step is a key and the value to append to it; None means that the list is read.
 Steps: TypeAlias = Sequence[tuple[str, Value | None]]
 
-_LIST_LENGTH_MAX: Final = 40  # values of a list: then another one begins
-_ACTIVE_LISTS: Final = 3  # that are in use
+_LIST_LENGTH_MAX: Final = 40  # appends after which a new list replaces the oldest one
+_ACTIVE_LISTS: Final = 3  # lists in use at a time
 _STEPS_MAX: Final = 4
 _READ_SHARE: Final = 0.5
 _SCRIPT: Final = b"""local told = {}
@@ -41,50 +41,62 @@ return told"""
 
 
 class ListAppendHistory:
-    """The history of all clients."""
+    """The history of the list transactions of all clients."""
 
     def __init__(self) -> None:
-        self._positions = count()  # of what clients ask and hear
+        self._positions = count()  # orders all invocations and completions
         self._history: list[Transaction] = []
         self._value_count = 0
 
     def draw(self, rng: Random) -> Steps:
+        """Draw the steps of a transaction: reads, and appends of unique values."""
         steps: list[tuple[str, Value | None]] = []
         for _ in range(rng.randint(1, _STEPS_MAX)):
-            number = self._value_count // _LIST_LENGTH_MAX + rng.randrange(_ACTIVE_LISTS)
+            list_index = self._value_count // _LIST_LENGTH_MAX + rng.randrange(_ACTIVE_LISTS)
             is_read = rng.random() < _READ_SHARE
             self._value_count += not is_read
-            steps.append((f"list:{number}", None if is_read else self._value_count))
+            steps.append((f"list:{list_index}", None if is_read else self._value_count))
         return steps
 
     def begin_transaction(self, client: str, steps: Steps) -> Callable[[Reply], None]:
-        """What is to hear the answer: a reply to each step, or why there is none."""
+        """Record the start of a transaction, and return the handler that records its reply.
+
+        The handler expects a tuple with one reply per step, an error, or None for an aborted EXEC.
+        """
         invoked = next(self._positions)
 
-        def heard(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             appended = tuple((key, value) for key, value in steps if value is not None)
-            done = Transaction(client=client, steps=appended, invoked=invoked)
+            transaction = Transaction(client=client, steps=appended, invoked=invoked)
             if isinstance(reply, tuple):
-                told = tuple(
-                    (key, tuple(map(int, strings_in(one))) if of is None else of)
-                    for (key, of), one in zip(steps, reply, strict=True)
-                    if not isinstance(one, ErrorReply)
+                observed = tuple(
+                    (
+                        key,
+                        tuple(map(int, strings_in(step_reply)))
+                        if appended_value is None
+                        else appended_value,
+                    )
+                    for (key, appended_value), step_reply in zip(steps, reply, strict=True)
+                    if not isinstance(step_reply, ErrorReply)
                 )
-                done = attrs.evolve(done, steps=told, returned=next(self._positions))
+                transaction = attrs.evolve(
+                    transaction, steps=observed, returned=next(self._positions)
+                )
             elif reply is None or request_outcome_of(reply) is not RequestOutcome.UNKNOWN:
-                return  # it was not done: nobody may read what it was to append
-            if done.steps:
-                self._history.append(done)
+                return  # not executed, so reading one of its values is an anomaly
+            if transaction.steps:
+                self._history.append(transaction)
 
-        return heard
+        return on_reply
 
     def check(self) -> None:
+        """Raise a violation if the history is not strictly serializable."""
         anomaly = find_anomaly(self._history)
         if anomaly is not None:
             lines = tuple(anomaly.lines())
             evidence = Evidence(lines=lines)
-            what = f"{anomaly.description}: {'; '.join(lines)}"
-            raise PropertyViolated(STRICTLY_SERIALIZABLE, what, evidence=lambda: evidence)
+            message = f"{anomaly.description}: {'; '.join(lines)}"
+            raise PropertyViolated(STRICTLY_SERIALIZABLE, message, evidence=lambda: evidence)
 
 
 @attrs.define(eq=False)
@@ -94,45 +106,54 @@ class ListRequests(RequestSource):
     _rng: Random
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return a random transaction as a script, a single command, or MULTI with or without
+        WATCH.
+        """
         steps = self._lists.draw(self._rng)
-        heard = self._lists.begin_transaction(self._name, steps)
+        on_reply = self._lists.begin_transaction(self._name, steps)
         requests = [_step_request(step) for step in steps]
         match self._rng.randrange(4):
             case 0:
                 keys = [key.encode() for key, _ in steps]
                 values = [b"" if value is None else str(value).encode() for _, value in steps]
                 script = (b"EVAL", _SCRIPT, b"%d" % len(keys), *keys, *values)
-                return [ClientRequest(script, heard)]
+                return [ClientRequest(script, on_reply)]
             case 1 if len(steps) == 1:
-                return [ClientRequest(requests[0], lambda reply: heard(_as_exec_reply(reply)))]
+                return [ClientRequest(requests[0], lambda reply: on_reply(_as_exec_reply(reply)))]
             case 2:
-                return self._with_watch(steps, requests, heard)
+                return self._with_watch(steps, requests, on_reply)
             case _:
-                return _wrap_in_multi(requests, heard)
+                return _wrap_in_multi(requests, on_reply)
 
     def _with_watch(
-        self, steps: Steps, requests: Sequence[Request], heard: Callable[[Reply], None]
+        self, steps: Steps, requests: Sequence[Request], on_reply: Callable[[Reply], None]
     ) -> Sequence[ClientRequest]:
-        """What it reads is read before the transaction, which is done only if that is still so."""
-        read: list[Reply] = []  # what WATCH answers, and then the lists
-        outside = [_step_request(step) for step in steps if step[1] is None]
-        inside = [_step_request(step) for step in steps if step[1] is not None]
-        watched = [request[1] for request in outside]
+        """Return an optimistic transaction: WATCH and read first, then append in MULTI."""
+        watch_replies: list[Reply] = []  # the reply to WATCH, then those to the reads
+        read_requests = [_step_request(step) for step in steps if step[1] is None]
+        append_requests = [_step_request(step) for step in steps if step[1] is not None]
+        watched = [request[1] for request in read_requests]
 
-        def done(reply: Reply) -> None:
+        def on_exec_reply(reply: Reply) -> None:
             if isinstance(reply, tuple):
-                is_right = read[0] == OK  # else these are of several moments
+                is_watched = watch_replies[0] == OK  # otherwise the reads are not atomic
                 replies, reads = (
                     iter(reply),
-                    iter(read[1:] if is_right else [CONNECTION_LOST] * len(read)),
+                    iter(
+                        watch_replies[1:] if is_watched else [CONNECTION_LOST] * len(watch_replies)
+                    ),
                 )
                 reply = tuple(next(reads if value is None else replies) for _, value in steps)
-            heard(reply)
+            on_reply(reply)
 
-        if not outside or any(request[1] in watched for request in inside):
-            return _wrap_in_multi(requests, heard)  # it reads what it appends
-        before = [ClientRequest(one, read.append) for one in ((b"WATCH", *watched), *outside)]
-        return [*before, *_wrap_in_multi(inside, done)]
+        if not read_requests or any(request[1] in watched for request in append_requests):
+            # No reads, or it reads a list that it appends to.
+            return _wrap_in_multi(requests, on_reply)
+        before = [
+            ClientRequest(command, watch_replies.append)
+            for command in ((b"WATCH", *watched), *read_requests)
+        ]
+        return [*before, *_wrap_in_multi(append_requests, on_exec_reply)]
 
 
 def _step_request(step: tuple[str, Value | None]) -> Request:
@@ -143,10 +164,11 @@ def _step_request(step: tuple[str, Value | None]) -> Request:
 
 
 def _wrap_in_multi(
-    requests: Sequence[Request], heard: Callable[[Reply], None]
+    requests: Sequence[Request], on_reply: Callable[[Reply], None]
 ) -> Sequence[ClientRequest]:
-    return [*map(ClientRequest, ((b"MULTI",), *requests)), ClientRequest((b"EXEC",), heard)]
+    return [*map(ClientRequest, ((b"MULTI",), *requests)), ClientRequest((b"EXEC",), on_reply)]
 
 
 def _as_exec_reply(reply: Reply) -> Reply:
+    """Wrap the reply to a single command as if it came from EXEC."""
     return reply if isinstance(reply, ErrorReply) else (reply,)

@@ -1,4 +1,4 @@
-"""Which applications a scenario has, and how they are judged when all is over."""
+"""The creation of a scenario's application clients, and their final checks."""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -26,7 +26,7 @@ from leto_sim.server_level.redis_client import ClientBehaviour, RequestSource
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
-# These clients never hurry: each waits for the answers to its pipeline.
+# These clients wait for all replies to a pipeline before they send the next one.
 _BASE_BEHAVIOUR: Final = ClientBehaviour(
     think_us=40 * MS, hurry_chance=0.0, leave_chance=0.1, abandon_chance=0.01, follows=False
 )
@@ -34,19 +34,16 @@ _FAST_BEHAVIOUR: Final = attrs.evolve(_BASE_BEHAVIOUR, think_us=8 * MS, retry_us
 _FASTEST_BEHAVIOUR: Final = attrs.evolve(
     _BASE_BEHAVIOUR, think_us=4 * MS, idle_us=30 * MS, retry_us=20 * MS
 )
-_DATABASES: Final = (b"0", b"1", b"9")  # of conversations, which are had at the same time
-_TRANSCRIPTS_PER_SEED: Final = 45  # the next seed begins this many conversations later
-_FAULT_PHASE_TRANSCRIPTS: Final = 15  # the conversations after the storm begin this many later
+_DATABASES: Final = (b"0", b"1", b"9")  # one concurrent transcript replay in each
+_TRANSCRIPTS_PER_SEED: Final = 45  # the offset between the first transcripts of consecutive seeds
+_FAULT_PHASE_TRANSCRIPTS: Final = 15  # the offset of the transcripts after the fault phase
 _FINAL_DATABASES: Final = (b"2", b"3", FLUSHABLE_DATABASE)
-_THOROUGH_SEED_INTERVAL: Final = (
-    4  # one seed of so many goes on for long after the storm, which takes time
-)
-_FINAL_TRANSCRIPTS: Final = {True: 6, False: 2}  # in each of them
-_SINGLE_NODE_TRANSCRIPTS: Final = (
-    45  # in their place, with a single node, where they take less time
-)
-_WORKER_ROUNDS: Final = {True: 12, False: 3}  # of workers, at the same time
-_STALL_US: Final = 10 * SECOND  # while faults strike; a larger error of time is corrected at once
+_THOROUGH_SEED_INTERVAL: Final = 4  # one seed in this many runs the longer final checks
+# Per database, keyed by whether the run is thorough.
+_FINAL_TRANSCRIPTS: Final = {True: 6, False: 2}
+_SINGLE_NODE_TRANSCRIPTS: Final = 45  # used instead with a single node, where they are faster
+_WORKER_ROUNDS: Final = {True: 12, False: 3}  # concurrent rounds, keyed in the same way
+_STALL_US: Final = 10 * SECOND  # during the fault phase; larger time errors are corrected at once
 _EXPIRY_READ_SHARE: Final = 0.9
 _SLOW_BEHAVIOUR: Final = attrs.evolve(_BASE_BEHAVIOUR, think_us=SECOND // 5)
 _CONSUMER_BEHAVIOUR: Final = attrs.evolve(
@@ -55,6 +52,8 @@ _CONSUMER_BEHAVIOUR: Final = attrs.evolve(
 
 
 class Applications:
+    """The application clients of one run, and the state that their checks share."""
+
     def __init__(self, cluster: ServerCluster) -> None:
         self._cluster = cluster
         self._workload = cluster.scenario.workload
@@ -72,38 +71,38 @@ class Applications:
         self._restricted_clients: list[RestrictedUserFuzzer] = []
         self._worker_rounds: list[WorkerRound] = []
         self._worker_round_count = 0
-        self._delivered_jobs: dict[bytes, None] = {}  # jobs that nodes have told clients of
+        self._delivered_jobs: dict[bytes, None] = {}  # jobs that a node has sent to a client
         self._is_thorough = (
             cluster.scenario.seed % _THOROUGH_SEED_INTERVAL == _THOROUGH_SEED_INTERVAL - 1
         )
 
     def _create_replays(self, databases: Sequence[bytes], first: int) -> list[TranscriptReplay]:
-        """One in each database, from this place on among the seed's conversations."""
+        """Create a replay per database, starting at offset `first` in this seed's transcripts."""
         cluster = self._cluster
 
-        def everywhere_ms() -> int:
-            """What has expired by then is gone, though a node has not heard yet of clocks that went back."""
+        def earliest_log_time_ms() -> int:
+            """Return the lowest log time of any node; keys expired by then are gone everywhere."""
             return min(cluster.log_times_ms(), default=0)
 
         return [
             TranscriptReplay(
-                cluster.scenario.seed * _TRANSCRIPTS_PER_SEED + first + at,
+                cluster.scenario.seed * _TRANSCRIPTS_PER_SEED + first + index,
                 len(databases),
                 database,
                 cluster.reply_checker,
-                everywhere_ms,
+                earliest_log_time_ms,
             )
-            for at, database in enumerate(databases)
+            for index, database in enumerate(databases)
         ]
 
     def create_clients(self) -> Iterator[tuple[str, RequestSource, ClientBehaviour]]:
-        """Each client's name, what it asks for, and how it behaves."""
+        """Yield the name, request source and behaviour of each client in the workload."""
         workload, cluster = self._workload, self._cluster
         owner, expiries = (
             Owner(cluster.node_at),
             workload.expiries * cluster.scenario.has_accurate_time,
         )
-        kinds: Sequence[
+        client_types: Sequence[
             tuple[str, int, ClientBehaviour, Callable[[str, Random], RequestSource]]
         ] = (
             ("a", workload.anything, _BASE_BEHAVIOUR, lambda _, rng: CommandFuzzer(cluster, rng)),
@@ -131,76 +130,86 @@ class Applications:
             ("b", workload.ruled, _FAST_BEHAVIOUR, self._new_restricted_client),
             ("x", workload.recorded, _FASTEST_BEHAVIOUR, self._new_transcript_client),
         )
-        for letter, count, manners, start_client in kinds:
-            for name in [f"{letter}{number + 1}" for number in range(count)]:
+        for prefix, count, behaviour, create_source in client_types:
+            for name in [f"{prefix}{index + 1}" for index in range(count)]:
                 yield (
                     name,
-                    start_client(name, self._rng_of(name)),
-                    self._with_redirect_policy(manners),
+                    create_source(name, self._rng_of(name)),
+                    self._with_redirect_policy(behaviour),
                 )
 
     def _rng_of(self, name: str) -> Random:
         return stream(self._cluster.scenario.seed, "errands", name)
 
-    def _with_redirect_policy(self, manners: ClientBehaviour) -> ClientBehaviour:
-        return attrs.evolve(manners, follows=self._cluster.scenario.writes is not WriteMode.FORWARD)
+    def _with_redirect_policy(self, behaviour: ClientBehaviour) -> ClientBehaviour:
+        """Make the client follow redirects, unless the nodes forward writes to the leader."""
+        return attrs.evolve(
+            behaviour, follows=self._cluster.scenario.writes is not WriteMode.FORWARD
+        )
 
     def _new_restricted_client(self, _name: str, rng: Random) -> RestrictedUserFuzzer:
         self._restricted_clients.append(RestrictedUserFuzzer(self._cluster, rng))
         return self._restricted_clients[-1]
 
     def _new_transcript_client(self, name: str, rng: Random) -> TranscriptRequests:
-        conversation = self._replays[int(name[1:]) % len(self._replays)]
-        return TranscriptRequests(name, conversation, rng)
+        replay = self._replays[int(name[1:]) % len(self._replays)]
+        return TranscriptRequests(name, replay, rng)
 
     @property
     def steps_done(self) -> int:
-        """Steps of conversations."""
-        return sum(conversation.steps_done for conversation in self._replays)
+        """The total number of transcript steps that have been replayed."""
+        return sum(replay.steps_done for replay in self._replays)
 
     def start_worker_round(self, world: World, nodes: Sequence[str]) -> WorkerRound:
-        """Workers wait for jobs from now on, whatever happens to the nodes."""
-        answered = self._delivered_jobs
-        self._cluster.on_reply = lambda reply: answered.update(dict.fromkeys(jobs_in(reply)))
+        """Start a round of workers that block on job queues at the given nodes."""
+        delivered_jobs = self._delivered_jobs
+        self._cluster.on_reply = lambda reply: delivered_jobs.update(dict.fromkeys(jobs_in(reply)))
         rng = stream(self._cluster.scenario.seed, "shifts", self._worker_round_count)
         self._worker_rounds.append(WorkerRound(world, self._worker_round_count, rng, nodes))
         self._worker_round_count += 1
         return self._worker_rounds[-1]
 
     def finish_worker_rounds(self, world: World) -> None:
+        """End all worker rounds, and check their invariants."""
         world.run_briefly()
-        for shift in self._worker_rounds:
-            shift.end()
+        for worker_round in self._worker_rounds:
+            worker_round.end()
         world.run_until(
-            lambda: all(shift.has_ended for shift in self._worker_rounds),
+            lambda: all(worker_round.has_ended for worker_round in self._worker_rounds),
             "a listener is not answered",
         )
-        for shift in self._worker_rounds:  # before a write can wake their workers
-            shift.check(self._delivered_jobs.__contains__)
+        for worker_round in self._worker_rounds:  # first, because a write could wake stuck workers
+            worker_round.check(self._delivered_jobs.__contains__)
         while self._worker_rounds:
             self._worker_rounds.pop().check(self._delivered_jobs.__contains__, deletes=True)
 
     def run_final_checks(self, world: World) -> None:
-        """To be called when all clients have left; where a quorum was given up, much may be lost."""
+        """Run the applications' checks on the healed cluster, after all other clients have left.
+
+        They are skipped after a forced recovery, which may have lost data.
+        """
         cluster, workload = self._cluster, self._workload
         if cluster.reply_checker.has_forced_recovery:
             return
         if workload.anything and cluster.scenario.has_accurate_time:
             self._check_expiry_across_transfers(world)
-        for ruled in self._restricted_clients:  # the storm may have been too short to make its user
-            ruled.is_over = False
+        for restricted_client in self._restricted_clients:  # its setup may not have finished yet
+            restricted_client.is_over = False
             cluster.run_client(
-                "bob", cluster.addresses, ruled, self._with_redirect_policy(_FAST_BEHAVIOUR)
+                "bob",
+                cluster.addresses,
+                restricted_client,
+                self._with_redirect_policy(_FAST_BEHAVIOUR),
             )
-            world.run_until(ruled.is_set_up, "a user is not made")
-            ruled.is_over = True
-        # Where memory is full, requests take other ways through a node.
+            world.run_until(restricted_client.is_set_up, "a user is not made")
+            restricted_client.is_over = True
+        # For odd seeds make memory full, because requests then take other code paths.
         world.execute((b"CONFIG", b"SET", b"maxmemory", b"%d" % (cluster.scenario.seed % 2)))
         for name in world.node_names if workload.anything else ():
-            asking = CommandFuzzer(cluster, self._rng_of(f"any-{name}"), burst_size=BURST_SIZE)
-            world.start_client(f"any-{name}", name, asking)
-        for ruled in self._restricted_clients:
-            ruled.connect_to_each_node(world)
+            source = CommandFuzzer(cluster, self._rng_of(f"any-{name}"), burst_size=BURST_SIZE)
+            world.start_client(f"any-{name}", name, source)
+        for restricted_client in self._restricted_clients:
+            restricted_client.connect_to_each_node(world)
         world.run_briefly()
         world.execute((b"CONFIG", b"SET", b"maxmemory", b"0"))
         self._check_timeout_despite_wakeups(world)
@@ -208,21 +217,23 @@ class Applications:
             self.start_worker_round(world, world.node_names).schedule_jobs()
         self._replay_transcripts(world)
         self.finish_worker_rounds(world)
-        for ruled in self._restricted_clients:
-            ruled.check(world)
+        for restricted_client in self._restricted_clients:
+            restricted_client.check(world)
         self._lists.check()
 
     def _check_timeout_despite_wakeups(self, world: World) -> None:
-        """Entries wake a reader that waits for later ones. Its timeout must end nevertheless."""
-        told = list[Reply]()
-        wait = (b"XREAD", b"BLOCK", b"750", b"STREAMS", b"busy", b"%d" % 2**60)
-        world.command(wait, self._rng_of("reader").choice(world.node_names), told.append)
-        while not told:
+        """Wait for a blocked XREAD to time out while irrelevant entries keep waking it."""
+        replies = list[Reply]()
+        blocking_read = (b"XREAD", b"BLOCK", b"750", b"STREAMS", b"busy", b"%d" % 2**60)
+        world.command(
+            blocking_read, self._rng_of("reader").choice(world.node_names), replies.append
+        )
+        while not replies:
             world.execute((b"XADD", b"busy", b"*", b"field", b"value"))
             world.run_briefly()
 
     def _check_expiry_across_transfers(self, world: World) -> None:
-        """Keys expire while hardly any write lets the log's time pass, and leaders change."""
+        """Check expiry during leadership transfers, with few writes to advance the log's time."""
         self._expiring_keys.stall_us = 0
         client = ExpiryRequests(
             self._expiring_keys, self._rng_of("expiry"), reads=_EXPIRY_READ_SHARE
@@ -232,29 +243,30 @@ class Applications:
         for after_ms in (100, 200, 300):
             world.scheduler.after(after_ms * MS, world.nemesis.transfer_leadership)
         world.run_briefly()
-        world.run_briefly()  # with one leader
+        world.run_briefly()  # now with a stable leader
         client.is_over = True
 
     def _replay_transcripts(self, world: World) -> None:
-        """Many conversations, since nothing disturbs the nodes."""
+        """Replay a batch of transcripts at full speed on the healed cluster."""
         cluster = self._cluster
         if not self._workload.recorded:
             return
-        is_alone = len(world.node_names) == 1
-        at_last = _SINGLE_NODE_TRANSCRIPTS if is_alone else _FINAL_TRANSCRIPTS[self._is_thorough]
-        conversations = self._create_replays(_FINAL_DATABASES, _FAULT_PHASE_TRANSCRIPTS)
+        is_single_node = len(world.node_names) == 1
+        transcript_count = (
+            _SINGLE_NODE_TRANSCRIPTS if is_single_node else _FINAL_TRANSCRIPTS[self._is_thorough]
+        )
+        replays = self._create_replays(_FINAL_DATABASES, _FAULT_PHASE_TRANSCRIPTS)
         clients: list[TranscriptRequests] = []
-        for at, conversation in enumerate(conversations):
-            name = f"y{at}"
-            clients.append(
-                TranscriptRequests(name, conversation, self._rng_of(name), is_hurried=True)
-            )
+        for index, replay in enumerate(replays):
+            name = f"y{index}"
+            clients.append(TranscriptRequests(name, replay, self._rng_of(name), is_hurried=True))
             cluster.run_client(
                 name, cluster.addresses, clients[-1], self._with_redirect_policy(_FASTEST_BEHAVIOUR)
             )
         world.run_until(
             lambda: all(
-                one.started_count > at_last or one.may_have_lost_data for one in conversations
+                running_replay.started_count > transcript_count or running_replay.may_have_lost_data
+                for running_replay in replays
             ),
             "conversations do not end",
         )

@@ -1,8 +1,8 @@
-"""Simulated clients that repeat what others have said to a redis-server, and want the same answers.
+"""Clients that replay transcripts recorded from redis-server, and expect the same replies.
 
-Several clients, each at a node of its own, share a conversation: whichever is free says what comes
-next, alone, in a transaction, behind WATCH or in scripts. What they leave is looked at again; then it
-is deleted, or expires, and the next conversation must find nothing of it.
+Several clients at different nodes share one transcript and take turns to send its next steps:
+directly, in a transaction, under WATCH or in scripts. The resulting keys are read again, and then
+deleted or expired. The next transcript reuses the keys, and so detects any leftovers.
 """
 
 from collections.abc import Callable, Sequence
@@ -35,55 +35,62 @@ INVALIDATED_IN_TIME: Final = "a client with a cache is told before it shows an o
 WATCH_DETECTS_CHANGES: Final = "a transaction is done only if what its client watches is as it was"
 
 FLUSHABLE_DATABASE: Final = b"4"
-"""A database with a single client. Other databases keep what a bug may leave, for the last checks."""
+"""A database with a single client. The others are never flushed, so the final checks see all keys.
+"""
 
-_STEPS_MAX: Final = 12  # at once
-_ALL_STEPS: Final = 200  # steps: more than a conversation has
-_SEND_MODES: Final = 5  # to say something: the last two are the plain one
+_STEPS_MAX: Final = 12  # per pipeline
+_ALL_STEPS: Final = 200  # more steps than any transcript has
+_SEND_MODES: Final = 5  # ways to send steps; all but the first three send them directly
 _SEND_MODES_WHEN_FAST: Final = 12
 _REREAD_SHARE: Final = 0.4
-_CACHE_CHECK_SHARE: Final = 0.1  # in the middle of a conversation
+_CACHE_CHECK_SHARE: Final = 0.1  # probability of checking a cached read during a transcript
 _DELETE_SHARE: Final = 0.5
 _TRACKING_SHARE: Final = 0.5
 _TRACKING_OPTIONS: Final = ((), (), (b"BCAST",))
-_TTL_MS: Final = b"30"  # of what is to expire
+_TTL_MS: Final = b"30"  # the TTL of keys that are cleaned up by expiry
 _EXPIRING: Final = ((b"PEXPIRE",), (b"SET", b"other", b"PX"))
-_SET_BACK_MS: Final = 3_000  # more is left of it only if the log's time was set back
+_SET_BACK_MS: Final = 3_000  # a longer remaining TTL means that the log's time was set back
 _WATCH_ABORTED: Final = ErrorReply("BUSY something that is watched has changed")
 _NOOP_TRANSACTION: Final = ((b"MULTI",), (b"PERSIST", b"nothing"), (b"EXEC",))
 _REQUESTS_PER_WATCHED_STEP: Final = 2 + len(
     _NOOP_TRANSACTION
-)  # requests for a step that must be noticed by WATCH
+)  # WATCH, the step itself, and an empty transaction
 _LIBRARY: Final = b"""#!lua name=said
 redis.register_function('say', function(keys, words) return redis.call(unpack(words)) end)"""
 _SCRIPT: Final = b"return redis.call(unpack(ARGV))"
-_SHA: Final = sha1(_SCRIPT).hexdigest().encode()  # noqa: S324 - Redis's
+_SHA: Final = sha1(_SCRIPT).hexdigest().encode()  # noqa: S324 - Redis uses SHA-1
 _SCRIPT_CALLS: Final = ((b"EVAL", _SCRIPT), (b"EVALSHA", _SHA), (b"FCALL", b"say"))
 
 
 @attrs.define(eq=False, slots=False)
 class TranscriptReplay:
-    """`number` says which it begins with, and every `stride`th follows."""
+    """The progress through a sequence of transcripts in one database, shared by its clients.
+
+    The sequence advances from `transcript_index` in steps of `stride`.
+    """
 
     _transcript_index: int
     _stride: int
     database: bytes
     _reply_checker: ReplyChecker
     _now_ms: Callable[[], int]
-    is_busy: bool = False  # one of its clients waits for answers
-    steps_done: int = 0  # steps
+    is_busy: bool = False  # one of the clients is waiting for replies
+    steps_done: int = 0
     started_count: int = 0
     has_library: bool = False
-    may_be_flushed: bool = False  # at any time from now on
-    unknown_count: int = 0  # how often the outcome of a step was unknown
+    may_be_flushed: bool = False  # a FLUSHDB with an unknown outcome may still take effect
+    unknown_count: int = 0  # how often the replay has moved to new keys
     _final_reads: Sequence[Request] = ()
-    _last_writes: dict[bytes, str] = attrs.Factory(dict)  # by key, for messages
+    _last_writes: dict[bytes, str] = attrs.Factory(dict)  # descriptions by key, for reports
 
     def __attrs_post_init__(self) -> None:
         self.start_next()
 
     def can_start(self) -> bool:
-        """Whether all that is to expire has done so; the next one has other keys if that takes long."""
+        """Return whether the previous transcript's keys have expired.
+
+        If that would take too long because time was set back, switch to new keys.
+        """
         now_ms = self._now_ms()
         if now_ms + _SET_BACK_MS < self._until_ms:
             self.restart_with_new_keys()
@@ -91,241 +98,268 @@ class TranscriptReplay:
 
     @property
     def may_have_lost_data(self) -> bool:
-        """What was done may be gone, with a quorum or by a late FLUSHDB."""
+        """True if a forced recovery or a late FLUSHDB may have removed acknowledged writes."""
         return self._reply_checker.has_forced_recovery or self.may_be_flushed
 
     def start_next(self, until_ms: int = 0) -> None:
-        """The next one, about the same keys: by then they have expired."""
-        known, self._until_ms = load_transcripts(), until_ms
+        """Load the next transcript. It reuses the keys, which have expired by `until_ms`."""
+        transcripts, self._until_ms = load_transcripts(), until_ms
         self.started_count += 1
         self._transcript_index += self._stride
         prefix = b"%b:%d:" % (self.database, self.unknown_count)
         self.steps, self.position = (
-            parse_transcript(known[self._transcript_index % len(known)], prefix),
+            parse_transcript(transcripts[self._transcript_index % len(transcripts)], prefix),
             0,
         )
-        # At last it is said which keys there are, and how each is held.
+        # Each transcript ends with an EXISTS of all its keys, followed by reads of each key.
         self.final_reads_position = max(
-            at for at, one in enumerate(self.steps) if one.name == b"EXISTS"
+            index for index, candidate in enumerate(self.steps) if candidate.name == b"EXISTS"
         )
         self.keys = self.steps[self.final_reads_position].request[1:]
-        last = [
+        final_reads = [
             step.request for step in self.steps[self.final_reads_position :] if step.is_cacheable
         ]
-        self.expiring_reads, self._final_reads = self._final_reads, last  # what is there until then
+        # The previous transcript's reads.
+        self.expiring_reads, self._final_reads = self._final_reads, final_reads
 
     def restart_with_new_keys(self) -> None:
-        """What was asked may be done at any time: the next one is about other keys."""
+        """Start the next transcript with new keys, because a pending write may still happen."""
         self.unknown_count += 1
         self.start_next()
 
     def check_replies(
-        self, steps: Sequence[Step], replies: Sequence[Reply], how: str
+        self, steps: Sequence[Step], replies: Sequence[Reply], context: str
     ) -> Sequence[Step]:
-        """The steps that are done; `how` says in which way they were sent, and to which node."""
-        done = next(
-            (at for at, reply in enumerate(replies) if not _was_executed(reply)), len(steps)
+        """Compare replies with the transcript, advance it, and return the executed steps.
+
+        `context` describes for reports how and where the steps were sent. If the remaining steps
+        include a write that may have taken effect, restart with new keys.
+        """
+        executed_count = next(
+            (index for index, reply in enumerate(replies) if not _was_executed(reply)), len(steps)
         )
-        for step, reply in zip(steps[:done], replies, strict=False):
-            said = f"{format_request(step.request)!r} {how}"
-            keys = [word for word in step.request if word in self.keys]
+        for step, reply in zip(steps[:executed_count], replies, strict=False):
+            description = f"{format_request(step.request)!r} {context}"
+            keys = [arg for arg in step.request if arg in self.keys]
             if not step.accepts(reply):
-                what = f"{said} is answered {reply!r}; Redis says {step.reply!r}"
+                message = f"{description} is answered {reply!r}; Redis says {step.reply!r}"
                 for key in keys:
-                    last = self._last_writes.get(key, "none")
-                    what += f". The last write to {format_key(key, int(self.database))} was {last}"
-                raise PropertyViolated(REPLIES_MATCH_REDIS, what)
-            self._last_writes |= dict.fromkeys(() if step.is_read else keys, said)
-        self.position += done
-        self.steps_done += done
-        rest = zip(steps[done:], replies[done:], strict=True)
+                    last_write = self._last_writes.get(key, "none")
+                    message += f". The last write to {format_key(key, int(self.database))} was {last_write}"
+                raise PropertyViolated(REPLIES_MATCH_REDIS, message)
+            self._last_writes |= dict.fromkeys(() if step.is_read else keys, description)
+        self.position += executed_count
+        self.steps_done += executed_count
+        rest = zip(steps[executed_count:], replies[executed_count:], strict=True)
         if not all(
             step.is_read or request_outcome_of(reply) is RequestOutcome.REJECTED
             for step, reply in rest
         ):
             self.restart_with_new_keys()
-        return steps[:done]
+        return steps[:executed_count]
 
 
 @attrs.define(eq=False)
 class TranscriptRequests(RequestSource):
-    """One client's part in a conversation."""
+    """One of the clients that take turns in a replay, with an optional client-side cache."""
 
     _name: str
     _replay: TranscriptReplay
     _rng: Random
-    _is_hurried: bool = False  # since nothing disturbs the nodes
+    _is_hurried: bool = False  # send long pipelines, because no faults are injected
     _address: str = ""
-    _is_set_up: bool = False  # its connection is in the database
-    _is_tracked: bool = False  # it is told when what it has read changes
+    _is_set_up: bool = False  # the connection has selected the database
+    _is_tracked: bool = False  # the connection has client tracking enabled
     _watch_generation: int | None = (
-        None  # what has expired by now, unless `unknown_count` has changed
+        None  # the replay's `unknown_count` when this client watched expiring keys
     )
-    _cache: dict[Request, Reply] = attrs.Factory(dict)  # reads, and what they would say
-    _invalidated_keys: dict[bytes, None] = attrs.Factory(dict)  # keys, while it waits for an answer
+    _cache: dict[Request, Reply] = attrs.Factory(dict)  # cached replies by read request
+    _invalidated_keys: dict[bytes, None] = attrs.Factory(dict)  # during the current pipeline
 
     def connected(self, address: str) -> None:
         self._address, self._is_set_up, self._watch_generation = address, False, None
         self._cache.clear()
 
-    def on_push(self, news: Reply) -> None:
-        match news:
-            case Push(members=(_, None)):  # any key may have changed
+    def on_push(self, push: Reply) -> None:
+        """Remove the keys of an invalidation message from the cache."""
+        match push:
+            case Push(members=(_, None)):  # all keys are invalidated
                 self._invalidated_keys |= dict.fromkeys(self._replay.keys)
                 self._cache.clear()
-            case Push(members=(_, tuple(told))):
-                changed = strings_in(told)
+            case Push(members=(_, tuple(keys))):
+                changed = strings_in(keys)
                 self._invalidated_keys |= dict.fromkeys(changed)
                 self._invalidate(changed)
             case _:
                 pass
 
-    def _invalidate(self, words: Sequence[bytes]) -> None:
-        for request in [one for one in self._cache if not set(one).isdisjoint(words)]:
+    def _invalidate(self, keys: Sequence[bytes]) -> None:
+        """Drop the cached reads that mention any of `keys`."""
+        for request in [cached for cached in self._cache if not set(cached).isdisjoint(keys)]:
             del self._cache[request]
 
     def __call__(self) -> Sequence[ClientRequest]:
-        conversation = self._replay
-        if conversation.is_busy or conversation.may_have_lost_data:
+        """Return the next pipeline: connection setup, a check, transcript steps or cleanup."""
+        replay = self._replay
+        if replay.is_busy or replay.may_have_lost_data:
             return ()
         self._invalidated_keys.clear()
-        if not conversation.can_start():
+        if not replay.can_start():
             return self._cache_expiring_keys() if self._is_tracked and self._is_set_up else ()
         if not self._is_set_up:
             return self._set_up_connection()
-        if self._watch_generation == conversation.unknown_count:
+        if self._watch_generation == replay.unknown_count:
             return self._pipeline(_NOOP_TRANSACTION, self._check_watch_aborted)
         if self._cache and self._rng.random() < (
-            _CACHE_CHECK_SHARE if conversation.position else _REREAD_SHARE
+            _CACHE_CHECK_SHARE if replay.position else _REREAD_SHARE
         ):
-            kept = self._rng.choice(list(self._cache))  # no invalidation has come for this read
-            return self._pipeline([kept], lambda replies: self._check_cached(kept, replies[0]))
-        if conversation.position == len(conversation.steps) and self._rng.random() < _REREAD_SHARE:
-            conversation.position = conversation.final_reads_position
+            cached_read = self._rng.choice(
+                list(self._cache)
+            )  # not invalidated, so it must be current
+            return self._pipeline(
+                [cached_read], lambda replies: self._check_cached(cached_read, replies[0])
+            )
+        if replay.position == len(replay.steps) and self._rng.random() < _REREAD_SHARE:
+            replay.position = replay.final_reads_position
         steps_max = _ALL_STEPS if self._is_hurried else self._rng.randint(1, _STEPS_MAX)
-        steps = conversation.steps[conversation.position :][:steps_max]
+        steps = replay.steps[replay.position :][:steps_max]
         return self._send_steps(steps) if steps else self._clean_up_keys()
 
     def _pipeline(
-        self, requests: Sequence[Request], answered: Callable[[Sequence[Reply]], object]
+        self, requests: Sequence[Request], on_replies: Callable[[Sequence[Reply]], object]
     ) -> Sequence[ClientRequest]:
+        """Build a pipeline that blocks the other clients, and passes its replies to a callback."""
         replies: list[Reply] = []
         self._replay.is_busy = True
 
-        def heard(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             replies.append(reply)
             if len(replies) == len(requests):
                 self._replay.is_busy = False
                 if not self._replay.may_have_lost_data:
-                    answered(replies)
+                    on_replies(replies)
 
-        return [ClientRequest(request, heard) for request in requests]
+        return [ClientRequest(request, on_reply) for request in requests]
 
     def _set_up_connection(self) -> Sequence[ClientRequest]:
-        conversation = self._replay
+        """Return a pipeline that selects the protocol and database, and may enable tracking."""
+        replay = self._replay
         self._is_tracked = (
-            self._rng.random() < _TRACKING_SHARE or conversation.database == FLUSHABLE_DATABASE
+            self._rng.random() < _TRACKING_SHARE or replay.database == FLUSHABLE_DATABASE
         )
         hello = (b"HELLO", b"3" if self._is_tracked else b"2")
-        requests: list[Request] = [hello, (b"SELECT", conversation.database)]
+        requests: list[Request] = [hello, (b"SELECT", replay.database)]
         if self._is_tracked:
             requests.append((b"CLIENT", b"TRACKING", b"ON", *self._rng.choice(_TRACKING_OPTIONS)))
-        if not conversation.has_library:
+        if not replay.has_library:
             requests += (b"FUNCTION", b"LOAD", b"REPLACE", _LIBRARY), (b"SCRIPT", b"LOAD", _SCRIPT)
 
-        def introduced(replies: Sequence[Reply]) -> None:
+        def on_replies(replies: Sequence[Reply]) -> None:
             self._is_set_up = not any(isinstance(reply, ErrorReply) for reply in replies)
-            conversation.has_library |= self._is_set_up
+            replay.has_library |= self._is_set_up
 
-        return self._pipeline(requests, introduced)
+        return self._pipeline(requests, on_replies)
 
     def _send_steps(self, steps: Sequence[Step]) -> Sequence[ClientRequest]:
+        """Return a pipeline that sends steps in MULTI, in scripts, under WATCH or directly."""
         requests, keys = [step.request for step in steps], self._replay.keys
 
-        def heard(replies: Sequence[Reply], way: str = "alone") -> Sequence[Step]:
-            done = self._replay.check_replies(steps, replies, f"({way}, at {self._address})")
+        def check_replies(replies: Sequence[Reply], context: str = "alone") -> Sequence[Step]:
+            executed = self._replay.check_replies(
+                steps, replies, f"({context}, at {self._address})"
+            )
             if self._is_tracked:
-                self._update_cache(done)
-            return done
+                self._update_cache(executed)
+            return executed
 
-        def watched(replies: Sequence[Reply]) -> None:
+        def check_watched_replies(replies: Sequence[Reply]) -> None:
             _, *replies = replies
-            for nth, step in enumerate(heard(replies[1::_REQUESTS_PER_WATCHED_STEP])):
-                watching, _, *told = replies[nth * _REQUESTS_PER_WATCHED_STEP :][
+            for nth, step in enumerate(check_replies(replies[1::_REQUESTS_PER_WATCHED_STEP])):
+                watch_reply, _, *exec_replies = replies[nth * _REQUESTS_PER_WATCHED_STEP :][
                     :_REQUESTS_PER_WATCHED_STEP
                 ]
-                has_passed_barrier = (
+                must_abort = (
                     step.modifies_key and step.reply != ANY
-                )  # else chance or time decides
-                if has_passed_barrier and watching == OK and isinstance(told[-1], tuple):
-                    what = f"{b' '.join(step.request)!r} is not noticed by WATCH"
-                    raise PropertyViolated(WATCH_DETECTS_CHANGES, what)
+                )  # ANY: the effect depends on randomness or time
+                if must_abort and watch_reply == OK and isinstance(exec_replies[-1], tuple):
+                    message = f"{b' '.join(step.request)!r} is not noticed by WATCH"
+                    raise PropertyViolated(WATCH_DETECTS_CHANGES, message)
 
-        def transacted(replies: Sequence[Reply]) -> None:
-            told = replies[-1]
-            heard(
-                told if isinstance(told, tuple) else [told or _WATCH_ABORTED] * len(steps),
+        def check_exec_reply(replies: Sequence[Reply]) -> None:
+            exec_reply = replies[-1]
+            check_replies(
+                exec_reply
+                if isinstance(exec_reply, tuple)
+                else [exec_reply or _WATCH_ABORTED] * len(steps),
                 "in MULTI",
             )
 
-        is_orderly = not any(isinstance(step.reply, ErrorReply) for step in steps)
+        expects_no_errors = not any(isinstance(step.reply, ErrorReply) for step in steps)
         match self._rng.randrange(_SEND_MODES_WHEN_FAST if self._is_hurried else _SEND_MODES):
-            case 0 if is_orderly:
-                return self._pipeline([(b"MULTI",), *requests, (b"EXEC",)], transacted)
-            case 1 if is_orderly and all(step.is_scriptable for step in steps):
+            case 0 if expects_no_errors:
+                return self._pipeline([(b"MULTI",), *requests, (b"EXEC",)], check_exec_reply)
+            case 1 if expects_no_errors and all(step.is_scriptable for step in steps):
                 call = (*self._rng.choice(_SCRIPT_CALLS), b"%d" % len(keys), *keys)
                 scripts = [(*call, *request) for request in requests]
-                return self._pipeline(scripts, lambda replies: heard(replies, "in a script"))
+                return self._pipeline(
+                    scripts, lambda replies: check_replies(replies, "in a script")
+                )
             case 2:
                 watch = (b"WATCH", *keys)
-                around = [
-                    one for request in requests for one in (watch, request, *_NOOP_TRANSACTION)
+                watched_requests = [
+                    command
+                    for request in requests
+                    for command in (watch, request, *_NOOP_TRANSACTION)
                 ]
-                # What is watched already is not looked at again.
-                return self._pipeline([(b"UNWATCH",), *around], watched)
+                # Start with UNWATCH, because WATCH ignores keys that are already watched.
+                return self._pipeline([(b"UNWATCH",), *watched_requests], check_watched_replies)
             case _:
-                return self._pipeline(requests, heard)
+                return self._pipeline(requests, check_replies)
 
     def _update_cache(self, steps: Sequence[Step]) -> None:
+        """Check and cache the replies of executed reads, and invalidate the keys of writes."""
         for step in steps:
             if not step.is_read:
-                self._invalidate(step.request)  # it knows what it has changed itself
+                self._invalidate(step.request)  # a client invalidates its own writes
             elif step.is_cacheable and not self._invalidated_keys.keys() & step.request:
                 self._check_cached(step.request, step.reply)
                 self._cache[step.request] = step.reply
 
     def _cache_expiring_keys(self) -> Sequence[ClientRequest]:
-        """Read what is about to expire, so as to be told when it does."""
-        requests = [one for one in self._replay.expiring_reads if one not in self._cache]
+        """Read and cache keys that are about to expire, to check that expiry invalidates them."""
+        requests = [read for read in self._replay.expiring_reads if read not in self._cache]
 
-        def heard(replies: Sequence[Reply]) -> None:
+        def on_replies(replies: Sequence[Reply]) -> None:
             for request, reply in zip(requests, replies, strict=True):
                 if _was_executed(reply) and not self._invalidated_keys.keys() & request:
                     self._cache[request] = reply
 
-        return self._pipeline(requests, heard) if requests else ()
+        return self._pipeline(requests, on_replies) if requests else ()
 
     def _check_cached(self, request: Request, reply: Reply) -> None:
+        """Check that a fresh reply matches the cached one, if the read is still cached."""
         if request not in self._cache or not _was_executed(reply):
             return
-        kept = self._cache[request]
-        if not Step(request, kept).accepts(reply):
-            what = f"{self._name} still has {kept!r} for {b' '.join(request)!r}"
-            what += f", which is {reply!r} by now; no invalidation has come"
-            raise PropertyViolated(INVALIDATED_IN_TIME, what)
+        cached_reply = self._cache[request]
+        if not Step(request, cached_reply).accepts(reply):
+            message = f"{self._name} still has {cached_reply!r} for {b' '.join(request)!r}"
+            message += f", which is {reply!r} by now; no invalidation has come"
+            raise PropertyViolated(INVALIDATED_IN_TIME, message)
 
     def _clean_up_keys(self) -> Sequence[ClientRequest]:
+        """Return a pipeline that deletes the transcript's keys, or expires them under WATCH."""
         keys = self._replay.keys
-        self._replay.final_reads_position = len(self._replay.steps)  # never again
+        self._replay.final_reads_position = len(self._replay.steps)  # prevent any more rereads
         if self._rng.random() < _DELETE_SHARE:
             if self._replay.database == FLUSHABLE_DATABASE:
                 return self._pipeline([(b"FLUSHDB",)], self._on_flush_replies)
             return self._pipeline([(b"UNLINK", *keys)], self._on_cleanup_replies)
-        name, *words = self._rng.choice(_EXPIRING)
-        ends = [(name, key, *words, _TTL_MS) for key in keys]
-        times = [(b"PEXPIRETIME", key) for key in keys]
+        name, *args = self._rng.choice(_EXPIRING)
+        expire_requests = [(name, key, *args, _TTL_MS) for key in keys]
+        expiry_reads = [(b"PEXPIRETIME", key) for key in keys]
         return self._pipeline(
-            [(b"UNWATCH",), *ends, (b"WATCH", *keys), *times], self._on_cleanup_replies
+            [(b"UNWATCH",), *expire_requests, (b"WATCH", *keys), *expiry_reads],
+            self._on_cleanup_replies,
         )
 
     def _on_flush_replies(self, replies: Sequence[Reply]) -> None:
@@ -333,12 +367,15 @@ class TranscriptRequests(RequestSource):
         self._on_cleanup_replies(replies)
 
     def _on_cleanup_replies(self, replies: Sequence[Reply]) -> None:
-        """A reply to UNLINK or FLUSHDB; or at last the times at which keys expire, if they are there."""
+        """Start the next transcript once the cleanup has succeeded.
+
+        `replies` is the reply to UNLINK or FLUSHDB, or ends with the expiry times of the keys.
+        """
         if any(request_outcome_of(reply) is RequestOutcome.UNKNOWN for reply in replies):
             self._replay.restart_with_new_keys()
             return
         if not all(map(_was_executed, replies)):
-            return  # it is tried again
+            return  # the cleanup is retried
         times = [time for time in replies[-len(self._replay.keys) :] if isinstance(time, int)]
         if len(replies) > 1 and max(times) > 0:
             self._watch_generation = self._replay.unknown_count
@@ -348,6 +385,7 @@ class TranscriptRequests(RequestSource):
             self._replay.start_next()
 
     def _check_watch_aborted(self, replies: Sequence[Reply]) -> None:
+        """Check that EXEC was aborted, because watched keys have expired."""
         self._watch_generation = None
         if isinstance(replies[-1], tuple):
             raise PropertyViolated(
@@ -356,7 +394,10 @@ class TranscriptRequests(RequestSource):
 
 
 def _was_executed(reply: Reply) -> bool:
-    """A script may have caught that one of its commands was refused, since something was full."""
+    """Return whether no part of a reply is a rejection or UNKNOWN.
+
+    Nested values count, because a script may catch and return an error for full memory or disk.
+    """
     return all(
-        request_outcome_of(one) is RequestOutcome.ACKNOWLEDGED for one in flatten_reply(reply)
+        request_outcome_of(value) is RequestOutcome.ACKNOWLEDGED for value in flatten_reply(reply)
     )

@@ -1,6 +1,6 @@
-"""What redis-server has answered, once, to conversations with one client: `load_transcripts.txt`.
+"""Recorded sessions of one client with redis-server, stored in `conversations.txt`.
 
-`python -m tests.support.conversations` had them, and chose those that differ most.
+`python -m tests.support.conversations` recorded them, and kept the most diverse ones.
 """
 
 import json
@@ -16,24 +16,26 @@ from leto.resp import Double, ErrorReply, Reply, Request, Simple, parse_double
 from leto_sim.server_level.redis_client import flatten_reply
 
 KEY_PREFIX: Final = b"@"
-"""What the names of all keys begin with: each client has a word of its own in its place."""
+"""The start of every key in a transcript. Each replay substitutes its own prefix."""
 
 _UNORDERED_COMMANDS: Final = frozenset(b"SMEMBERS SINTER SUNION SDIFF SPOP".split())
 _TTL_COMMANDS: Final = frozenset(
     b"TTL PTTL EXPIRETIME PEXPIRETIME HTTL HPTTL HEXPIRETIME HPEXPIRETIME".split()
 )
-_TTL_TOLERANCE: Final = 0.1  # by such a part at most: clocks jump by days, and keys live for years
+_TTL_TOLERANCE: Final = 0.1  # relative: clocks jump by days, but keys live for years
 _NUMBER_IN_SCRIPTS_MAX: Final = 1 << 53
 ANY: Final = Simple("?")
-"""Stands where any value is right."""
+"""A placeholder that matches any reply."""
 FILE: Final = files(__package__).joinpath("conversations.txt")
 
 
 @attrs.frozen
 class Step:
+    """One request of a transcript, with redis-server's reply."""
+
     request: Request
     reply: Reply
-    modifies_key: bool = False  # a key: a client that watches it notices
+    modifies_key: bool = False  # the step aborts transactions that watch its key
 
     @property
     def name(self) -> bytes:
@@ -41,7 +43,7 @@ class Step:
 
     @property
     def is_cacheable(self) -> bool:
-        """Whether its answer stays what it is until a key changes."""
+        """True for a read whose reply stays the same until a key changes."""
         return (
             self.is_read and self.name not in _TTL_COMMANDS and ANY not in flatten_reply(self.reply)
         )
@@ -53,35 +55,47 @@ class Step:
 
     @property
     def is_scriptable(self) -> bool:
-        """Whether they may ask it, and hold the answer."""
+        """True if scripts may call the command, and Lua's numbers can represent its reply."""
         command = command_for(self.request)
         is_allowed = not isinstance(command, ErrorReply) and "noscript" not in command.flags
-        numbers = [one for one in flatten_reply(self.reply) if isinstance(one, int)]
-        return is_allowed and all(abs(one) <= _NUMBER_IN_SCRIPTS_MAX for one in numbers)
+        numbers = [item for item in flatten_reply(self.reply) if isinstance(item, int)]
+        return is_allowed and all(abs(item) <= _NUMBER_IN_SCRIPTS_MAX for item in numbers)
 
-    def accepts(self, told: Reply) -> bool:
-        """Whether redis-server might have answered so, in either version of the protocol."""
-        ours, right = list(flatten_reply(told)), list(flatten_reply(self.reply))
+    def accepts(self, actual: Reply) -> bool:
+        """Return whether `actual` matches the recorded reply, in either RESP2 or RESP3."""
+        actual_values, expected_values = (
+            list(flatten_reply(actual)),
+            list(flatten_reply(self.reply)),
+        )
         if self.name in _UNORDERED_COMMANDS:
-            ours, right = sorted(ours, key=repr), sorted(right, key=repr)
-        is_alike = _is_near if self.name in _TTL_COMMANDS else _is_equivalent
-        return len(ours) == len(right) and all(map(is_alike, right, ours))
+            actual_values, expected_values = (
+                sorted(actual_values, key=repr),
+                sorted(expected_values, key=repr),
+            )
+        matches = _is_near if self.name in _TTL_COMMANDS else _is_equivalent
+        return len(actual_values) == len(expected_values) and all(
+            map(matches, expected_values, actual_values)
+        )
 
 
-def _is_near(right: Reply, told: Reply) -> bool:
-    if isinstance(right, int) and isinstance(told, int):
-        return abs(right - told) <= abs(right) * _TTL_TOLERANCE
-    return _is_equivalent(right, told)
+def _is_near(expected: Reply, actual: Reply) -> bool:
+    """Return whether two replies match, with a tolerance for TTL values."""
+    if isinstance(expected, int) and isinstance(actual, int):
+        return abs(expected - actual) <= abs(expected) * _TTL_TOLERANCE
+    return _is_equivalent(expected, actual)
 
 
-def _is_equivalent(right: Reply, told: Reply) -> bool:
-    if isinstance(told, ErrorReply) and isinstance(right, ErrorReply):
-        return told.message.split(" ")[0] == right.message.split(" ")[0]
-    return ANY in (right, told) or _normalize_number(right, told) == _normalize_number(told, right)
+def _is_equivalent(expected: Reply, actual: Reply) -> bool:
+    """Return whether two values match. Errors are compared only by their error code."""
+    if isinstance(actual, ErrorReply) and isinstance(expected, ErrorReply):
+        return actual.message.split(" ")[0] == expected.message.split(" ")[0]
+    return ANY in (expected, actual) or _normalize_number(expected, actual) == _normalize_number(
+        actual, expected
+    )
 
 
 def _normalize_number(reply: Reply, other: Reply) -> Reply | float:
-    """The newer protocol has numbers where the older one has text."""
+    """Convert `reply` to a float if either value is a double, which RESP2 sends as a string."""
     match reply, other:
         case Double(number=number), _:
             return number
@@ -93,25 +107,30 @@ def _normalize_number(reply: Reply, other: Reply) -> Reply | float:
 
 @cache
 def load_transcripts() -> Sequence[str]:
-    """Each still as text: a run needs few of them."""
+    """Return the transcripts as unparsed text, because a run uses only a few of them."""
     return FILE.read_text(encoding="ascii").strip().split("\n\n")
 
 
-def parse_transcript(conversation: str, prefix: bytes = KEY_PREFIX) -> Sequence[Step]:
-    lines = [(json.loads(line.lstrip("*")), line[0] == "*") for line in conversation.splitlines()]
+def parse_transcript(text: str, prefix: bytes = KEY_PREFIX) -> Sequence[Step]:
+    """Parse one transcript, and start its keys with `prefix`.
+
+    Each line is a JSON array of the arguments and the reply. A leading `*` marks a step that
+    modifies a key.
+    """
+    lines = [(json.loads(line.lstrip("*")), line[0] == "*") for line in text.splitlines()]
     return [
         Step(
-            tuple(_apply_prefix(prefix, word) for word in request),
+            tuple(_apply_prefix(prefix, arg) for arg in request),
             _parse_reply(reply, prefix),
-            touches,
+            modifies_key,
         )
-        for (*request, reply), touches in lines
+        for (*request, reply), modifies_key in lines
     ]
 
 
 def _apply_prefix(prefix: bytes, text: str) -> bytes:
-    word = text.encode("latin-1")
-    return prefix + word[len(KEY_PREFIX) :] if word.startswith(KEY_PREFIX) else word
+    value = text.encode("latin-1")
+    return prefix + value[len(KEY_PREFIX) :] if value.startswith(KEY_PREFIX) else value
 
 
 def _parse_reply(value: object, prefix: bytes) -> Reply:
@@ -123,7 +142,7 @@ def _parse_reply(value: object, prefix: bytes) -> Reply:
         case {"error": str(text)}:
             return ErrorReply(text)
         case list():
-            return tuple(_parse_reply(one, prefix) for one in value)
+            return tuple(_parse_reply(item, prefix) for item in value)
         case int() | None:
             return value
         case _:

@@ -1,6 +1,6 @@
-"""Runs in which the cluster divides into several groups.
+"""Runs in which the cluster splits into several shards.
 
-Reading order: `splits` (what a scenario says), `scenario` (how a seed draws that), `cluster` (the
-checkers of each group), `ownership` (which group executes what), `nemesis` (the operator who divides,
-and faults at the moments of a division), `clients`, `run`.
+Reading order: `splits` (the planned splits), `scenario` (how they are drawn), `cluster` (the
+checkers of each shard), `ownership` (the check that each hash slot has one owner), `nemesis` (which
+requests the splits and injects faults during them), `clients`, `run`.
 """

@@ -1,4 +1,4 @@
-"""Clients of a cluster that divides. The keys of each transaction and script have one hash tag."""
+"""Clients of a cluster that splits. All keys of a transaction or script share one hash tag."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -19,66 +19,73 @@ from leto_sim.server_level.workloads import SessionRequests, Workload
 from leto_sim.world.time import MS, SECOND
 
 SESSION_IDS_UNIQUE: Final = "no two sessions have one number"
-_TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the slots
+_TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the hash slots
 QUEUES: Final = tuple(f"{tag}queue".encode() for tag in _TAGS[:2])
 _POP_TIMEOUTS_US: Final = (20 * MS, 300 * MS)
 _HALF: Final = 0.5
 
 
 class TaggedListHistory(ListAppendHistory):
+    """A list-append history whose transactions each use a single hash tag."""
+
     def draw(self, rng: Random) -> Steps:
         tag = rng.choice(_TAGS)
         return [(tag + key, value) for key, value in super().draw(rng)]
 
 
 class SessionForKey(SessionRequests):
-    """Counts one key up, in sessions of the group that owns the key."""
+    """A client that increments one key, in sessions of the shard that owns the key."""
 
     def __init__(
         self, name: str, workload: Workload, history: History, rng: Random, ids: set[int]
     ) -> None:
         super().__init__(name, workload, history, rng)
         self._counter_keys = [rng.choice(self._counter_keys)]
-        self._ids = ids  # of all sessions
+        self._ids = ids  # the session IDs of all clients
 
     def __call__(self) -> Sequence[ClientRequest]:
-        return [self._route_by_key(question) for question in super().__call__()]
+        return [self._route_by_key(request) for request in super().__call__()]
 
-    def _route_by_key(self, question: ClientRequest) -> ClientRequest:
-        def heard(reply: Reply) -> None:
+    def _route_by_key(self, request: ClientRequest) -> ClientRequest:
+        """Add `FOR key` to session commands other than PERFORM; check that new IDs are unique."""
+
+        def on_reply(reply: Reply) -> None:
             if isinstance(reply, int):
                 if reply in self._ids:
                     raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {reply} is opened again")
                 self._ids.add(reply)
-            question.on_reply(reply)
+            request.on_reply(reply)
 
-        if question.arguments[1] == b"PERFORM":
-            return question
-        return ClientRequest((*question.arguments, b"FOR", self._counter_keys[0]), heard)
+        if request.arguments[1] == b"PERFORM":
+            return request
+        return ClientRequest((*request.arguments, b"FOR", self._counter_keys[0]), on_reply)
 
 
 @attrs.define
 class Jobs:
-    """What all workers know of their queues."""
+    """The record of all jobs that the workers have pushed and popped."""
 
     count: int = 0
-    pushed: list[bytes] = attrs.field(factory=list[bytes])  # with an answer
+    pushed: list[bytes] = attrs.field(factory=list[bytes])  # acknowledged pushes
     rejected: list[bytes] = attrs.field(factory=list[bytes])
     popped: list[bytes] = attrs.field(factory=list[bytes])
-    unknown_pops: int = 0  # each may have taken a job
+    unknown_pops: int = 0  # each of these may have removed a job
 
-    def check(self, left: Sequence[bytes]) -> None:
-        found = Counter([*self.popped, *left])
-        wrong = [job for job, times in found.items() if times > 1 or job in self.rejected]
-        gone = [job for job in self.pushed if job not in found]
-        if wrong or len(gone) > self.unknown_pops:
-            what = f"{wrong} were refused or found twice; {gone} are gone"
-            raise PropertyViolated(POPPED_ONCE, f"{what}, after {self.unknown_pops} unknown pops")
+    def check(self, remaining: Sequence[bytes]) -> None:
+        """Check that no job is duplicated or lost, given the jobs `remaining` in the queues."""
+        counts = Counter([*self.popped, *remaining])
+        invalid = [job for job, times in counts.items() if times > 1 or job in self.rejected]
+        missing = [job for job in self.pushed if job not in counts]
+        if invalid or len(missing) > self.unknown_pops:
+            message = f"{invalid} were refused or found twice; {missing} are gone"
+            raise PropertyViolated(
+                POPPED_ONCE, f"{message}, after {self.unknown_pops} unknown pops"
+            )
 
 
 @attrs.define(eq=False)
 class Worker(RequestSource):
-    """Pushes a job, or waits for one."""
+    """A client that randomly pushes a job or blocks to pop one."""
 
     _jobs: Jobs
     _rng: Random
@@ -95,11 +102,11 @@ class Worker(RequestSource):
         return [ClientRequest((b"RPUSH", key, job), partial(self._on_push_reply, job))]
 
     def _on_push_reply(self, job: bytes, reply: Reply) -> None:
-        fate = request_outcome_of(reply)
-        if fate is not RequestOutcome.UNKNOWN:
-            (self._jobs.rejected if fate is RequestOutcome.REJECTED else self._jobs.pushed).append(
-                job
-            )
+        outcome = request_outcome_of(reply)
+        if outcome is not RequestOutcome.UNKNOWN:
+            (
+                self._jobs.rejected if outcome is RequestOutcome.REJECTED else self._jobs.pushed
+            ).append(job)
 
     def _on_pop_reply(self, reply: Reply) -> None:
         self._jobs.popped += jobs_in(reply)

@@ -1,7 +1,7 @@
-"""A cluster of several groups: each group has checkers of its own.
+"""A cluster of several shards, each with its own set of checkers.
 
-A node belongs to the new group's checkers from the moment at which it orders the write that names
-the group. Its disk follows when that write is durable. After a crash, the disk decides.
+A node moves to the new shard's checkers when it issues the write that names that shard. Its disk
+follows when the write is durable. After a crash, the disk determines the node's shard.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -32,21 +32,23 @@ COMMON_LOG: Final = (
     "a new group continues the log from the dividing entry, with the dividing members"
 )
 SHARDS_SHARE_CLUSTER: Final = "no node takes another group for another cluster"
-_FIRST_ENTRIES: Final = 2  # of a new group: its configuration and its first command
+_FIRST_ENTRIES: Final = 2  # a new shard's log starts with a configuration and a command
 
 
 class ShardedCluster(ServerCluster):
+    """A `ServerCluster` with extra machines that can be split off as new shards."""
+
     def __init__(self, scenario: ServerScenario, *_: object, traced: bool, **__: object) -> None:
         self.ownership = OwnershipChecker()
-        self.on_split_phase: Callable[[SplitPhase, ServerMachine], None] = (
-            lambda _moment, _machine: None
+        self.on_split_phase: Callable[[SplitPhase, ServerMachine], None] = lambda _phase, _machine: (
+            None
         )
-        self.new_shards: dict[int, Shard] = {}  # by cluster id
+        self.new_shards: dict[int, Shard] = {}  # by cluster ID
         self.shard_on_disk: dict[
             str, Shard
-        ] = {}  # by the names of machines that are in a new group
+        ] = {}  # by machine name; absent for machines that have never left the first shard
         super().__init__(scenario, traced=traced, reply_checker=self.ownership)
-        count = 1 + max(max(division.nodes, default=0) for division in scenario.divisions)
+        count = 1 + max(max(split.nodes, default=0) for split in scenario.divisions)
         self.extra_machines = [self.add_machine(self.addresses[0]) for _number in range(count)]
 
     @cached_property
@@ -61,23 +63,23 @@ class ShardedCluster(ServerCluster):
         return cluster_id in self.new_shards or super().has_shard(cluster_id)
 
     def shard_of(self, machine: ServerMachine) -> Shard:
-        """The group that the machine's disk names."""
+        """Return the shard that the machine belongs to according to its disk."""
         return self.shard_on_disk.get(machine.name, self.first_shard)
 
-    def machines_of(self, group: Shard) -> Sequence[ServerMachine]:
-        return [machine for machine in self.machines if self.shard_of(machine) is group]
+    def machines_of(self, shard: Shard) -> Sequence[ServerMachine]:
+        return [machine for machine in self.machines if self.shard_of(machine) is shard]
 
-    def leader_of(self, group: Shard) -> ServerIncarnation | None:
-        return leader_among(self.machines_of(group))
+    def leader_of(self, shard: Shard) -> ServerIncarnation | None:
+        return leader_among(self.machines_of(shard))
 
     @property
     def leader(self) -> ServerIncarnation | None:
-        """The leader of the first group."""
+        """The leader of the first shard."""
         return self.leader_of(self.first_shard)
 
     @property
     def is_fully_formed(self) -> bool:
-        """Never: so the usual operator, who knows one group, destroys no disks."""
+        """Always False, so that the operator, which knows only one shard, destroys no disks."""
         return False
 
     def wipe(self, machine: ServerMachine, join: str) -> None:
@@ -85,13 +87,15 @@ class ShardedCluster(ServerCluster):
         self.shard_on_disk.pop(machine.name, None)
 
     def _new_incarnation(
-        self, machine: ServerMachine, own_machine: UserMachine | None
+        self, machine: ServerMachine, user_machine: UserMachine | None
     ) -> ServerIncarnation:
-        del own_machine  # only keys and values can be divided
+        del user_machine  # only the key-value store can be split
         return _ShardIncarnation(self, machine)
 
 
 class _ShardIncarnation(ServerIncarnation):
+    """A server's observer that reports to its current shard's checkers, and follows splits."""
+
     _cluster: ShardedCluster
 
     def __init__(self, cluster: ShardedCluster, machine: ServerMachine) -> None:
@@ -109,12 +113,12 @@ class _ShardIncarnation(ServerIncarnation):
             raise node_violation(SHARDS_SHARE_CLUSTER, self, f"logs {order.event}")
         super().on_order(process, order)
 
-    def _switch_shard(self, group: Shard) -> None:
-        self._shard = group
-        self._checkers = self.connection_checker.checkers = group.checker_set
+    def _switch_shard(self, shard: Shard) -> None:
+        self._shard = shard
+        self._checkers = self.connection_checker.checkers = shard.checker_set
 
-    def _report_phase(self, moment: SplitPhase) -> None:
-        self._cluster.on_split_phase(moment, self._machine)
+    def _report_phase(self, phase: SplitPhase) -> None:
+        self._cluster.on_split_phase(phase, self._machine)
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
         for record in super()._records_in(job):
@@ -122,28 +126,33 @@ class _ShardIncarnation(ServerIncarnation):
                 self._on_joined(self._cluster.new_shards.get(record.cluster_id))
             yield record
 
-    def _on_joined(self, group: Shard | None) -> None:
-        """An empty node has asked the first group, and another one has answered."""
+    def _on_joined(self, shard: Shard | None) -> None:
+        """Move an empty node to the shard that admitted it, which may not be the first shard."""
         cluster = self._cluster
-        cluster.shard_on_disk[self.name] = group = group or cluster.first_shard
-        if group is not self._shard:
-            self._switch_shard(group)
+        cluster.shard_on_disk[self.name] = shard = shard or cluster.first_shard
+        if shard is not self._shard:
+            self._switch_shard(shard)
             self._checkers.on_node_started(self)
             self._checkers.coverage.record(CoveragePoint.JOINED_NEW_GROUP)
 
     def _on_write_issued(self, write: Write) -> None:
+        """Report a log write to the checkers, and report any split phase that it begins."""
         if write.cluster_id is not None:
             self._move_to_new_shard(write, write.cluster_id)
-        was_marked = self._checkers.configurations.latest_in_log(self).splitting
+        old_splitting = self._checkers.configurations.latest_in_log(self).splitting
         super()._on_write_issued(write)
         for entry in write.entries:
             match entry.payload:
-                case Configuration(splitting=dividing) if dividing and not was_marked:
+                case Configuration(splitting=splitting) if splitting and not old_splitting:
                     self._report_phase(SplitPhase.MARKED)
-                case Configuration(splitting=dividing) as new if len(dividing) < len(was_marked):
+                case Configuration(splitting=splitting) as configuration if len(splitting) < len(
+                    old_splitting
+                ):
                     if write.cluster_id is None:
                         self._report_phase(SplitPhase.REMOVING)
-                    if self.status.role is RoleName.LEADER and all(map(new.member, was_marked)):
+                    if self.status.role is RoleName.LEADER and all(
+                        map(configuration.member, old_splitting)
+                    ):
                         self._checkers.coverage.record(CoveragePoint.DIVISION_UNDONE)
                 case Command(data=data) if b"\r\nDIVIDE\r\n" in data:
                     self._report_phase(SplitPhase.WRITTEN)
@@ -151,51 +160,74 @@ class _ShardIncarnation(ServerIncarnation):
                     pass
 
     def _move_to_new_shard(self, write: Write, cluster_id: int) -> None:
-        """The node has applied the dividing entry in this turn, or in the last one."""
+        """Switch the node to a new shard's checkers, and check that its log continues the old one.
+
+        The node has applied the split entry in this turn or the previous one.
+        """
         if self._applied:
             self._check_applied()
-        cluster, old, index = self._cluster, self._shard, self._applied_until
-        first = write.entries[-_FIRST_ENTRIES:]
-        group = cluster.new_shards.get(cluster_id)
-        if group is None:
-            name, inherited = f"the group of {self.name}", {**old.inherited, old: index}
-            group = Shard(
-                name, old.checker_set.fork_for_split(index), inherited, first, checked_index=index
+        cluster, old_shard, index = self._cluster, self._shard, self._applied_until
+        first_entries = write.entries[-_FIRST_ENTRIES:]
+        shard = cluster.new_shards.get(cluster_id)
+        if shard is None:
+            name, inherited = f"the group of {self.name}", {**old_shard.inherited, old_shard: index}
+            shard = Shard(
+                name,
+                old_shard.checker_set.fork_for_split(index),
+                inherited,
+                first_entries,
+                checked_index=index,
             )
-            cluster.new_shards[cluster_id] = group
-        before = old.checker_set.configurations.last_committed(index)
-        new = first[0].payload if first and first[0].id.index == index + 1 else None
-        is_right = isinstance(new, Configuration) and before and new.voters == before.splitting
-        if not is_right or first != group.first_entries or group.inherited.get(old) != index:
-            what = f"has applied entry {index}, and moves with {[one.id for one in write.entries]}"
-            raise node_violation(COMMON_LOG, self, what)
+            cluster.new_shards[cluster_id] = shard
+        old_configuration = old_shard.checker_set.configurations.last_committed(index)
+        new_configuration = (
+            first_entries[0].payload
+            if first_entries and first_entries[0].id.index == index + 1
+            else None
+        )
+        has_split_voters = (
+            isinstance(new_configuration, Configuration)
+            and old_configuration
+            and new_configuration.voters == old_configuration.splitting
+        )
+        if (
+            not has_split_voters
+            or first_entries != shard.first_entries
+            or shard.inherited.get(old_shard) != index
+        ):
+            message = (
+                f"has applied entry {index}, and moves with {[entry.id for entry in write.entries]}"
+            )
+            raise node_violation(COMMON_LOG, self, message)
         if self.memory_log.last_index > index:
-            old.checker_set.coverage.record(CoveragePoint.LOG_CUT_BY_A_MOVE)
-        if group.checker_set.elections:
-            old.checker_set.coverage.record(CoveragePoint.MOVED_LATE)
-        group.checker_set.on_node_joins_shard(self, old.checker_set, index)
-        self._switch_shard(group)
+            old_shard.checker_set.coverage.record(CoveragePoint.LOG_CUT_BY_A_MOVE)
+        if shard.checker_set.elections:
+            old_shard.checker_set.coverage.record(CoveragePoint.MOVED_LATE)
+        shard.checker_set.on_node_joins_shard(self, old_shard.checker_set, index)
+        self._switch_shard(shard)
         self._report_phase(SplitPhase.MOVING)
 
     def _on_write_durable(self, write: Write) -> None:
-        cluster, in_memory = self._cluster, self._shard
-        group = cluster.shard_of(self._machine)
+        """Report a durable write to the checkers of the shard that the disk belongs to."""
+        cluster, current_shard = self._cluster, self._shard
+        shard = cluster.shard_of(self._machine)
         self.node_id = self._disk.node_id or self.node_id
         if write.cluster_id is not None:
-            old, group = group, cluster.new_shards[write.cluster_id]
-            group.checker_set.on_disk_joins_shard(self, old.checker_set)
-            group.checker_set.coverage.record(CoveragePoint.NODE_MOVED)
-            cluster.shard_on_disk[self.name] = group
+            old_shard, shard = shard, cluster.new_shards[write.cluster_id]
+            shard.checker_set.on_disk_joins_shard(self, old_shard.checker_set)
+            shard.checker_set.coverage.record(CoveragePoint.NODE_MOVED)
+            cluster.shard_on_disk[self.name] = shard
             self._report_phase(SplitPhase.MOVED)
-        self._switch_shard(group)
+        self._switch_shard(shard)
         super()._on_write_durable(write)
         if self.has_started:
-            self._switch_shard(in_memory)
+            self._switch_shard(current_shard)
 
     def _on_reply(self, entry: EntryId, request: Request, reply: Reply) -> None:
-        words = unwrap_envelope(request)[:2]
-        if words in {(b"GROUPS", b"DIVIDE"), (b"GROUPS", b"SWEEP")}:
-            self._report_phase(SplitPhase.APPLIED if words[1] == b"DIVIDE" else SplitPhase.SWEEPING)
+        """Report split phases, and check slot ownership when a shard first executes a request."""
+        args = unwrap_envelope(request)[:2]
+        if args in {(b"GROUPS", b"DIVIDE"), (b"GROUPS", b"SWEEP")}:
+            self._report_phase(SplitPhase.APPLIED if args[1] == b"DIVIDE" else SplitPhase.SWEEPING)
         if entry.index <= self._shard.checked_index:
             return
         if is_moved(reply):

@@ -1,4 +1,4 @@
-"""The operator who divides the cluster, and the faults that wait for the moments of a division."""
+"""The nemesis that requests shard splits, and injects faults at specific phases of each split."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -28,12 +28,14 @@ _ADVICE: Final = pattern(r"send (RAFT ROLE \S+ LEARNER);")
 
 
 class SplitNemesis(ServerNemesis):
+    """A server nemesis that also performs the scenario's splits, and replaces removed nodes."""
+
     cluster: ShardedCluster
 
     def __init__(self, cluster: ShardedCluster, operator: ServerOperator) -> None:
         super().__init__(cluster, operator)
         self.pending_splits = list(cluster.scenario.divisions)
-        self.to_replace: dict[str, None] = {}  # machines whose nodes know that they were removed
+        self.to_replace: dict[str, None] = {}  # machines that exited after being removed
         self._phase_faults: Sequence[PhaseFaults] = ()
         self._phase_counts = Counter[SplitPhase]()
         self._may_be_removed: set[str] = set()
@@ -41,51 +43,64 @@ class SplitNemesis(ServerNemesis):
         cluster.on_split_phase, cluster.on_stop = self._on_split_phase, self._on_stop
 
     def _schedule_plan(self, plan: Iterable[f.PlannedFault | f.PlannedServerFault]) -> None:
-        """The times of the plan count from `start_plan`."""
+        """Do nothing: `start_plan` schedules the plan later, relative to its own time."""
 
     def start_plan(self) -> None:
-        """The cluster has all its nodes: the storm begins."""
+        """Start the fault plan and the splits. Call this once all nodes have joined."""
         super()._schedule_plan(self.cluster.scenario.plan)
         self._schedule_next_split()
 
     def inject(self, fault: f.ServerFault) -> None:
         match fault:
-            case f.TypeCommand(words):
-                # At once, and at a leader: the moment of a division would be over otherwise.
-                self._may_be_removed.update(words[1:] if words[:1] == ("LEAVE",) else ())
-                self.send_to_leader(self.cluster.first_shard, words, lambda _: None)
+            case f.TypeCommand(args):
+                # Send it directly to the leader, or it would arrive after the split phase has
+                # ended.
+                self._may_be_removed.update(args[1:] if args[:1] == ("LEAVE",) else ())
+                self.send_to_leader(self.cluster.first_shard, args, lambda _: None)
             case _:
                 super().inject(fault)
 
     def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
-        """A leader that needs the room gives up the dividing members that are away."""
-        self._may_be_removed.update(one.name for one in self.cluster.extra_machines if is_full)
+        """Fill a disk, and allow the extra machines to be removed from now on.
+
+        A leader that needs disk space drops the splitting members that are unreachable.
+        """
+        self._may_be_removed.update(
+            machine.name for machine in self.cluster.extra_machines if is_full
+        )
         super().fill_disk(name, is_full=is_full, to_the_brim=to_the_brim)
 
     def send_to_leader(
-        self, group: Shard, words: Sequence[str], then: Callable[[Reply], None]
+        self, shard: Shard, args: Sequence[str], on_result: Callable[[Reply], None]
     ) -> None:
-        """Send a command once to the leader of a group, as soon as there is one."""
-        leader, scheduler, waiting = self.cluster.leader_of(group), self.cluster.scheduler, [then]
+        """Send a command once to a shard's leader, as soon as there is one.
+
+        `on_result` gets the reply, or `CONNECTION_LOST` after a timeout.
+        """
+        leader, scheduler, pending_callbacks = (
+            self.cluster.leader_of(shard),
+            self.cluster.scheduler,
+            [on_result],
+        )
         if leader is None:
-            scheduler.after(_RETRY_US, self.send_to_leader, group, words, then)
+            scheduler.after(_RETRY_US, self.send_to_leader, shard, args, on_result)
             return
 
-        def heard(reply: Reply) -> None:
-            if waiting:
-                waiting.pop()(reply)
+        def on_reply(reply: Reply) -> None:
+            if pending_callbacks:
+                pending_callbacks.pop()(reply)
 
         def give_up() -> None:
             disconnect()
-            heard(CONNECTION_LOST)
+            on_reply(CONNECTION_LOST)
 
-        address, request = self.machine(leader.name).client_address, map(str.encode, words)
+        address, request = self.machine(leader.name).client_address, map(str.encode, args)
         disconnect = self.operator.send_command(
-            [address], tuple(request), lambda _: True, heard, _NO_REDIRECTS
+            [address], tuple(request), lambda _: True, on_reply, _NO_REDIRECTS
         )
-        scheduler.after(_REQUEST_TIMEOUT_US, lambda: give_up() if waiting else None)
+        scheduler.after(_REQUEST_TIMEOUT_US, lambda: give_up() if pending_callbacks else None)
 
-    # --- divisions ------------------------------------------------------------------------
+    # --- Splits ---
 
     def _schedule_next_split(self) -> None:
         if self.pending_splits:
@@ -93,58 +108,63 @@ class SplitNemesis(ServerNemesis):
                 self.pending_splits[0].after_us, self._request_split, self.pending_splits[0]
             )
 
-    def _request_split(self, division: PlannedSplit) -> None:
-        if self._phase_faults is not division.cues:
-            self._phase_faults, self._phase_counts = division.cues, Counter()
-        named = [self.cluster.extra_machines[number] for number in division.nodes]
-        group = self.cluster.shard_of(named[0])
+    def _request_split(self, split: PlannedSplit) -> None:
+        """Request a split, and retry until it succeeds, following any advice in the error reply."""
+        if self._phase_faults is not split.cues:
+            self._phase_faults, self._phase_counts = split.cues, Counter()
+        machines = [self.cluster.extra_machines[index] for index in split.nodes]
+        shard = self.cluster.shard_of(machines[0])
 
-        def heard(reply: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             advice = _ADVICE.search(reply.message) if isinstance(reply, ErrorReply) else None
-            again = partial(self.cluster.scheduler.after, _RETRY_US, self._request_split, division)
+            retry = partial(self.cluster.scheduler.after, _RETRY_US, self._request_split, split)
             if reply == OK:
                 del self.pending_splits[0]
                 self._schedule_next_split()
             elif advice:
-                self.send_to_leader(group, advice[1].split(), lambda _: again())
+                self.send_to_leader(shard, advice[1].split(), lambda _: retry())
             else:
-                again()
+                retry()
 
-        words = ("RAFT", "DIVIDE", str(division.first_slot), *[one.name for one in named])
-        self.send_to_leader(group, words, heard)
+        args = ("RAFT", "DIVIDE", str(split.first_slot), *[machine.name for machine in machines])
+        self.send_to_leader(shard, args, on_reply)
 
-    def _on_split_phase(self, moment: SplitPhase, machine: ServerMachine) -> None:
-        self._phase_counts[moment] += 1
-        for cue in self._phase_faults:
+    def _on_split_phase(self, phase: SplitPhase, machine: ServerMachine) -> None:
+        """Schedule the faults that were planned for this occurrence of a split phase."""
+        self._phase_counts[phase] += 1
+        for phase_faults in self._phase_faults:
             for planned in (
-                cue.faults if (cue.moment, cue.nth) == (moment, self._phase_counts[moment]) else ()
+                phase_faults.faults
+                if (phase_faults.moment, phase_faults.nth) == (phase, self._phase_counts[phase])
+                else ()
             ):
                 fault = planned.fault
-                if cue.hits_that_node and hasattr(fault, "victim"):
+                if phase_faults.hits_that_node and hasattr(fault, "victim"):
                     fault = with_victim(fault, self.machines.index(machine))
                 self.after(planned.at_us, self._log_and_inject, fault)
 
-    # --- nodes that were removed -----------------------------------------------------------
+    # --- Removed nodes ---
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
+        """Restart a server that has exited, or replace it if it was legitimately removed."""
         if REMOVED_MESSAGE not in stop.message:
             self._restart(machine, stop)
         elif machine.name in self._may_be_removed:
             self.to_replace[machine.name], machine.is_gone = None, True
             self._replace(machine, self.cluster.shards)
         else:
-            what = f"{machine.name} exits: {stop.message}"
-            raise PropertyViolated(SPLIT_REMOVES_NO_NODE, what, node=machine.name)
+            message = f"{machine.name} exits: {stop.message}"
+            raise PropertyViolated(SPLIT_REMOVES_NO_NODE, message, node=machine.name)
 
-    def _replace(self, machine: ServerMachine, groups: Sequence[Shard]) -> None:
-        """The node leaves each group. Then its machine starts empty, with the -join that it had."""
+    def _replace(self, machine: ServerMachine, shards: Sequence[Shard]) -> None:
+        """Send LEAVE for the node to each of `shards` in turn, then restart its machine empty."""
 
-        def heard(reply: Reply) -> None:
-            left = groups[1:] if has_left(reply) else groups
-            self.cluster.scheduler.after(_RETRY_US, self._replace, machine, left)
+        def on_reply(reply: Reply) -> None:
+            remaining_shards = shards[1:] if has_left(reply) else shards
+            self.cluster.scheduler.after(_RETRY_US, self._replace, machine, remaining_shards)
 
-        if groups:
-            self.send_to_leader(groups[0], ("LEAVE", machine.name), heard)
+        if shards:
+            self.send_to_leader(shards[0], ("LEAVE", machine.name), on_reply)
         else:
             del self.to_replace[machine.name]
             self.cluster.replace_destroyed(machine, self.cluster.addresses[0])

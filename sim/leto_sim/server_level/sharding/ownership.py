@@ -1,7 +1,7 @@
-"""Each slot has one owner, as the answers of the state machines show. No table of groups is read.
+"""The check that each hash slot has one owner, based on replies and not on the shard map.
 
-The logs of all groups form a tree: a new group's log branches off behind the dividing entry. All
-requests that were executed for one slot have to lie on one path through that tree.
+The logs of all shards form a tree, in which a new shard's log branches off after the split entry.
+All requests that were executed for one slot must lie on a single path through that tree.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,48 +21,60 @@ from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.server_log import stamp_of
 
 ONE_OWNER: Final = "each slot has one owner"
-_TAG: Final = pattern(rb"\{[a-z0-9]+\}")  # of the keys in transactions and scripts
+_TAG: Final = pattern(rb"\{[a-z0-9]+\}")  # the hash tag of the keys in a transaction or script
 
 
 @attrs.define(eq=False)
 class Shard:
+    """One shard's checkers, and the place of its log in the tree of logs."""
+
     name: str
     checker_set: Checkers
-    # The groups that it comes from, and up to which index its log is theirs.
+    # For each ancestor shard, the last index that this shard's log shares with it.
     inherited: Mapping["Shard", Index] = attrs.field(factory=dict["Shard", Index])
-    first_entries: tuple[Entry, ...] = ()  # behind the dividing entry
-    checked_index: Index = 0  # the answers have been read
+    first_entries: tuple[Entry, ...] = ()  # the entries that follow the split entry
+    checked_index: Index = 0  # replies up to this index have been checked
 
-    def log_includes(self, group: "Shard", index: Index) -> bool:
-        return group is self or index <= self.inherited.get(group, 0)
+    def log_includes(self, shard: "Shard", index: Index) -> bool:
+        """Return whether the entry at `index` of `shard`'s log is part of this shard's log."""
+        return shard is self or index <= self.inherited.get(shard, 0)
 
 
 class OwnershipChecker(ReplyChecker):
-    """A write counts when a group executes it. Before, other groups may have it in their logs."""
+    """A reply checker that counts a write as applied when a shard executes it.
+
+    Before that, the write may be in the logs of other shards, which answer it with MOVED.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self._executed: dict[int, tuple[Shard, Index]] = {}  # the last request of each slot
+        self._executed: dict[int, tuple[Shard, Index]] = {}  # the last request for each slot
 
     def on_written(self, entries: Iterable[Entry]) -> None:
-        """The id of an entry is not unique among several groups."""
+        """Do nothing, because entry IDs are not unique across shards."""
 
     def on_applied(self, entries: Iterable[Entry]) -> None:
+        """Track only the log's time; `on_executed` checks the tokens."""
         for entry in entries:
             if isinstance(entry.payload, Command):
                 self.stamp_ms = max(self.stamp_ms, stamp_of(entry.payload.data))
 
-    def on_executed(self, group: Shard, entry: EntryId, request: Request) -> None:
-        """The first node of a group has answered this request of its log, and not with MOVED."""
+    def on_executed(self, shard: Shard, entry: EntryId, request: Request) -> None:
+        """Check that a request follows the last one for its slot in the same shard or an ancestor.
+
+        Called when the shard's first node answers a logged request with anything but MOVED.
+        """
         text, slot = b" ".join(request), slot_of_request(request)
         if slot == NO_SLOT and (tag := _TAG.search(text)):
             slot = slot_of(tag.group())
         if slot >= 0:
-            other, index = self._executed.get(slot, (group, 0))
-            if not group.log_includes(other, index):
-                what = f"{group.name} executes {format_bytes(text)} at entry {entry.index}"
-                before = f"{other.name} has executed a request for slot {slot} at its entry {index}"
-                raise PropertyViolated(ONE_OWNER, f"{what}, and {before}")
-            self._executed[slot] = group, entry.index
+            last_shard, index = self._executed.get(slot, (shard, 0))
+            if not shard.log_includes(last_shard, index):
+                message = f"{shard.name} executes {format_bytes(text)} at entry {entry.index}"
+                before = (
+                    f"{last_shard.name} has executed a request for slot {slot} at its entry {index}"
+                )
+                raise PropertyViolated(ONE_OWNER, f"{message}, and {before}")
+            self._executed[slot] = shard, entry.index
         for token in self._tokens_in(text):
             self._on_token_applied(token, entry)

@@ -1,7 +1,8 @@
-"""How a seed draws a scenario with divisions.
+"""Random scenarios with shard splits.
 
-The storm is short, and most faults wait for a moment of a division. Settings are those of the seed's
-ordinary scenario, without the extremes that only make each request take many events.
+The fault phase is short, and most faults are triggered by a phase of a split. The settings are
+those of the seed's ordinary scenario, without the extremes that only make requests take many
+events.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,7 +22,7 @@ from leto_sim.server_level.workloads import Workload, persistent_keys
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
-_EVENTS_DIVISOR: Final = 5  # an ordinary storm has this many times as many events
+_EVENTS_DIVISOR: Final = 5  # the fault phase has a fifth of the usual number of events
 _NODE_FAULT_KINDS: Final[Sequence[type[f.ServerFault]]] = (
     *(f.Crash, f.Crash, f.CutPower, f.CutPower, f.Pause, f.Isolate, f.StallDisk, f.FailDisk),
     *(f.StopServer, f.ResetStreams, f.TakeSnapshotNow, f.TransferLeadership, f.FillDisk),
@@ -34,7 +35,7 @@ _ADMIN_COMMANDS: Final = (
     "LEAVE {}",
 )
 _DELAYS_US: Final = (0, 0, 100, MS, 10 * MS)
-_CHUNK_BYTES: Final = 2_000  # at least
+_CHUNK_BYTES: Final = 2_000  # a lower bound for chunk and window sizes
 _SHARE_OF_SECOND_SPLITS: Final = 0.2
 _SHARE_AT_THAT_NODE: Final = 0.6
 
@@ -42,16 +43,15 @@ _SHARE_AT_THAT_NODE: Final = 0.6
 def draw_split_scenario(
     seed: int, *, nodes: int | None = None, events_max: int = 10_000
 ) -> ServerScenario:
+    """Draw a scenario with one or two splits, and with faults timed by their phases."""
     rng = stream(seed, "division")
     size = rng.choice((1, 2, 3, 3))
-    usual = draw_server_scenario(
-        seed, nodes=nodes or size, events_max=events_max // _EVENTS_DIVISOR
-    )
+    base = draw_server_scenario(seed, nodes=nodes or size, events_max=events_max // _EVENTS_DIVISOR)
     workload = attrs.evolve(
         Workload(),
         clients=3,
         keys=rng.choice((2, 4, 8)),
-        reads=usual.workload.reads,
+        reads=base.workload.reads,
         ordered=rng.choice((0.0, 0.1)),
         counters=rng.randint(0, 2),
         tallies=2,
@@ -60,40 +60,49 @@ def draw_split_scenario(
     )
     slots = [slot_of(key) + rng.randrange(2) for key in persistent_keys(workload)]
     first_slot = rng.choice((SLOT_COUNT // 2, rng.choice(slots), rng.randrange(2, SLOT_COUNT - 1)))
-    named = tuple(range(rng.choice((1, 2, 3, 3, 3))))
-    parts = [(first_slot, named)]
+    split_nodes = tuple(range(rng.choice((1, 2, 3, 3, 3))))
+    split_specs = [(first_slot, split_nodes)]
     if rng.random() < _SHARE_OF_SECOND_SPLITS:
-        # The old group divides again, or a founder of the new group founds the next one.
+        # Either the old shard splits again, or a node of the new shard starts a third one.
         lower, upper = rng.randrange(1, first_slot), rng.randrange(first_slot + 1, SLOT_COUNT)
-        parts.append(rng.choice([(lower, (len(named),)), *[(upper, (one,)) for one in named[1:]]]))
-    machines = usual.nodes + 1 + max(max(some) for _, some in parts)
-    stage = PlanBounds(
-        nodes=machines, election_timeout_us=usual.config.election_timeout_max_us, duration_us=0
+        split_specs.append(
+            rng.choice(
+                [(lower, (len(split_nodes),)), *[(upper, (index,)) for index in split_nodes[1:]]]
+            )
+        )
+    machine_count = base.nodes + 1 + max(max(node_indexes) for _, node_indexes in split_specs)
+    bounds = PlanBounds(
+        nodes=machine_count, election_timeout_us=base.config.election_timeout_max_us, duration_us=0
     )
-    divisions = tuple(
+    splits = tuple(
         PlannedSplit(
             after_us=rng.randrange(rng.choice((20, 100, 300)) * MS),
             first_slot=slot,
-            nodes=some,
+            nodes=node_indexes,
             cues=tuple(
-                _draw_phase_faults(rng, stage, [usual.nodes + one for one in some], len(parts) == 1)
+                _draw_phase_faults(
+                    rng,
+                    bounds,
+                    [base.nodes + index for index in node_indexes],
+                    len(split_specs) == 1,
+                )
             ),
         )
-        for slot, some in parts
+        for slot, node_indexes in split_specs
     )
     times_us = sorted(
-        rng.randrange(2 * stage.election_timeout_us) for _ in range(rng.choice((0, 1, 3)))
+        rng.randrange(2 * bounds.election_timeout_us) for _ in range(rng.choice((0, 1, 3)))
     )
     plan = [
-        f.PlannedServerFault(at, draw_fault(rng, stage, rng.choice(_FAULT_KINDS)))
-        for at in times_us
+        f.PlannedServerFault(at_us, draw_fault(rng, bounds, rng.choice(_FAULT_KINDS)))
+        for at_us in times_us
     ]
     return evolve_nested(
-        usual,
+        base,
         {
-            "divisions": divisions,
+            "divisions": splits,
             "plan": tuple(plan),
-            "duration_us": 10 * stage.election_timeout_us,
+            "duration_us": 10 * bounds.election_timeout_us,
             "workload": workload,
             "writes": rng.choice((WriteMode.REFUSE, WriteMode.MOVED, *[WriteMode.FORWARD] * 3)),
             "replicates_registers": False,
@@ -104,12 +113,12 @@ def draw_split_scenario(
                 "retry_us": 20 * MS,
                 "idle_us": 50 * MS,
             },
-            "weather": {"window_bytes": max(usual.weather.window_bytes, _CHUNK_BYTES)},
+            "weather": {"window_bytes": max(base.weather.window_bytes, _CHUNK_BYTES)},
             "config": {
                 "snapshot_chunk_bytes": _CHUNK_BYTES,
                 "snapshot_bytes_in_flight_max": 3 * _CHUNK_BYTES,
-                "snapshot_after_entries": max(usual.config.snapshot_after_entries, 20),
-                "snapshot_after_bytes": max(usual.config.snapshot_after_bytes, _CHUNK_BYTES),
+                "snapshot_after_entries": max(base.config.snapshot_after_entries, 20),
+                "snapshot_after_bytes": max(base.config.snapshot_after_bytes, _CHUNK_BYTES),
             },
             "limits": {"snapshot_chunk_bytes": _CHUNK_BYTES, "snapshot_piece_bytes": _CHUNK_BYTES},
         },
@@ -118,40 +127,44 @@ def draw_split_scenario(
 
 def _draw_phase_faults(
     rng: Random,
-    stage: PlanBounds,
-    named: Sequence[int],
-    may_meddle: bool,  # noqa: FBT001
+    bounds: PlanBounds,
+    split_nodes: Sequence[int],
+    allows_admin_commands: bool,  # noqa: FBT001
 ) -> Iterator[PhaseFaults]:
+    """Yield up to four groups of faults, each triggered by a phase of the split.
+
+    With `allows_admin_commands`, a fault may also be a membership command for a splitting node.
+    """
     for _ in range(rng.choice((0, 1, 2, 2, 3, 4))):
-        moment, at_us = (
+        phase, at_us = (
             rng.choice((*SplitPhase, SplitPhase.MOVING)),
             rng.randint(0, rng.choice(_DELAYS_US)),
         )
-        nth = rng.choice((1, rng.randint(1, len(named))))
-        fault = draw_fault(rng, stage, rng.choice(_NODE_FAULT_KINDS))
+        nth = rng.choice((1, rng.randint(1, len(split_nodes))))
+        fault = draw_fault(rng, bounds, rng.choice(_NODE_FAULT_KINDS))
         hits_that_node = rng.random() < _SHARE_AT_THAT_NODE
         faults: list[f.ServerFault] = [fault]
         match rng.randrange(8):
-            case 0:  # all new nodes, or all nodes
-                victims = rng.choice((named, range(stage.nodes)))
-                faults, hits_that_node = [with_victim(fault, one) for one in victims], False
-            case 1:  # a learner sleeps through the entry, while the others want snapshots
-                away_us = rng.randint(1, 3 * stage.election_timeout_us)
-                away = rng.choice((f.Crash, f.Pause))(rng.choice(named), away_us)
-                snapshot = f.PlannedServerFault(away_us * 3 // 4, f.TakeSnapshotNow(f.LEADER))
+            case 0:  # hit all splitting nodes, or all nodes
+                victims = rng.choice((split_nodes, range(bounds.nodes)))
+                faults, hits_that_node = [with_victim(fault, item) for item in victims], False
+            case 1:  # a learner misses the split entry, while the leader takes a snapshot
+                down_us = rng.randint(1, 3 * bounds.election_timeout_us)
+                outage = rng.choice((f.Crash, f.Pause))(rng.choice(split_nodes), down_us)
+                snapshot = f.PlannedServerFault(down_us * 3 // 4, f.TakeSnapshotNow(f.LEADER))
                 yield PhaseFaults(
-                    moment=SplitPhase.WRITTEN, faults=(f.PlannedServerFault(0, away), snapshot)
+                    moment=SplitPhase.WRITTEN, faults=(f.PlannedServerFault(0, outage), snapshot)
                 )
                 continue
-            case 2 if may_meddle:
-                order = rng.choice(_ADMIN_COMMANDS).format(f"id{rng.choice(named) + 1}")
-                faults = [f.TypeCommand(tuple(order.split()))]
+            case 2 if allows_admin_commands:
+                command = rng.choice(_ADMIN_COMMANDS).format(f"id{rng.choice(split_nodes) + 1}")
+                faults = [f.TypeCommand(tuple(command.split()))]
             case 3:
-                faults = [draw_fault(rng, stage, rng.choice(_FAULT_KINDS))]
+                faults = [draw_fault(rng, bounds, rng.choice(_FAULT_KINDS))]
             case _:
                 pass
-        planned = tuple(f.PlannedServerFault(at_us, one) for one in faults)
-        yield PhaseFaults(moment=moment, nth=nth, hits_that_node=hits_that_node, faults=planned)
+        planned = tuple(f.PlannedServerFault(at_us, item) for item in faults)
+        yield PhaseFaults(moment=phase, nth=nth, hits_that_node=hits_that_node, faults=planned)
 
 
 def with_victim(fault: f.ServerFault, victim: f.Victim) -> f.ServerFault:

@@ -1,4 +1,4 @@
-"""The divisions of a scenario, and the faults that wait for their moments."""
+"""The planned splits of a scenario, and the faults that their phases trigger."""
 
 from enum import Enum
 
@@ -9,32 +9,33 @@ from leto_sim.faults import PlannedServerFault
 
 
 class SplitPhase(Enum):
-    """Something that each node of a division does once."""
+    """A step that each node goes through once during a split."""
 
-    MARKED = "marked"  # it orders a write of the configuration with dividing members
-    WRITTEN = "written"  # it orders a write of the dividing entry
-    APPLIED = "applied"  # it has applied that entry
-    MOVING = "moving"  # it orders the write in which it changes groups
+    MARKED = "marked"  # it writes the configuration that marks the splitting members
+    WRITTEN = "written"  # it writes the split entry
+    APPLIED = "applied"  # it has applied the split entry
+    MOVING = "moving"  # it issues the write that moves it to the new shard
     MOVED = "moved"  # that write is durable
-    REMOVING = "removing"  # it orders a write of a configuration with fewer dividing members
-    SWEEPING = "sweeping"  # it has applied a part of the sweep
+    REMOVING = "removing"  # it writes a configuration with fewer splitting members
+    SWEEPING = "sweeping"  # it has applied a step of deleting the other shard's keys
 
 
 @attrs.frozen(kw_only=True)
 class PhaseFaults:
-    """Faults whose times count from a moment."""
+    """Faults whose times are relative to a phase of a split."""
 
     moment: SplitPhase
-    nth: int = 1  # the moment has come this often, at all nodes together
-    hits_that_node: bool = False  # in place of the faults' own victims
+    nth: int = 1  # which occurrence of the phase, counted over all nodes
+    hits_that_node: bool = False  # the victim is the node that reached the phase
     faults: tuple[PlannedServerFault, ...] = ()
 
 
 @attrs.frozen(kw_only=True)
 class PlannedSplit:
-    """An operator repeats `RAFT DIVIDE` until the answer is OK."""
+    """A split that the operator requests repeatedly until the reply is OK."""
 
-    after_us: Micros = 0  # from the beginning of the storm, or from the OK for the last division
+    after_us: Micros = 0  # from the start of the fault phase, or from the previous split's OK
     first_slot: int = 8192
-    nodes: tuple[int, ...] = (0, 1, 2)  # further machines: 0 is the first behind the scenario's
+    # Indexes into the extra machines, which become the new shard.
+    nodes: tuple[int, ...] = (0, 1, 2)
     cues: tuple[PhaseFaults, ...] = ()
