@@ -53,7 +53,7 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
             )
         self._ttl_s = ttl_s
         self._ttl_ms = round(ttl_s * 1000)
-        self._key = secrets.token_hex(8)
+        self._lease_key = secrets.token_hex(8)
         self._owner = owner
         self._lease_name = name
         self._is_exclusive = is_exclusive

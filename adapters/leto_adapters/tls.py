@@ -248,11 +248,11 @@ class HandshakeQueue:
     queue lets other input, such as heartbeats, be handled between handshakes.
     """
 
-    _KINDS_MAX: Final = 1_000
+    _LOG_COUNTS_MAX: Final = 1_000
 
     def __init__(self) -> None:
         self._waiting: deque[Callable[[], None]] = deque()
-        self._counts: Counter[tuple[Port, str, str]] = Counter()
+        self._log_counts: Counter[tuple[Port, str, str]] = Counter()
 
     def add(self, step: Callable[[], None]) -> None:
         """Queue a handshake step for a later event loop iteration."""
@@ -268,11 +268,11 @@ class HandshakeQueue:
 
     def log(self, level: LogLevel, port: Port, host: str, reason: str) -> None:
         """Log a failed or skipped handshake, but only its 1st, 2nd, 4th, 8th ... occurrence."""
-        if len(self._counts) >= self._KINDS_MAX:
-            self._counts.clear()
+        if len(self._log_counts) >= self._LOG_COUNTS_MAX:
+            self._log_counts.clear()
         key = port, host, reason
-        self._counts[key] += 1
-        count = self._counts[key]
+        self._log_counts[key] += 1
+        count = self._log_counts[key]
         if count.bit_count() == 1:
             fields = (("port", port.value), ("remote", host), ("reason", reason), ("count", count))
             logs.write(LogLine(level, "no TLS handshake", fields))

@@ -387,7 +387,7 @@ def drop_unsupported_rules(rules: Iterable[bytes], command_level: int) -> tuple[
     return tuple([rule for rule in rules if rule.lower() not in unsupported_rules])
 
 
-def level_of_rules(rules: Iterable[bytes]) -> int:
+def command_level_of_rules(rules: Iterable[bytes]) -> int:
     """Return the lowest command level at which nodes know every command that the rules name."""
     for rule in rules:
         bare_rule = rule.strip(b"()")

@@ -322,13 +322,13 @@ class KeyValueMachine(KeyValueState):
             execute = partial(self._execute_if_supported, execute)
         user = sender_of(request)
         if user != DEFAULT_USER and self.command_level >= SESSION_OWNERS_LEVEL:
-            execute = partial(_execute_for, user, execute)
+            execute = partial(_execute_for_user, user, execute)
         if request[0] == DENY_GROWTH:
             execute = DenyGrowth(execute, ErrorReply(request[1].decode()))
             request = request[2:]
         if request[0] == AS_USER:
             request = request[2:]
-            if self._checks_rules(user, request):
+            if self._needs_acl_check(user, request):
                 execute = self._executor_for_user(user, execute)
         command = command_for(request)
         if isinstance(command, ErrorReply):
@@ -524,7 +524,7 @@ class KeyValueMachine(KeyValueState):
         else:
             self._execute_nested(db_index, request)
 
-    def _checks_rules(self, name: bytes, request: Request) -> bool:
+    def _needs_acl_check(self, name: bytes, request: Request) -> bool:
         """Return whether the commands that a request executes are checked against a user's rules.
 
         The server has already checked the command in SESSION PERFORM, but it cannot check what a
@@ -796,7 +796,7 @@ def _execute_if_local(
     return rejection if rejection is CROSS_SLOT else _NON_LOCAL_KEY
 
 
-def _execute_for(
+def _execute_for_user(
     user: bytes, execute: Execute, db_index: int, request: Request
 ) -> Reply | Incremental[Reply]:
     """Execute a command of a script or session, and pass the user on to nested ones."""

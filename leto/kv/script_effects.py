@@ -31,7 +31,7 @@ from leto.control_commands import DATABASE, SESSION_OWNERS_LEVEL, control_comman
 from leto.kv import errors
 from leto.kv.commands.table import command_for
 from leto.kv.lua import TOO_MANY_COLLISIONS
-from leto.kv.lua.sandbox import STEPS_AT_ONCE
+from leto.kv.lua.sandbox import STEPS_PER_TURN
 from leto.kv.requests.classify import runs_script
 from leto.kv.requests.envelope import (
     CHANGE_USERS,
@@ -125,13 +125,13 @@ class ScriptEffects:
                 # The session is left out, because it must not remember this answer.
                 return _outcome_command(rejection)
         if inner[0] == TRANSACTION:
-            return (yield from self._decide_transaction(inner))
+            return (yield from self._resolve_transaction(inner))
         growth_error: ErrorReply | None = None
         if inner[0] == DENY_GROWTH:
             growth_error, inner = ErrorReply(inner[1].decode()), inner[2:]
         return (yield from self._run_script((DATABASE, db_index, *inner), growth_error))
 
-    def _decide_transaction(self, request: Request) -> Steps[Request]:
+    def _resolve_transaction(self, request: Request) -> Steps[Request]:
         """Run a transaction that contains scripts, and return the request to log in its place.
 
         If a watched key has changed, the commands are dropped. If a rejected script discards the
@@ -211,7 +211,7 @@ class ScriptEffects:
         elif writes or session_args:  # other outcomes change nothing, so a new fork can skip them
             self._applied_requests.append(outcome)
         self._steps += record.steps
-        if self._steps > STEPS_AT_ONCE:
+        if self._steps > STEPS_PER_TURN:
             self._steps = 0
             yield
         return outcome

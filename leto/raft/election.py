@@ -164,7 +164,7 @@ def _send_pre_votes(state: State, pre_vote: PreVoteRound, *, needs_space: bool =
 def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
     """Respond whether this node would vote for the sender; keep the term and the vote (§9.6)."""
     if message.last < state.log.last and not is_bound_to_leader(state):
-        _note_lagging_candidate(state)
+        _record_lagging_candidate(state)
     granted = (
         message.term >= state.current_term
         and (state.has_disk_space if message.needs_space else not is_bound_to_leader(state))
@@ -179,7 +179,7 @@ def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
     )
 
 
-def _note_lagging_candidate(state: State) -> None:
+def _record_lagging_candidate(state: State) -> None:
     """Record when this follower first saw a candidate with an older log; see `_is_last_resort`."""
     role = state.role
     if isinstance(role, Follower) and _ahead_since(role) is None:

@@ -53,7 +53,7 @@ def on_configuration_forced(state: State, event: ConfigurationForced) -> None:
         )
 
 
-def force_when_agreed(state: State, candidate: Candidate) -> None:
+def force_if_all_voted(state: State, candidate: Candidate) -> None:
     """Append the forced configuration and become leader, if every survivor has granted its vote."""
     recovery = candidate.recovery
     if recovery is None or not candidate.votes.issuperset(recovery.survivors):

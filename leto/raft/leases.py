@@ -60,7 +60,7 @@ def shorten_leases(state: State, leader: Leader, lease_us: Micros) -> None:
         leader.leased_rounds = deque(leased for leased in shortened if leased[1] > state.now)
 
 
-def lease_end(state: State, leader: Leader) -> Micros | None:
+def lease_expiry(state: State, leader: Leader) -> Micros | None:
     """Return when the leader's lease expires, or None if it cannot serve lease reads now."""
     if leader.has_sent_timeout_now or state.commit_index < leader.noop_index:
         return None

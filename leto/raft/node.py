@@ -75,7 +75,7 @@ def _can_defer_follow_up(role: Role, event_type: type[Event]) -> bool:
     """Return whether the follow-up for this event can be combined with that of the next event.
 
     That is safe on a leader, whose log only grows. The exception is while reads are being
-    confirmed, when the leader must see which followers respond first; see `Leader.confirmers`.
+    confirmed, when the leader must see which followers respond first; see `Leader.fastest_followers`.
     """
     return type(role) is Leader and event_type in _BATCHABLE_EVENTS and role.confirmation is None
 
@@ -256,7 +256,7 @@ class Node:
         if type(state.role) is Follower and not state.has_unapplied_entries:
             election.on_log_applied(state, state.role)
             transfer.on_log_applied(state, state.role)
-        snapshots.take_if_due(self._state)
+        snapshots.take_snapshot_if_needed(self._state)
 
     def _on_disk_space_changed(self, event: DiskSpaceChanged) -> None:
         state = self._state
@@ -321,7 +321,7 @@ class Node:
         """Do the work that the last events made possible; `role_before` is the role before them."""
         state = self._state
         if type(state.role) is Candidate:
-            forced_recovery.force_when_agreed(state, state.role)
+            forced_recovery.force_if_all_voted(state, state.role)
         if type(state.role) is Leader:
             self._run_leader_follow_up(state.role)
         # A change of term or leader always creates a new role object, so identity detects it.

@@ -61,7 +61,7 @@ class Progress:
     probe: tuple[Index, int] | None = None
     pending_read_id: int = 0  # the id of the pending `ReadEntries` for this follower, or 0
     commit_sent: Index = 0  # the commit index that was last sent to the follower
-    awaited_commit: Index = 0  # the follower is notified as soon as this index is committed
+    awaited_commit_index: Index = 0  # the follower is notified as soon as this index is committed
     transfer: SnapshotTransfer | None = None
     catch_up_to: Index = 0  # §4.2.1: the last log index at the start of the catch-up round
     is_disk_full: bool = False  # the follower has reported a full disk

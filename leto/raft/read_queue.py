@@ -20,7 +20,7 @@ Reader: TypeAlias = RequestId | RemoteReader
 
 
 @attrs.define
-class Confirmation:
+class ReadRound:
     """A batch of reads that may be served at `index` once a quorum has acknowledged `round`."""
 
     round: int

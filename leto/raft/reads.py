@@ -14,9 +14,9 @@ from typing import Final
 
 from leto.raft.actions import Answer, Readable, Refusal, Refused
 from leto.raft.events import ReadPolicy, ReadRequested
-from leto.raft.leases import lease_end
+from leto.raft.leases import lease_expiry
 from leto.raft.messages import ReadIndex, ReadIndexResponse
-from leto.raft.read_queue import Confirmation, ReadableAt, RemoteReader
+from leto.raft.read_queue import ReadableAt, ReadRound, RemoteReader
 from leto.raft.replication import send_heartbeats
 from leto.raft.roles import Follower, Leader
 from leto.raft.state import State
@@ -53,7 +53,7 @@ def _try_lease_read(state: State, leader: Leader, request_id: RequestId) -> bool
 
     The lease must be valid, and all committed entries must be applied.
     """
-    expires_at = lease_end(state, leader)
+    expires_at = lease_expiry(state, leader)
     if expires_at is None or state.last_applied < state.commit_index:
         return False
     state.actions.append(
@@ -120,14 +120,14 @@ def confirm_reads(state: State, leader: Leader) -> None:
         return
     next_round, delay_us = leader.round + 1, state.config.commit_delay_us
     readers, leader.waiting_reads = leader.waiting_reads, []
-    recipients = leader.confirmers if delay_us else ()
+    recipients = leader.fastest_followers if delay_us else ()
     broadcast_deadline = None
     if recipients:
         broadcast_deadline = state.now + delay_us
         for reader in readers:
             if isinstance(reader, RemoteReader):  # it needs the commit index to serve its reads
                 recipients += (reader.node_id,)
-    leader.confirmation = Confirmation(next_round, state.commit_index, readers, broadcast_deadline)
+    leader.confirmation = ReadRound(next_round, state.commit_index, readers, broadcast_deadline)
     if state.is_traced:
         state.trace(ReadsIssued, next_round, state.commit_index, len(readers))
     send_heartbeats(state, leader, recipients)
@@ -145,7 +145,7 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
         return
     leader.confirmation = None
     if confirmation.broadcast_deadline is None:
-        leader.confirmers = tuple(
+        leader.fastest_followers = tuple(
             progress.node_id
             for progress in leader.progress.values()
             if progress.acked_round >= confirmation.round

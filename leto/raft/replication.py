@@ -59,7 +59,7 @@ def on_commands_proposed(state: State, event: CommandsProposed) -> None:
         assert isinstance(state.role, Leader), "it had no objection"
         for node_id in event.awaited_by:
             if node_id in state.role.progress:
-                state.role.progress[node_id].awaited_commit = state.log.last.index
+                state.role.progress[node_id].awaited_commit_index = state.log.last.index
 
 
 def _check_proposal(state: State, *, may_grow: bool) -> Refusal | None:
@@ -140,7 +140,7 @@ def replicate(state: State, leader: Leader) -> None:
             replicate_to(state, leader, progress)
         if progress.commit_sent >= commit_index:
             continue
-        awaited_index = progress.awaited_commit
+        awaited_index = progress.awaited_commit_index
         if (
             progress.commit_sent < awaited_index <= commit_index
             and awaited_index < progress.next_index

@@ -14,7 +14,7 @@ import attrs
 from leto.raft.actions import RoleName
 from leto.raft.messages import AppendEntries
 from leto.raft.progress import Progress
-from leto.raft.read_queue import Confirmation, Reader
+from leto.raft.read_queue import Reader, ReadRound
 from leto.raft.types import Index, Micros, NodeId, RequestId, Seq
 
 
@@ -118,8 +118,10 @@ class Leader:
     is_changing_membership: bool = True
     # ReadIndex (§6.4): the reads that wait for the next round, and the round in progress.
     waiting_reads: list[Reader] = attrs.field(factory=list[Reader])
-    confirmation: Confirmation | None = None
-    confirmers: tuple[NodeId, ...] = ()  # the fastest followers that made a quorum for a read round
+    confirmation: ReadRound | None = None
+    fastest_followers: tuple[
+        NodeId, ...
+    ] = ()  # the fastest followers that made a quorum for a read round
     # Leases (§6.4.1): each unacknowledged round with the expiry that it would give the lease, and
     # the expiry of the current lease.
     leased_rounds: deque[tuple[int, Micros]] = attrs.field(factory=deque[tuple[int, Micros]])

@@ -54,7 +54,7 @@ def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
         _take_snapshot(state)
 
 
-def take_if_due(state: State) -> None:
+def take_snapshot_if_needed(state: State) -> None:
     """Take a snapshot if the log has reached a threshold (§5.1.2) or a request is waiting.
 
     This runs after `Applied` and before the next `Apply`, while the state machine is idle.

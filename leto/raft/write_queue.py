@@ -128,15 +128,15 @@ class WriteQueue:
             released.append(self._delayed_messages.popleft()[1])
         return released
 
-    def delay_message(self, send: Send, after: Seq) -> None:
+    def delay_message(self, send: Send, after_seq: Seq) -> None:
         """Queue a message until the write `after` is durable, preserving the message order."""
         if len(self._delayed_messages) >= DELAYED_MESSAGES_MAX:
             return  # Raft tolerates lost messages; a timer causes a retry
-        assert after <= self.latest_seq, (
-            f"write {after} may never come: {self.latest_seq} is the latest"
+        assert after_seq <= self.latest_seq, (
+            f"write {after_seq} may never come: {self.latest_seq} is the latest"
         )
         previous_seq = self._delayed_messages[-1][0] if self._delayed_messages else 0
-        self._delayed_messages.append((max(after, previous_seq), send))
+        self._delayed_messages.append((max(after_seq, previous_seq), send))
 
     def _ensure_next_write(self) -> Write:
         """Return the write that is being assembled, creating it if necessary."""

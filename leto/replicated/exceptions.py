@@ -21,8 +21,15 @@ from leto.replicated.values import codec_of
 
 _ANY_CODEC: Final = codec_of(Any)
 _LEGACY_ARGS_CODEC: Final = codec_of(list[str | int | float | bool | None], LEGACY_LEVEL)
-# Tags of encoded values. `_AROUND` is a reference to an enclosing exception.
-_ERROR, _AROUND, _LIST, _TUPLE, _DICT, _VALUE = "error", "around", "list", "tuple", "dict", "value"
+# Tags of encoded values. `_ENCLOSING` is a reference to an enclosing exception.
+_ERROR, _ENCLOSING, _LIST, _TUPLE, _DICT, _VALUE = (
+    "error",
+    "around",
+    "list",
+    "tuple",
+    "dict",
+    "value",
+)
 
 
 def encode_exception(error: Exception, level: int) -> bytes:
@@ -108,7 +115,7 @@ def _encode_value(value: Any, enclosing: tuple[Exception, ...]) -> Any:  # noqa:
     if isinstance(value, Exception):
         for index, item in enumerate(enclosing):
             if item is value:  # a cycle, as in Django's ValidationError
-                return {_AROUND: index}
+                return {_ENCLOSING: index}
         error_type = type(value)
         return {
             _ERROR: [

@@ -167,7 +167,7 @@ class _VariableFinder:
             elif isinstance(value, ModuleType | type) and value not in self._owner.__mro__:
                 for attribute_name in names:
                     yield from self._search_attribute(
-                        value, attribute_name, is_stored=attribute_name in assigned_names
+                        value, attribute_name, is_assigned=attribute_name in assigned_names
                     )
             elif name in module_globals:
                 location = f"{name} of the module {function.__module__}"
@@ -176,12 +176,14 @@ class _VariableFinder:
                     partial(module_globals.__setitem__, name),
                 )
                 yield from self._yield_if_mutable(
-                    Variable(location, name, getter, setter), is_stored=name in assigned_names
+                    Variable(location, name, getter, setter), is_assigned=name in assigned_names
                 )
         for base in self._owner.__mro__:
             for name in names:
                 if name not in self._fields:
-                    yield from self._search_attribute(base, name, is_stored=name in assigned_names)
+                    yield from self._search_attribute(
+                        base, name, is_assigned=name in assigned_names
+                    )
                 yield from self.search(base.__dict__.get(name))
 
     def _search_defaults_and_closure(self, function: FunctionType) -> Iterator[Variable]:
@@ -195,7 +197,7 @@ class _VariableFinder:
             if name not in closure:
                 location = f"the default of a parameter of {function.__qualname__}"
             yield from self._yield_if_mutable(
-                Variable(location, name, partial(_identity, value), _ignore), is_stored=False
+                Variable(location, name, partial(_identity, value), _ignore), is_assigned=False
             )
 
     def _search_attribute(
@@ -203,19 +205,19 @@ class _VariableFinder:
         namespace: Any,  # noqa: ANN401 - a module or class
         name: str,
         *,
-        is_stored: bool,
+        is_assigned: bool,
     ) -> Iterator[Variable]:
         """Yield the attribute `name` of a module or class, if it exists and can be changed."""
         if name in vars(namespace) and not name.startswith("__"):
             location, setter = f"{namespace.__name__}.{name}", partial(setattr, namespace, name)
             variable = Variable(location, name, partial(vars(namespace).get, name), setter)
-            yield from self._yield_if_mutable(variable, is_stored=is_stored)
+            yield from self._yield_if_mutable(variable, is_assigned=is_assigned)
 
-    def _yield_if_mutable(self, variable: Variable, *, is_stored: bool) -> Iterator[Variable]:
+    def _yield_if_mutable(self, variable: Variable, *, is_assigned: bool) -> Iterator[Variable]:
         """Yield a variable, once only, if the code assigns to it (`is_stored`) or it is a
         container.
         """
-        is_mutable = is_stored or isinstance(variable.get(), _CONTAINERS)
+        is_mutable = is_assigned or isinstance(variable.get(), _CONTAINERS)
         if is_mutable and variable.location not in self._seen:
             self._seen.add(variable.location)
             yield variable

@@ -18,7 +18,7 @@ from leto.resp.stream import LINE_BYTES_MAX, StreamParser
 
 _SCALARS: Final = b"+-:,_("
 _NULL: Final = ord("_")
-_NUMBER: Final = ord(":")
+_INTEGER_MARKER: Final = ord(":")
 _STRING: Final = ord("$")
 _ARRAY: Final = ord("*")
 _BULKS: Final = b"$="
@@ -105,10 +105,10 @@ def _decode_fast_path(data: bytes, offset: int, into: list[Reply]) -> int:
     if type_marker == _NULL:
         into.append(None)
         return next_offset
-    if type_marker not in (_NUMBER, _STRING, _ARRAY):
+    if type_marker not in (_INTEGER_MARKER, _STRING, _ARRAY):
         return -1
     number = int(data[offset + 1 : line_end])
-    if type_marker == _NUMBER:
+    if type_marker == _INTEGER_MARKER:
         into.append(number)
         return next_offset
     if number < 0:

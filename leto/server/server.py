@@ -59,7 +59,7 @@ class Server(ServerLoop):
         frontend: AdminFrontend
         if isinstance(machine, ProgramMachine):
             # An embedding program can reach the leader only through its own node.
-            log = ReplicatedLog.create(host, machine, forwards=True, on_reply=show_answer)
+            log = ReplicatedLog.create(host, machine, forwards_writes=True, on_reply=show_answer)
             frontend = AdminFrontend.for_embedded_node(host, log, process_use, clock)
             result_checksum = machine.result_checksum
         else:
@@ -68,7 +68,9 @@ class Server(ServerLoop):
 
             assert isinstance(machine, KeyValueMachine), "there are no other machines"
             forwards = settings.writes is WriteMode.FORWARD
-            log = ReplicatedLog.create(host, machine, forwards=forwards, on_reply=show_answer)
+            log = ReplicatedLog.create(
+                host, machine, forwards_writes=forwards, on_reply=show_answer
+            )
             frontend, result_checksum = (
                 KeyValueFrontend(host, log, machine, process_use, clock),
                 None,

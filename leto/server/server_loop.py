@@ -257,8 +257,8 @@ class ServerLoop(LogListener):
     def on_role_change(self) -> None:
         self._frontend.on_role_change()
 
-    def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
-        self._frontend.on_peer_message(sender, word)
+    def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
+        self._frontend.on_peer_message(sender, message)
 
     # --- running timers and pending work -----------------------------------------------
 
@@ -293,7 +293,7 @@ class ServerLoop(LogListener):
         self._reject_all()
         self._stop_timer.set_in(self._host.settings.limits.stop_within_us)
         if self._member is not None:
-            self._member.retire()
+            self._member.transfer_before_shutdown()
 
     def _reject_all(self) -> None:
         """Reject all future requests, and the queued ones that have not been sent to the log."""
@@ -306,7 +306,10 @@ class ServerLoop(LogListener):
         has_pending_replies = (
             self._log.deadlines.has_pending or self._frontend.clients.has_partial_reply
         )
-        if not (has_pending_replies or (self._member is not None and self._member.is_retiring)):
+        if not (
+            has_pending_replies
+            or (self._member is not None and self._member.is_transferring_for_shutdown)
+        ):
             self.terminate(0, "")
 
     def terminate(self, exit_code: int, message: str) -> None:

@@ -64,10 +64,10 @@ class SessionsReader:
     def read(self, data: bytes, offset: int) -> int:
         """Parse all complete items in `data` from `offset`, and return where parsing stopped."""
         while not self.is_done and len(data) - offset >= self.wanted_bytes:
-            offset = self._read_part(data, offset)
+            offset = self._read_item(data, offset)
         return offset
 
-    def _read_part(self, data: bytes, offset: int) -> int:
+    def _read_item(self, data: bytes, offset: int) -> int:
         """Parse one header, session or result; return its end, or `offset` if incomplete."""
         if not self._has_read_header:
             end = self._read_header(data, offset)

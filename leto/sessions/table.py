@@ -85,7 +85,7 @@ class LiveSession:
     results: dict[int, bytes] = attrs.field(factory=dict[int, bytes])  # by sequence number
     owner: bytes | None = None  # None: every user may use the session
 
-    def admits(self, user: bytes | None) -> bool:
+    def allows_user(self, user: bytes | None) -> bool:
         """Return whether this user may use the session."""
         return self.owner is None or self.owner == user
 
@@ -192,10 +192,10 @@ class SessionTable:
             `DONE`, or `NO_SESSION` if the session is unknown, has expired or has another owner.
         """
         session = self._sessions.get(session_id)
-        if session is None or not session.admits(user):
+        if session is None or not session.allows_user(user):
             return Verdict.NO_SESSION
         del self._sessions[session_id]
-        self._subtract_result_sizes(session)
+        self._subtract_memory_use(session)
         return Verdict.NO_SESSION if self._is_expired(session) else Verdict.DONE
 
     def perform(
@@ -222,7 +222,7 @@ class SessionTable:
             `DONE` with the new or cached result, or a verdict that says why there is none.
         """
         session = self._sessions.get(session_id)
-        if session is None or self._is_expired(session) or not session.admits(user):
+        if session is None or self._is_expired(session) or not session.allows_user(user):
             return Reply(Verdict.NO_SESSION)
         session = self._mark_active(session)
         self._drop_acknowledged_results(session, waiting_from)
@@ -351,9 +351,9 @@ class SessionTable:
     def _drop_oldest(self) -> None:
         """Remove the least recently used session."""
         _, session = self._sessions.popitem(last=False)
-        self._subtract_result_sizes(session)
+        self._subtract_memory_use(session)
 
-    def _subtract_result_sizes(self, session: LiveSession) -> None:
+    def _subtract_memory_use(self, session: LiveSession) -> None:
         """Subtract a removed session's results and owner from the memory counters."""
         self._owner_bytes -= len(session.owner or b"")
         self._result_count -= len(session.results)

@@ -25,7 +25,7 @@ class Segment:
 
     number: int
     highest_index: Index = 0
-    full_bytes: int = 0  # the file's size once it is full, if it is worth recycling
+    recyclable_bytes: int = 0  # the file's size once it is full, if it is worth recycling
 
 
 @attrs.frozen

@@ -137,7 +137,7 @@ class WriteAheadLog:
     @property
     def file_bytes(self) -> int:
         """The size of the current segment, plus that of the full segments written by this run."""
-        return sum([segment.full_bytes for segment in self._segments]) + self._end.offset
+        return sum([segment.recyclable_bytes for segment in self._segments]) + self._end.offset
 
     def steps_for(self, write: Write) -> tuple[Step, ...]:
         """Return the steps that make a write durable.
@@ -184,8 +184,8 @@ class WriteAheadLog:
         recycle_steps: tuple[Step, ...] = ()
         while self._is_superseded(self._segments[0], compact.before_log.index):
             segment = self._segments.popleft()
-            if has_space and segment.full_bytes > self._next_segment_bytes:
-                self._next_segment_bytes = segment.full_bytes
+            if has_space and segment.recyclable_bytes > self._next_segment_bytes:
+                self._next_segment_bytes = segment.recyclable_bytes
                 # Use a name that recovery ignores until the old frames are invalidated.
                 steps += (Rename(segment_name(segment.number), SPARE_NAME),)
                 recycle_steps = (
@@ -208,7 +208,7 @@ class WriteAheadLog:
         """
         if self._end.offset < _ROLL_MIN_BYTES:
             return ()
-        self._segments[-1].full_bytes = self._end.offset
+        self._segments[-1].recyclable_bytes = self._end.offset
         return self._roll_segment()
 
     def steps_to_preallocate(self, chunk_bytes: int, *, is_idle: bool) -> tuple[Step, ...]:
@@ -249,7 +249,7 @@ class WriteAheadLog:
     def _append(self, record: Record) -> tuple[Step, ...]:
         """Return the steps that append and sync a record, in a new segment if this one is full."""
         if self._end.offset >= self._segment_bytes:
-            self._segments[-1].full_bytes = self._file_bytes
+            self._segments[-1].recyclable_bytes = self._file_bytes
             return self._roll_segment(record)
         file, offset = segment_name(self._end.segment), self._end.offset
         return (

@@ -118,7 +118,7 @@ class Recovery:
         self._chain = SegmentChain()
         self._reader = SegmentReader(0)
         self._size_bytes = self._offset = 0
-        self._part: tuple[PartialSnapshotReader, Recovered] | None = (
+        self._partial_snapshot: tuple[PartialSnapshotReader, Recovered] | None = (
             None  # Set in the last phase, while a partly received snapshot is read.
         )
         self.outcome: Recovered | Corrupt | None = None
@@ -129,8 +129,8 @@ class Recovery:
         """The next disk read, or None once there is an outcome."""
         if self.outcome is not None:
             return None
-        if self._part is not None:
-            return self._part[0].step
+        if self._partial_snapshot is not None:
+            return self._partial_snapshot[0].step
         size_bytes = min(self._read_bytes, self._size_bytes - self._offset)
         return ReadAt(segment_name(self._reader.segment), self._offset, size_bytes)
 
@@ -145,8 +145,8 @@ class Recovery:
         Args:
             data: The bytes that were read. Empty data means the end of the file.
         """
-        if self._part is not None:
-            self._feed_partial_snapshot(*self._part, data)
+        if self._partial_snapshot is not None:
+            self._feed_partial_snapshot(*self._partial_snapshot, data)
             return
         self._offset += len(data)
         for frame in self._reader.feed(data):
@@ -183,7 +183,7 @@ class Recovery:
             chunk_bytes=self._chunk_bytes,
             read_bytes=self._read_bytes,
         )
-        self._part = reader, recovered
+        self._partial_snapshot = reader, recovered
 
     def _feed_partial_snapshot(
         self, reader: PartialSnapshotReader, recovered: Recovered, data: bytes

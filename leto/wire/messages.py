@@ -129,7 +129,7 @@ def decode(frame: Frame) -> PeerMessage | Unreadable | None:
     try:
         return codec.read(Reader(frame.body, frame.long, frame.long_at))
     except MalformedError as malformed:
-        return Unreadable(f"{codec.kind.__name__}: {malformed}")
+        return Unreadable(f"{codec.message_class.__name__}: {malformed}")
 
 
 # --- Raft's messages, field by field ------------------------------------------------------
@@ -304,7 +304,7 @@ def _read_read_index_response(reader: Reader) -> ReadIndexResponse:
 
 # --- the table ----------------------------------------------------------------------------
 
-_W = TypeVar("_W", bound=PeerMessage)
+_MessageT = TypeVar("_MessageT", bound=PeerMessage)
 
 
 @attrs.frozen
@@ -312,16 +312,16 @@ class _MessageCodec:
     """The frame type, the encoder and the decoder of one message class."""
 
     frame_type: int
-    kind: type[object]
+    message_class: type[object]
     encode: Callable[[PeerMessage], Body]
     read: Callable[[Reader], PeerMessage]
 
 
 def _make_codec(
     frame_type: int,
-    message_class: type[_W],
-    put: Callable[[_W], Parts],
-    read: Callable[[Reader], _W],
+    message_class: type[_MessageT],
+    put: Callable[[_MessageT], Parts],
+    read: Callable[[Reader], _MessageT],
 ) -> _MessageCodec:
     """Build the codec for a message class from the functions that encode and decode its body."""
 
@@ -356,7 +356,9 @@ _CODECS: Final = (
     _make_codec(26, TimeoutNow, _put_timeout_now, _read_timeout_now),
 )
 _CODEC_BY_FRAME_TYPE: Final = {codec.frame_type: codec for codec in _CODECS}
-_CODEC_BY_CLASS: Final[dict[type[object], _MessageCodec]] = {codec.kind: codec for codec in _CODECS}
+_CODEC_BY_CLASS: Final[dict[type[object], _MessageCodec]] = {
+    codec.message_class: codec for codec in _CODECS
+}
 
 LONG_STRING_OFFSETS: Final = {
     _CODEC_BY_CLASS[ForwardedBatch].frame_type: BATCH_DATA_OFFSET,

@@ -60,7 +60,9 @@ _CATCH_UP_EVENTS_MAX: Final = 10_000
 _EVENTS_PER_POLL: Final = 20
 _MEMORY_CHECK_INTERVAL_US: Final = 200 * MS
 _IDLE_BACKOFF_STEP_US: Final = 7 * MS  # added to the pause before each idle memory poll
-_SHARE_OF_EXTRA_NODES: Final = 0.3  # the probability of healing a node that a quorum does not need
+_EXTRA_NODE_PROBABILITY: Final = (
+    0.3  # the probability of healing a node that a quorum does not need
+)
 
 
 class Run(ABC):
@@ -70,7 +72,7 @@ class Run(ABC):
     _can_join_under_load = True  # whether a new node can catch up while clients are active
     _progress_timeout_us: Micros  # the longest wait without progress in the recovery phase
     _extensions_max = 1  # while nodes make progress, wait up to this many timeouts
-    _quorum_only_share: float  # the fraction of runs that first heal only a quorum
+    _quorum_only_probability: float  # the fraction of runs that first heal only a quorum
 
     def __init__(
         self, world: World, system: SystemUnderTest, nemesis: Nemesis[Any], operator: Operator[Any]
@@ -280,7 +282,7 @@ class Run(ABC):
         their voters must be eligible to lead; otherwise the only log that can win an election might
         belong to a node that may not.
         """
-        if rng.random() > self._quorum_only_share or not self.operator.has_no_pending_change:
+        if rng.random() > self._quorum_only_probability or not self.operator.has_no_pending_change:
             return ()
         machines, checkers = list(self.operator.machine_states()), self._world.checker_set
         logs = [machine.durable_state.log for machine in machines]
@@ -303,7 +305,7 @@ class Run(ABC):
         chosen = undamaged
         for machine in undamaged:
             others = [other for other in chosen if other is not machine]
-            if is_quorum(others) and rng.random() > _SHARE_OF_EXTRA_NODES:
+            if is_quorum(others) and rng.random() > _EXTRA_NODE_PROBABILITY:
                 chosen = others
         return [machine.name for machine in chosen]
 
@@ -340,7 +342,7 @@ class Run(ABC):
         They may not, because clients can write faster than a snapshot is transferred.
         """
         commit_index, event_limit = (
-            self._world.checker_set.ledger.last.index,
+            self._world.checker_set.committed_log.last.index,
             self.journal.events + _CATCH_UP_EVENTS_MAX,
         )
         while not all(

@@ -91,7 +91,7 @@ class LockContext(LeaseContext[int]):
 
     async def _try_acquire(self) -> int | None:
         """Acquire or renew the lock; return its fencing token, or None if it has another holder."""
-        arguments = (self._key, self._ttl_ms, self._holder)
+        arguments = (self._lease_key, self._ttl_ms, self._holder)
         keys = (self._name, f"{self._name}:tokens")
         token, self._remaining_ttl_ms = await self._session.write(
             "EVAL", scripts.ACQUIRE_LOCK, len(keys), *keys, *arguments
@@ -106,7 +106,7 @@ class LockContext(LeaseContext[int]):
         await asyncio.sleep(min(max(self._remaining_ttl_ms, 1) / 1000, POLL_INTERVAL_S))
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
-        await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._key)
+        await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._lease_key)
 
 
 @attrs.frozen
@@ -171,7 +171,9 @@ class JobContext(LeaseContext[Job[T]]):
     async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - any reply
         """Run a job script with the queue's keys, this worker's lease key, and `arguments`."""
         keys = self._keys
-        return await self._session.write("EVAL", script, len(keys), *keys, self._key, *arguments)
+        return await self._session.write(
+            "EVAL", script, len(keys), *keys, self._lease_key, *arguments
+        )
 
     async def _try_acquire(self) -> Job[T] | None:
         """Claim the first waiting job; return None if the queue is empty."""
@@ -181,7 +183,7 @@ class JobContext(LeaseContext[Job[T]]):
         number, _, data = reply.partition(b" ")
         return Job(int(number), cast("T", self._codec.decode(from_bytes(data))))
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_key` identifies it
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_lease_key` identifies it
         return bool(await self._run_script(scripts.RENEW_JOB, self._ttl_ms))
 
     async def _wait_until_free(self) -> None:

@@ -140,7 +140,7 @@ class _Split:
             address = parse_address(fields["client_address"])
             if address is not None:
                 with suppress(Unreachable):
-                    yield subcommand.fetch_info_at(address, leader.access)
+                    yield subcommand.fetch_info_at(address, leader.credentials)
 
     def _find_split_point(self, leader: Leader) -> int:
         """Get the hash slot that halves the data from the leader; print the plan and return it."""

@@ -83,7 +83,7 @@ def _warn_about_expiring_fields(path: Path) -> None:
         for item in read_dump(RdbInput(chunks, is_checksum_verified=True)):
             if not isinstance(item, Key) or not isinstance(item.value, ChunkedCollection):
                 continue
-            if item.value.kind is ExpiringHash:
+            if item.value.collection_type is ExpiringHash:
                 count += 1
                 if count <= LISTED_KEYS_MAX:
                     names.append(quote_arg(item.name))

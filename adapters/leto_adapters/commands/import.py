@@ -34,7 +34,7 @@ class Origin:
     """The Redis server to import from, as parsed from a `redis://` URL."""
 
     address: Address
-    access: Credentials
+    credentials: Credentials
     is_tls: bool
     database: int | None  # None means all databases
 
@@ -144,7 +144,7 @@ def _parse_origin(text: str) -> Origin | Path:
 def _origin_credentials(origin: Origin, options: Namespace) -> Credentials:
     """Return the source server's credentials, with a TLS context for a `rediss://` URL."""
     if not origin.is_tls:
-        return origin.access
+        return origin.credentials
     ca_path = options.from_cacert or options.cacert
     tls = subcommand.tls_context(ca_path, options.from_cert, options.from_key)
-    return attrs.evolve(origin.access, tls=tls)
+    return attrs.evolve(origin.credentials, tls=tls)

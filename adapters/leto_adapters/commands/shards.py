@@ -98,7 +98,7 @@ class LeaderFinder:
 
     def __init__(self, addresses: Sequence[Address], credentials: Credentials) -> None:
         self._addresses = list(addresses)
-        self._access = credentials
+        self._credentials = credentials
         subcommand.connect(addresses, credentials).close()  # fail at once on a wrong address
 
     def find_all(self) -> Sequence["Leader"]:
@@ -150,7 +150,7 @@ class LeaderFinder:
         infos: list[InfoFields] = []
         for address in list(addresses):
             try:
-                infos.append(subcommand.fetch_info_at(address, self._access))
+                infos.append(subcommand.fetch_info_at(address, self._credentials))
             except Unreachable:
                 continue
             member_addresses = [
@@ -175,7 +175,7 @@ class LeaderFinder:
             info = self._fetch_info([address])
         if address is None or info.get("raft_role") != "leader":
             raise RetryLater("waiting for a leader")
-        return Leader(address, self._access, info)
+        return Leader(address, self._credentials, info)
 
 
 class NoSuchMember(Failed):
@@ -187,7 +187,7 @@ class Leader:
     """The leader of a shard, with the INFO that it returned when it was found."""
 
     address: Address
-    access: Credentials
+    credentials: Credentials
     info: InfoFields
 
     @property
@@ -213,7 +213,7 @@ class Leader:
             Failed: The leader rejected the command.
         """
         try:
-            with Client(self.address, self.access) as client:
+            with Client(self.address, self.credentials) as client:
                 reply = client.execute(*args)
         except Unreachable as unreachable:
             raise RetryLater(str(unreachable)) from unreachable

@@ -285,7 +285,7 @@ def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int
         ):
             yield (
                 f"{member.name} holds as much data as -maxmemory allows, and refuses writes:"
-                f" {memory_remedy(derives=info.get('maxmemory_auto') == '1')}"
+                f" {memory_remedy(is_limit_derived=info.get('maxmemory_auto') == '1')}"
             )
 
 

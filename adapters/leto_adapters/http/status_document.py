@@ -93,7 +93,7 @@ def urgent_warning(server: ServerStatus) -> str:
     if is_memory_full(server):
         return (
             "memory full: the data has reached -maxmemory, and writes that add data are refused:"
-            f" {memory_remedy(derives=server.runtime_config.derives_memory_max)}"
+            f" {memory_remedy(is_limit_derived=server.runtime_config.derives_memory_max)}"
         )
     return describe_cluster_mismatch(server)
 

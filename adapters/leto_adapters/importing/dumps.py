@@ -106,8 +106,10 @@ def commands_for(key: Key) -> Iterator[Request]:
     name, expires_at_ms = key.name, key.expires_at_ms or 0
     if isinstance(key.value, ChunkedCollection):
         collection = key.value
-        make_commands = _stream_commands if collection.kind is Stream else _collection_commands
-        yield from make_commands(collection.kind, name, expires_at_ms, collection.chunks)
+        make_commands = (
+            _stream_commands if collection.collection_type is Stream else _collection_commands
+        )
+        yield from make_commands(collection.collection_type, name, expires_at_ms, collection.chunks)
         return
     first_chunk = key.value[:STRING_BYTES]
     expiry_args = ("PXAT", expires_at_ms) if expires_at_ms else ()

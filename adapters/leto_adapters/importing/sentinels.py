@@ -74,7 +74,7 @@ def find_sentinel_remedies(server: Server, pause_s: float) -> Sequence[str]:
     if not hosts_by_run_id:
         return []
     sentinels = _discover_sentinels(server, set(hosts_by_run_id))
-    anonymous_credentials = Credentials(tls=server.access.tls)
+    anonymous_credentials = Credentials(tls=server.credentials.tls)
     remedies = [
         sentinel.remedy
         for sentinel in sentinels.values()

@@ -29,11 +29,11 @@ class Server:
     """The address and credentials of a source Redis server."""
 
     address: Address
-    access: Credentials
+    credentials: Credentials
 
     def connect(self) -> Client:
         """Open an authenticated connection to the server."""
-        return Client(self.address, self.access)
+        return Client(self.address, self.credentials)
 
 
 @attrs.frozen

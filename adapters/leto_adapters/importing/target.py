@@ -63,7 +63,7 @@ class Target:
         self, addresses: Sequence[Address], credentials: Credentials, on_skipped: SkippedCallback
     ) -> None:
         self._addresses = list(addresses)
-        self._access = credentials
+        self._credentials = credentials
         self._on_skipped = on_skipped
         self._client = subcommand.connect(addresses, credentials)  # fail at once on a wrong address
         if subcommand.parse_info(self._client.execute("INFO", "groups")).get("groups", "1") != "1":
@@ -222,7 +222,7 @@ class Target:
 
     def _find_leader(self) -> Client:
         """Return a connection to the current leader, and remember all members' addresses."""
-        client = subcommand.connect(self._addresses, self._access)
+        client = subcommand.connect(self._addresses, self._credentials)
         info = subcommand.fetch_info(client)
         member_addresses = [
             parse_address(member.address) for member in parse_members(info, client.address)
@@ -238,4 +238,4 @@ class Target:
         leader_address = parse_address(info.get("leader_address", ""))
         if leader_address is None:
             raise Unreachable(f"the node at {client.address} knows no leader")
-        return Client(leader_address, self._access)
+        return Client(leader_address, self._credentials)

@@ -38,8 +38,8 @@ class LockContext(LeaseContext[int]):
     async def _try_acquire(self) -> int | None:
         """Acquire or renew the lock; return its fencing token, or None if it has another holder."""
         name, node = self._name, self._machine._caller.node.name  # noqa: SLF001
-        lease = await self._machine._take_lease(name, self._key, node, self._ttl_ms)  # noqa: SLF001
-        self._other_lease = lease if lease.key != self._key else None
+        lease = await self._machine._take_lease(name, self._lease_key, node, self._ttl_ms)  # noqa: SLF001
+        self._other_lease = lease if lease.key != self._lease_key else None
         return None if self._other_lease else lease.token
 
     async def _try_renew(self, held: int) -> bool:
@@ -54,4 +54,4 @@ class LockContext(LeaseContext[int]):
                 await machine._caller.wait_until(lambda: machine._leases.get(name) != other)  # noqa: SLF001
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
-        await self._machine._release_lease(self._name, self._key)  # noqa: SLF001
+        await self._machine._release_lease(self._name, self._lease_key)  # noqa: SLF001

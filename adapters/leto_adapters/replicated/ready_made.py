@@ -234,10 +234,10 @@ class JobContext(LeaseContext[Job[T]]):
         self._queue = queue
 
     async def _try_acquire(self) -> Job[T] | None:
-        return await self._queue._take_job(self._key, self._ttl_ms)  # noqa: SLF001
+        return await self._queue._take_job(self._lease_key, self._ttl_ms)  # noqa: SLF001
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_key` identifies it
-        return await self._queue._keep_job(self._key, self._ttl_ms)  # noqa: SLF001
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_lease_key` identifies it
+        return await self._queue._keep_job(self._lease_key, self._ttl_ms)  # noqa: SLF001
 
     async def _wait_until_free(self) -> None:
         """Wait until the queue has a waiting item, or the earliest claim expires."""
@@ -248,4 +248,4 @@ class JobContext(LeaseContext[Job[T]]):
                 await queue.until(len)
 
     async def _release(self, *, has_failed: bool) -> None:
-        await self._queue._end_job(self._key, not has_failed)  # noqa: SLF001
+        await self._queue._end_job(self._lease_key, not has_failed)  # noqa: SLF001

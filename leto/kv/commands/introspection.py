@@ -16,7 +16,7 @@ from leto.kv.commands.table import (
     CommandGroup,
     Kind,
     all_commands,
-    commands_by_name,
+    commands_sorted_by_name,
     find_command,
     help_or_error,
 )
@@ -44,7 +44,7 @@ command(
 def command_reply(arguments: Request) -> Reply:
     """Return the reply to COMMAND or one of its subcommands."""
     if len(arguments) == 1:
-        return _describe_commands(commands_by_name())
+        return _describe_commands(commands_sorted_by_name())
     subcommand, args = arguments[1].upper(), arguments[2:]
     match subcommand, args:
         case b"INFO", _:
@@ -70,7 +70,7 @@ def _find_commands(names: Request) -> Iterator[Command | None]:
     Without any names, yield all commands.
     """
     if not names:
-        yield from commands_by_name()
+        yield from commands_sorted_by_name()
     for raw_name in names:
         command = find_command(raw_name.partition(b"|")[0])
         name = raw_name.decode("utf-8", "replace").lower()

@@ -31,9 +31,9 @@ class Options:
         self._values: dict[str, list[Request]] = {}
         self._numbers: dict[str, int] = {}
 
-    def add(self, name: str, values: Request) -> None:
+    def add(self, idempotent_id: str, values: Request) -> None:
         """Record one occurrence of an option, with the arguments that follow it."""
-        self._values.setdefault(name, []).append(values)
+        self._values.setdefault(idempotent_id, []).append(values)
 
     def add_number(self, name: str, number: int) -> None:
         """Record a parsed integer under its option's name, or its argument's name for later values.

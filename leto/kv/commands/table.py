@@ -189,7 +189,7 @@ COMMANDS: Final[ValuesView[Command]] = _BY_NAME.values()
 """All declared commands, without their subcommands."""
 
 
-def commands_by_name() -> list[Command]:
+def commands_sorted_by_name() -> list[Command]:
     """Return the commands sorted by name. The order of `COMMANDS` depends on the import order."""
     return sorted(COMMANDS, key=lambda command: command.name)
 
@@ -198,7 +198,7 @@ def all_commands() -> list[Command]:
     """Return the commands sorted by name, each followed by its subcommands."""
     return [
         entry
-        for command in commands_by_name()
+        for command in commands_sorted_by_name()
         for entry in (command, *command.subcommands.values())
     ]
 

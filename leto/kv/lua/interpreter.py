@@ -80,7 +80,7 @@ _COLLISIONS_MAX: Final = 50_000_000
 _FREE_COLLISIONS: Final = 1_000
 
 _VALUE_OVERHEAD_BYTES: Final = 40  # Lua's overhead for a short string and its table slot
-_VALUES_AT_ONCE: Final = 100  # lupa's call time is quadratic in the number of arguments
+_DIRECT_VALUES_MAX: Final = 100  # lupa's call time is quadratic in the number of arguments
 
 # Status codes that the prelude returns when a script ends or pauses. The result follows the code.
 _DONE: Final = 1
@@ -181,7 +181,7 @@ def new_lua_runtime(
     )
     # lupa keeps a registry slot for each Lua value that Python refers to. Allocate and free some
     # slots now, so that later references need no memory.
-    registry_slots = [lua.table() for _ in range(2 * _VALUES_AT_ONCE)]
+    registry_slots = [lua.table() for _ in range(2 * _DIRECT_VALUES_MAX)]
     del registry_slots
     lua.eval(b"function() end")(object())
     lua.gccollect()  # frees the slot for a Python object that Lua refers to
@@ -357,7 +357,7 @@ class Interpreter:
         values = keys + arguments
         if not self._has_memory_for(request_size_bytes(values), len(values) or 1):
             return _TOO_MUCH_MEMORY
-        if len(values) > _VALUES_AT_ONCE:
+        if len(values) > _DIRECT_VALUES_MAX:
             table = self._call_without_memory_limit(self.make_table, values)
             return self._exceeded_limit or self._call_lua(
                 entry_point, (*leading_args, len(keys), table)
@@ -453,7 +453,7 @@ class Interpreter:
             b"null": self.null,
             b"tick": _TICK_STEPS,
             b"memory_bytes_max": self._bytes_max,
-            b"many": _VALUES_AT_ONCE,
+            b"many": _DIRECT_VALUES_MAX,
             b"depth_max": DEPTH_MAX,
             b"version": REDIS_VERSION.encode(),
             b"version_number": _version_number(REDIS_VERSION),
@@ -509,7 +509,7 @@ class Interpreter:
             value = reply
         elif reply is OK:
             value = _OK
-        elif isinstance(reply, tuple) and len(reply) < _VALUES_AT_ONCE:
+        elif isinstance(reply, tuple) and len(reply) < _DIRECT_VALUES_MAX:
             if not 0 <= flat_array_bytes(reply) <= _SMALL_REPLY_BYTES_MAX:
                 return self._return_reply(reply)
             self._count_collisions(reply)

@@ -27,7 +27,7 @@ from leto.kv.lua.registration import FunctionInfo
 from leto.resp import ErrorReply
 from leto.steps import Incremental, Steps, run_to_end
 
-STEPS_AT_ONCE: Final = 1_000_000  # script steps before other clients are served: about 10 ms
+STEPS_PER_TURN: Final = 1_000_000  # script steps before other clients are served: about 10 ms
 
 SCRIPT_CHUNK_NAME: Final = b"@user_script"
 LIBRARY_CHUNK_NAME: Final = b"@user_function"
@@ -122,7 +122,7 @@ class Sandbox:
     def should_end_turn(self, steps: int) -> bool:
         """Add the steps of a read-only script; return whether to serve other clients now."""
         self._read_steps += steps
-        if self._read_steps <= STEPS_AT_ONCE:
+        if self._read_steps <= STEPS_PER_TURN:
             return False
         self._read_steps = 0
         return True

@@ -25,7 +25,7 @@ _MAGIC: Final = b"REDIS"
 _VALKEY_MAGIC: Final = b"VALKEY"  # since Valkey 9
 _HEADER_BYTES: Final = 9  # the magic string and the version digits
 _VERSION_WITH_CHECKSUM: Final = 5
-_NAME_BYTES: Final = 100  # keys are truncated to this length in error messages
+_KEY_IN_ERROR_BYTES_MAX: Final = 100  # keys are truncated to this length in error messages
 _MODULE_NAME_ALPHABET: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
 
@@ -78,7 +78,7 @@ class _ModulePart(enum.IntEnum):
 class ChunkedCollection:
     """A collection that is being read: its type, and chunks of strings as in `Collection.dump`."""
 
-    kind: type[Collection]
+    collection_type: type[Collection]
     chunks: Iterator[Chunk]
 
 
@@ -187,7 +187,7 @@ def _read_key(source: RdbInput, rdb_type: int, key: Key) -> Key | Unsupported | 
     try:
         value = read_value(source, rdb_type)
     except MalformedRdb as error:
-        name = key.name[:_NAME_BYTES].decode("utf-8", "backslashreplace")
+        name = key.name[:_KEY_IN_ERROR_BYTES_MAX].decode("utf-8", "backslashreplace")
         raise MalformedRdb(f"{error}, in the key {name!r} of database {key.database}") from None
     if value is None:
         return None

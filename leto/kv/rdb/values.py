@@ -85,7 +85,7 @@ def _read_elements(
     count: int,
     strings_per_element: int,
     read_suffix: Callable[[RdbInput], bytes] | None = None,
-    first: Callable[[RdbInput], bytes] | None = None,
+    read_prefix: Callable[[RdbInput], bytes] | None = None,
 ) -> Iterator[Chunk]:
     """Read `count` elements that are stored one after another, and yield them in chunks.
 
@@ -95,7 +95,7 @@ def _read_elements(
     chunk: Chunk = []
     size_bytes = 0
     for read_count in range(1, count + 1):
-        prefix = None if first is None else first(source)
+        prefix = None if read_prefix is None else read_prefix(source)
         for _ in range(strings_per_element):
             string = source.read_uncompressed_string()
             if string is None:
@@ -208,7 +208,7 @@ def _read_expiring_fields(source: RdbInput) -> Iterator[Chunk]:
         offset_ms = source.read_length()
         return b"%d" % (min_expiry_ms + offset_ms - 1) if offset_ms else b""
 
-    return _read_elements(source, source.read_length(), 2, first=read_expiry)
+    return _read_elements(source, source.read_length(), 2, read_prefix=read_expiry)
 
 
 def _read_packed_expiring_fields(source: RdbInput) -> Iterator[Chunk]:

@@ -85,7 +85,9 @@ def session_reply(
             return table.register(owner=user if command_level >= SESSION_OWNERS_LEVEL else None)
         case b"PERFORM", count if count >= 6:  # noqa: PLR2004 - the minimum length of SESSION PERFORM
             reply = _perform(table, arguments, execute, user)
-            return reply if command_level >= EXACT_SESSION_REPLIES_LEVEL else _rounded(reply)
+            return (
+                reply if command_level >= EXACT_SESSION_REPLIES_LEVEL else _round_to_doubles(reply)
+            )
         case b"CLOSE", 3:
             return _close(table, arguments[2], user)
         case _:
@@ -126,14 +128,14 @@ def _perform(table: SessionTable, arguments: Request, execute: Execute, user: by
     return _to_redis_reply(outcome, *position[:2])
 
 
-def _rounded(reply: Reply) -> Reply:
+def _round_to_doubles(reply: Reply) -> Reply:
     """Round the numbers in a reply to doubles, as sessions do below command level 6.
 
     A number beyond the range of a double keeps its digits.
     """
     if isinstance(reply, tuple) and reply and isinstance(reply[0], Double):
         # Only INCREX returns more digits than a double has.
-        return tuple([_rounded(member) for member in reply])
+        return tuple([_round_to_doubles(member) for member in reply])
     if isinstance(reply, Double) and parse_double(reply.text or b"") is not None:
         return Double(reply.number)
     return reply

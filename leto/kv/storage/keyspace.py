@@ -68,7 +68,7 @@ _ELEMENTS_PER_SWEEP: Final = 4_000  # about 0.5 ms
 # From this many keys on, sampling buckets is faster than listing all keys.
 _SAMPLING_KEYS_MIN: Final = BUCKET_COUNT // 16
 _DRAWS_MAX: Final = 1_000  # each draw succeeds with a probability of at least 1/130
-_FREED_AT_ONCE: Final = 1_000  # collections with more elements are freed incrementally
+_ELEMENTS_FREED_AT_ONCE: Final = 1_000  # collections with more elements are freed incrementally
 _WORK_PER_ELEMENT: Final = 20  # work units for each element that a command processes
 BYTES_PER_WORK_UNIT: Final = 10  # for commands that process strings
 # The command level from which collection versions are derived from the log index.
@@ -904,7 +904,7 @@ class Keyspace:
 
         Freeing destroys the collection, so one that a view may share is copied first.
         """
-        if len(value) > _FREED_AT_ONCE:
+        if len(value) > _ELEMENTS_FREED_AT_ONCE:
             self.freed_count += 1
             is_unshared = value.generation == self._generation
             self._collections_to_free.append(value if is_unshared else self._writable_copy(value))

@@ -55,7 +55,7 @@ from leto.sessions.table import FrozenSessions
 _MAGIC_WITHOUT_SESSIONS: Final = b"leto-kv\x01"
 _MAGIC_WITH_SESSIONS: Final = b"leto-kv\x02"
 _MAGIC_WITH_COLLECTIONS: Final = b"leto-kv\x03"
-_WITH_OWNERS: Final = b"leto-kv\x04"
+_MAGIC_WITH_OWNERS: Final = b"leto-kv\x04"
 _HEADER: Final = struct.Struct(">8sQQ")
 _DATABASE: Final = struct.Struct(">BQQQ")
 _ENTRY: Final = struct.Struct(">IIQ")
@@ -98,14 +98,16 @@ def _write_parts(
     first = databases[0]
     has_only_strings = command_level == 1 and len(databases) == 1 and first.state == KeyspaceState()
     if not has_only_strings:
-        magic = _WITH_OWNERS if command_level >= SESSION_OWNERS_LEVEL else _MAGIC_WITH_COLLECTIONS
+        magic = (
+            _MAGIC_WITH_OWNERS if command_level >= SESSION_OWNERS_LEVEL else _MAGIC_WITH_COLLECTIONS
+        )
         header_field = first.expiry_paused_until_ms << _LEVEL_BITS | command_level
     else:
         magic = _MAGIC_WITH_SESSIONS if sessions.registered else _MAGIC_WITHOUT_SESSIONS
         header_field = first.key_count
     yield _HEADER.pack(magic, first.stamp_ms, header_field)
     if magic != _MAGIC_WITHOUT_SESSIONS:
-        yield from write_sessions(sessions, with_owners=magic == _WITH_OWNERS)
+        yield from write_sessions(sessions, with_owners=magic == _MAGIC_WITH_OWNERS)
     if has_only_strings:
         for key, value, expires_at_ms in first.entries():
             assert isinstance(value, bytes), "a collection has changed the state"
@@ -234,15 +236,15 @@ class SnapshotReader:
             _MAGIC_WITHOUT_SESSIONS,
             _MAGIC_WITH_SESSIONS,
             _MAGIC_WITH_COLLECTIONS,
-            _WITH_OWNERS,
+            _MAGIC_WITH_OWNERS,
         }:
             raise SnapshotUnreadable(f"not a snapshot that this version reads: {magic!r}")
         self._keyspace.restore_state(self._stamp_ms, KeyspaceState())
         if magic != _MAGIC_WITHOUT_SESSIONS:
             self._sessions_reader = SessionsReader(
-                self._session_table, with_owners=magic == _WITH_OWNERS
+                self._session_table, with_owners=magic == _MAGIC_WITH_OWNERS
             )
-        if magic in {_MAGIC_WITH_COLLECTIONS, _WITH_OWNERS}:
+        if magic in {_MAGIC_WITH_COLLECTIONS, _MAGIC_WITH_OWNERS}:
             self._has_collections = True
             self.command_level = self._remaining_entries & (1 << _LEVEL_BITS) - 1
             self._databases.pause_expiry(self._remaining_entries >> _LEVEL_BITS)

@@ -184,12 +184,12 @@ class _Syntax:
         return 2
 
 
-def _read_expiry_ms(text: bytes, time_format: TimeFormat, stamp_ms: int, name: str) -> int:
+def _read_expiry_ms(text: bytes, time_format: TimeFormat, stamp_ms: int, command_name: str) -> int:
     """Parse a field's expiry argument into a Unix time in ms, or raise `CommandError`."""
     time = read_at_least(text, 0, errors.NEGATIVE_EXPIRE_TIME)
     expires_at_ms = time_format.to_unix_ms(time, stamp_ms)
     if expires_at_ms > FIELD_EXPIRY_MS_MAX:
-        raise CommandError(errors.invalid_expire_time(name))
+        raise CommandError(errors.invalid_expire_time(command_name))
     return expires_at_ms
 
 

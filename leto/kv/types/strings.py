@@ -45,14 +45,14 @@ def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     expires_at_ms = options.read_expiry_ms(stamp_ms, "set")
     old = keyspace.get(key)
     is_string = old is None or isinstance(old, bytes)
-    if not is_string and (options.get or options.match is not None):
+    if not is_string and (options.get or options.value_condition is not None):
         return errors.WRONG_TYPE
     if options.needs_newest_level and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
         return errors.SYNTAX
     returned_value = old if options.get and isinstance(old, bytes) else None
     if options.condition == (b"XX" if old is None else b"NX"):
         return returned_value
-    if options.match is not None and not options.match.is_met_by(
+    if options.value_condition is not None and not options.value_condition.is_met_by(
         old if isinstance(old, bytes) else None
     ):
         return returned_value
@@ -76,7 +76,7 @@ class _Options:
     """The parsed options of SET, GETEX or MSETEX."""
 
     condition: bytes | None = None  # NX or XX
-    match: ValueCondition | None = None  # IFEQ, IFNE, IFDEQ or IFDNE
+    value_condition: ValueCondition | None = None  # IFEQ, IFNE, IFDEQ or IFDNE
     get: bool = False
     expiry: bytes | None = None  # EX, PX, EXAT, PXAT, KEEPTTL or PERSIST
     expiry_time: bytes = b""
@@ -84,7 +84,7 @@ class _Options:
     @property
     def needs_newest_level(self) -> bool:
         """True if the options need `NEWEST_OPTIONS_LEVEL`: any value condition but a lone IFEQ."""
-        match = self.match
+        match = self.value_condition
         return match is not None and (match.option != b"IFEQ" or self.condition is not None)
 
     def read_expiry_ms(self, stamp_ms: int, command_name: str) -> int | None:
@@ -118,9 +118,9 @@ def _read_options(args: Sequence[bytes], allowed: Sequence[bytes]) -> _Options:
             case b"NX" | b"XX" if options.condition in {None, option}:
                 options.condition = option
             case b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE" if options.condition is None:
-                if options.match is not None and options.match.option != option:
+                if options.value_condition is not None and options.value_condition.option != option:
                     raise CommandError(errors.SYNTAX)
-                options.match = ValueCondition(option, argument)
+                options.value_condition = ValueCondition(option, argument)
             case b"NX" | b"XX" | b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE":
                 raise CommandError(errors.SYNTAX)
             case _ if options.expiry in {None, option}:

@@ -51,7 +51,7 @@ class AdminFrontend:
         runtime_config: RuntimeConfig,
         clients: ClientTable,
         access_control: AccessControl,
-        process_use: Callable[[], ProcessUsage] | None,
+        process_usage: Callable[[], ProcessUsage] | None,
     ) -> None:
         self.clients = clients
         self.access_control = access_control
@@ -66,7 +66,7 @@ class AdminFrontend:
             applier=log.applier,
             commit_latency=log.commit_latency,
             disk_space=host.disk_space,
-            process_usage=process_use,
+            process_usage=process_usage,
         )
         self.leader_commands = LeaderCommands(status, log.admission, host.timers)
         self.topology = Topology(status, host.timers)
@@ -82,7 +82,7 @@ class AdminFrontend:
         cls,
         host: Host,
         log: ReplicatedLog,
-        process_use: Callable[[], ProcessUsage] | None,
+        process_usage: Callable[[], ProcessUsage] | None,
         clock: Callable[[], Micros] | None,
     ) -> AdminFrontend:
         """Create the frontend for a node that replicates a program's own state machine."""
@@ -102,7 +102,7 @@ class AdminFrontend:
             statistics,
             access_control.assign_default_user,
         )
-        return cls(host, log, runtime_config, clients, access_control, process_use)
+        return cls(host, log, runtime_config, clients, access_control, process_usage)
 
     # --- node lifecycle ---
 

@@ -62,7 +62,7 @@ def _node_warnings(server: ServerStatus) -> dict[str, str]:
     if MEMORY_SHARE_MAX * data_max_bytes < data_bytes < data_max_bytes:
         warnings["memory_runs_out"] = (
             f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory, and at 100 %"
-            f" the node refuses writes: {memory_remedy(derives=server.runtime_config.derives_memory_max)}"
+            f" the node refuses writes: {memory_remedy(is_limit_derived=server.runtime_config.derives_memory_max)}"
         )
     elif usage is not None and usage.resident_bytes > MEMORY_SHARE_MAX * usage.memory_max_bytes > 0:
         warnings["memory_runs_out"] = (
@@ -162,13 +162,15 @@ def clock_skew_ms(server: ServerStatus) -> int:
     return 0 if majority_ms is None else unix_ms - majority_ms
 
 
-def memory_remedy(*, derives: bool) -> str:
+def memory_remedy(*, is_limit_derived: bool) -> str:
     """Return the advice for an operator whose data has reached `maxmemory`.
 
     `derives` is true if the limit is derived from the machine's memory, not set by the operator.
     """
     alternative = (
-        "give all nodes more memory" if derives else "raise the limit with CONFIG SET maxmemory"
+        "give all nodes more memory"
+        if is_limit_derived
+        else "raise the limit with CONFIG SET maxmemory"
     )
     return f"delete keys, or {alternative}"
 

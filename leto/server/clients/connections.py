@@ -51,7 +51,7 @@ from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.pending import (
     REPLY_CHUNK_BYTES,
-    DeferredSlot,
+    DeferredReply,
     PendingBlocked,
     PendingRead,
     PendingReply,
@@ -618,8 +618,8 @@ class ClientConnection(Requester, Endpoint):
         if not isinstance(head, PendingRead) or not head.is_ready:
             if head is self.blocked and self.blocked is not None:
                 self.blocked.on_head_of_queue()
-            elif isinstance(head, DeferredSlot):
-                head.have_turn()
+            elif isinstance(head, DeferredReply):
+                head.on_head_of_queue()
             return head.encoded_reply is not None
         capacity_bytes = self._limits.output_soft_bytes - self.unsent_bytes
         capacity_bytes -= self._just_sent_bytes + ready_bytes

@@ -110,7 +110,7 @@ class LinkListener(Protocol):
         """Handle a new link, whose handshake may have reported a new address for the peer."""
         ...
 
-    def on_peer_message(self, sender: NodeId, word: ServerMessage) -> None:
+    def on_peer_message(self, sender: NodeId, message: ServerMessage) -> None:
         """Handle a peer's message that is for the server and not for the Raft core."""
         ...
 
@@ -425,7 +425,7 @@ class Links(LinkOwner):
             return
         # A node that was dialled for a JOIN is joining even if it has been a member before.
         is_joining = peer_hello.blank or link.on_handshake is not None
-        rejection = self._check_peer(link, our_hello, peer_hello, is_to_be_admitted=is_joining)
+        rejection = self._check_peer(link, our_hello, peer_hello, is_joining=is_joining)
         if rejection is not None:
             if self._configuration.member(peer_hello.node_id) is not None:
                 self.rejection_reasons[peer_hello.node_id] = rejection
@@ -480,7 +480,7 @@ class Links(LinkOwner):
             listener.on_cluster_mismatch(peer_hello, address, f"{peer_hello} {explanation}")
 
     def _check_peer(
-        self, link: Link, our_hello: Hello, peer_hello: Hello, *, is_to_be_admitted: bool
+        self, link: Link, our_hello: Hello, peer_hello: Hello, *, is_joining: bool
     ) -> str | None:
         """Return the reason for rejecting a peer, or None if it is acceptable."""
         # Accept any member, not just the expected one: the configuration has only the last known
@@ -502,7 +502,7 @@ class Links(LinkOwner):
             rejection = (
                 "a copy of its data was started after it; stop one of them, and restart the other"
             )
-        elif (is_member or not is_to_be_admitted) and (
+        elif (is_member or not is_joining) and (
             peer_hello.command_level < self._listener.command_level
         ):
             # The peer would skip the commands that it does not know, and its data would diverge.

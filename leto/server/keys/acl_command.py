@@ -14,9 +14,9 @@ from leto.kv.acl import (
     DEFAULT_USER,
     User,
     check_name,
+    command_level_of_rules,
     drop_unsupported_rules,
     hash_passwords_in_rules,
-    level_of_rules,
 )
 from leto.kv.commands.categories import CATEGORIES, commands_in_category
 from leto.kv.commands.table import find_command
@@ -127,7 +127,9 @@ class AclCommands:
         elif _count_rules([bytes(updated_user)]) > max(RULES_MAX, _count_rules([bytes(user)])):
             connection.reply(_TOO_MANY_RULES)
         else:
-            self._submit_change(connection, (b"SETUSER", name, *rules), level_of_rules(rules))
+            self._submit_change(
+                connection, (b"SETUSER", name, *rules), command_level_of_rules(rules)
+            )
 
     def _submit_change(
         self, connection: ClientConnection, change: Request, level: int = CONTROL_COMMANDS_LEVEL

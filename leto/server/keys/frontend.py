@@ -58,7 +58,7 @@ class KeyValueFrontend(AdminFrontend):
         host: Host,
         log: ReplicatedLog,
         machine: KeyValueMachine,
-        process_use: Callable[[], ProcessUsage] | None,
+        process_usage: Callable[[], ProcessUsage] | None,
         clock: Callable[[], Micros] | None,
     ) -> None:
         """Create the frontend's parts, and register their command handlers and hooks."""
@@ -103,7 +103,7 @@ class KeyValueFrontend(AdminFrontend):
             self._tracking,
             shard_manager.proxy,
         )
-        super().__init__(host, log, runtime_config, clients, access_control, process_use)
+        super().__init__(host, log, runtime_config, clients, access_control, process_usage)
         self._register_status_hooks(machine)
         self._memory_limit = MemoryLimit(turn, self.status)
         self._acl = AclCommands(self.status, timers, router, host.secure_random)

@@ -21,7 +21,7 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.pending import DeferredSlot, InternalRequester, PendingRead, PendingWrite
+from leto.server.log.pending import DeferredReply, InternalRequester, PendingRead, PendingWrite
 from leto.server.log.reads import ReadBatcher
 from leto.server.sharding.proxy import ShardProxy
 
@@ -85,7 +85,7 @@ class LeaderProxy:
             pending.reply(_SHARD_UNKNOWN if self._proxy.should_proxy(connection, reply) else reply)
 
         unsent_error = errors.NOT_PROPOSED if is_write else errors.READ_TIMED_OUT
-        pending = DeferredSlot(connection, request, self._turn.now, unsent_error, send)
+        pending = DeferredReply(connection, request, self._turn.now, unsent_error, send)
         pending.transform = partial(self._resume, connection, pending)
         connection.is_ahead_of_node = True
         connection.suspend_requests()
@@ -93,10 +93,10 @@ class LeaderProxy:
         connection.schedule_flush()
         self._deadlines.add_pending(pending)
 
-    def _resume(self, connection: ClientConnection, pending: DeferredSlot, reply: Reply) -> Reply:
+    def _resume(self, connection: ClientConnection, pending: DeferredReply, reply: Reply) -> Reply:
         """Resume the connection if `pending` was its last proxied request; return `reply`."""
         if not any(
-            isinstance(other, DeferredSlot) and other is not pending and other.is_unresolved()
+            isinstance(other, DeferredReply) and other is not pending and other.is_unresolved()
             for other in reversed(connection.pending)
         ):
             connection.resume_requests()

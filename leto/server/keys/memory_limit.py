@@ -96,7 +96,9 @@ class MemoryLimit:
                 "memory full: writes that add data are refused",
                 data_bytes=data_bytes,
                 maxmemory=limit_bytes,
-                remedy=memory_remedy(derives=self._status.runtime_config.derives_memory_max),
+                remedy=memory_remedy(
+                    is_limit_derived=self._status.runtime_config.derives_memory_max
+                ),
             )
         elif self._is_full and (not limit_bytes or data_bytes < _RECOVERED_SHARE * limit_bytes):
             self._is_full = False

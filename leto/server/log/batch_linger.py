@@ -67,13 +67,13 @@ class BatchLinger:
             self._expected_count -= 1
         client.reply_rounds[self._kind] = 0
 
-    def should_linger(self, waiting: int, in_flight_count: int = 0) -> bool:
+    def should_linger(self, queued_count: int, in_flight_count: int = 0) -> bool:
         """Return whether enough closed-loop clients are missing to make waiting worthwhile.
 
         Args:
-            waiting: The number of requests that are already in the batch.
+            queued_count: The number of requests that are already in the batch.
             in_flight_count: The number of closed-loop clients whose last request is still in
                 flight.
         """
         missing = self._expected_count + in_flight_count
-        return missing > 0 and missing * 100 >= (waiting + missing) * _MISSING_PERCENT_MIN
+        return missing > 0 and missing * 100 >= (queued_count + missing) * _MISSING_PERCENT_MIN

@@ -43,7 +43,7 @@ class ReplicatedLog:
         host: Host,
         machine: LoggedMachine,
         *,
-        forwards: bool,
+        forwards_writes: bool,
         on_reply: ReplyObserver | None = None,
     ) -> ReplicatedLog:
         """Create the components for `machine`. With `forwards`, a follower forwards writes."""
@@ -60,5 +60,5 @@ class ReplicatedLog:
             log_clock=log_clock,
             reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy),
             deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches),
-            admission=AdmissionControl(turn, machine, batches, forwards_writes=forwards),
+            admission=AdmissionControl(turn, machine, batches, forwards_writes=forwards_writes),
         )

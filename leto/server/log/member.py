@@ -70,7 +70,7 @@ class LogListener(Protocol):
         """Handle a change of the Raft role, term or leader."""
         ...
 
-    def on_peer_message(self, sender: NodeId, word: FrontendMessage) -> None:
+    def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
         """Handle a message that another node has sent to a frontend."""
         ...
 
@@ -177,8 +177,12 @@ class LocalMember(LinkListener):
         # The id of the new shard during a split, until the core has issued the write that stores
         # it.
         self._next_cluster_id: ClusterId | None = None
-        self.is_retiring = False  # true while leadership is being handed over for a shutdown
-        self._is_withdrawing = False  # true while it is being handed over for lack of disk space
+        self.is_transferring_for_shutdown = (
+            False  # true while leadership is being handed over for a shutdown
+        )
+        self._is_transferring_for_full_disk = (
+            False  # true while it is being handed over for lack of disk space
+        )
         self._clock_check_timer = Timer(host.timers, self._compare_clocks)
         links.open(identity, self, self._events.append)
         log.reads.on_stale_reads_expected = links.broadcast_ping
@@ -199,7 +203,7 @@ class LocalMember(LinkListener):
                     self._adopt_configuration()
                 # A handover for a full disk starts and ends on the core's timer.
                 if driver.has_timer_fired:
-                    self._log_withdrawal()
+                    self._log_full_disk_transfer()
                 is_state_partial = storage.is_restoring or applier.is_mid_entry
                 if is_state_partial != reads.is_suspended:
                     reads.set_suspended(is_suspended=is_state_partial)
@@ -291,16 +295,16 @@ class LocalMember(LinkListener):
 
     # --- leader duties -----------------------------------------------------------
 
-    def retire(self) -> None:
+    def transfer_before_shutdown(self) -> None:
         """Transfer leadership before a shutdown, if this node is the leader (§3.10)."""
         if self.raft_driver.is_leading:
-            self.is_retiring = True
-            self.raft_driver.request_transfer(None, self._on_retire_outcome)
+            self.is_transferring_for_shutdown = True
+            self.raft_driver.request_transfer(None, self._on_shutdown_transfer_outcome)
 
-    def _on_retire_outcome(self, outcome: Outcome) -> None:
+    def _on_shutdown_transfer_outcome(self, outcome: Outcome) -> None:
         """Stop waiting for a successor if the leadership transfer has failed."""
         # After a transfer, keep running until a new leader is known: it may need our vote.
-        self.is_retiring = isinstance(outcome, Transferred)
+        self.is_transferring_for_shutdown = isinstance(outcome, Transferred)
 
     def _compare_clocks(self) -> None:
         """Check the log time against the members' clocks, periodically while this node leads."""
@@ -343,15 +347,15 @@ class LocalMember(LinkListener):
             self._enter_new_shard(self._next_cluster_id)
         self.on_configuration_change()
 
-    def _log_withdrawal(self) -> None:
+    def _log_full_disk_transfer(self) -> None:
         """Log a warning when this leader starts a leadership transfer because of full disks."""
         status = self.raft_driver.status
-        if status.is_transferring_for_full_disk and not self._is_withdrawing:
+        if status.is_transferring_for_full_disk and not self._is_transferring_for_full_disk:
             assert status.transfer_target is not None, "a withdrawal has a target"
             has_space = self._host.disk_space.has_space
             reason = "too few nodes that answer have room" if has_space else "the disk stays full"
             self._turn.warn(f"handing over: {reason}", to=self._name_of(status.transfer_target))
-        self._is_withdrawing = status.is_transferring_for_full_disk
+        self._is_transferring_for_full_disk = status.is_transferring_for_full_disk
 
     # --- callbacks from the Raft core --------------------------------------------
 
@@ -384,7 +388,7 @@ class LocalMember(LinkListener):
         """Log a new Raft role, term or leader, and update the components that depend on it."""
         log = self._log
         if role.leader not in {None, self.identity.node_id}:
-            self.is_retiring = False
+            self.is_transferring_for_shutdown = False
         if role.role is RoleName.LEADER:
             configuration = self.raft_driver.status.configuration
             log.log_clock.peer_clocks.set_configuration(configuration, self.identity.node_id)
@@ -450,11 +454,11 @@ class LocalMember(LinkListener):
     def on_link_up(self) -> None:
         self._address_changes.schedule_poll()
 
-    def on_peer_message(self, sender: NodeId, word: ServerMessage) -> None:
+    def on_peer_message(self, sender: NodeId, message: ServerMessage) -> None:
         """Dispatch a non-Raft message to the proposer, the forwarder or the frontend."""
-        if isinstance(word, ForwardedBatch):
-            self._proposer.on_forwarded_batch(sender, word)
-        elif isinstance(word, BatchRejected):
-            self._forwarder.on_batch_rejected(word)
+        if isinstance(message, ForwardedBatch):
+            self._proposer.on_forwarded_batch(sender, message)
+        elif isinstance(message, BatchRejected):
+            self._forwarder.on_batch_rejected(message)
         else:
-            self._listener.on_peer_message(sender, word)
+            self._listener.on_peer_message(sender, message)

@@ -73,7 +73,7 @@ class Requester(typing.Protocol):
         """Record that a request has received an error reply."""
         ...
 
-    def try_proxy(self, slot: PendingReply, replies: Sequence[Reply]) -> bool:
+    def try_proxy(self, pending: PendingReply, replies: Sequence[Reply]) -> bool:
         """Try to proxy requests that this shard has rejected to another shard.
 
         Return True if so; the proxy then resolves `pending`.
@@ -84,11 +84,11 @@ class Requester(typing.Protocol):
         """Track the keys that the requests have read, for client-side cache invalidation."""
         ...
 
-    def check_permissions(self, slot: PendingReply) -> ErrorReply | None:
+    def check_permissions(self, pending: PendingReply) -> ErrorReply | None:
         """Return an error if the client is no longer allowed to run the requests, else None."""
         ...
 
-    def check_read_permission(self, slot: PendingRead, request: Request) -> ErrorReply | None:
+    def check_read_permission(self, pending: PendingRead, request: Request) -> ErrorReply | None:
         """Return an error if the client is no longer allowed to run this one read, else None."""
         ...
 
@@ -248,13 +248,13 @@ class PendingReply:
             self.encoded_reply = encoded[0] if len(encoded) == 1 else b"".join(encoded)
             self.transform = None  # invariant 2
             if self.is_tracked:
-                self._track()
+                self._track_reads()
             self.connection.schedule_flush()
 
     def resolve_in_steps(self, replies: Sequence[Reply]) -> Steps[None]:
         """Resolve with large replies, encoding one chunk per step so that other clients can run."""
         if self.is_tracked:
-            self._track()
+            self._track_reads()
         # Invariant 2: the request may time out between two steps.
         transform, self.transform = (
             self.transform,
@@ -273,7 +273,7 @@ class PendingReply:
         """Resolve a single request with an array that is produced and encoded in parts."""
         self._store_chunks((yield from encode_parts(parts, self.protocol)))
 
-    def _track(self) -> None:
+    def _track_reads(self) -> None:
         """Register the keys that were read for client-side caching.
 
         This happens only once, because a script that runs later may belong to another client.
@@ -376,7 +376,7 @@ class PendingRead(PendingReply):
         """Mark the result as determined, so that the read is not run again while it is encoded."""
         self.is_result_fixed, self.is_ready = True, False
         if self.is_tracked:
-            self._track()
+            self._track_reads()
 
     def split_off(self, count: int, now: Micros) -> None:
         """Keep the first `count` requests, and move the others to `remainder` to run later.
@@ -401,7 +401,7 @@ class PendingBlocked(PendingReply):
         """Start the command's timeout, now that all earlier requests of the client are answered."""
         raise NotImplementedError
 
-    def unblock(self, verdict: Reply) -> None:
+    def unblock(self, reply: Reply) -> None:
         """End the wait with the given reply, unless the command may already have taken an element.
 
         In that case the command's own result becomes the reply.
@@ -435,7 +435,7 @@ class PendingAdminReply(PendingReply):
             self.connection.schedule_flush()
 
 
-class DeferredSlot(PendingAdminReply):
+class DeferredReply(PendingAdminReply):
     """A pending reply whose `start` callback runs once all earlier requests have their replies."""
 
     __slots__ = ("_start",)
@@ -451,7 +451,7 @@ class DeferredSlot(PendingAdminReply):
         super().__init__(connection, request, received_at, timeout_error)
         self._start: Callable[[], None] | None = start
 
-    def have_turn(self) -> None:
+    def on_head_of_queue(self) -> None:
         """Call the `start` callback, unless it has already been called."""
         start, self._start = self._start, None
         if start is not None:

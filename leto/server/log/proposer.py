@@ -47,7 +47,7 @@ _NEVER_MS: Final = 1 << 62
 _DISK_FULL_REFUSALS: Final = frozenset({Refusal.DISK_FULL, Refusal.DISKS_FULL})
 
 
-class EntryBuilder(NamedTuple):
+class EntryDraft(NamedTuple):
     """The batches that have been selected for the next log entry."""
 
     term: Term
@@ -236,7 +236,7 @@ class Proposer:
             return
         self._run_build_step()
 
-    def _collect_batches(self) -> EntryBuilder:
+    def _collect_batches(self) -> EntryDraft:
         """Dequeue as many batches as fit into one entry. Forwarded ones left over go first next."""
         term, bytes_max = self._raft_driver.status.current_term, self._limits.batch_bytes_max
         own_batch: Batch | None = None
@@ -249,10 +249,10 @@ class Proposer:
         if self._forwarded:
             self._take_forwarded(forwarded, bytes_max)
         self._forwarded_first = bool(self._forwarded)
-        return EntryBuilder(term, own_batch, forwarded)
+        return EntryDraft(term, own_batch, forwarded)
 
     def _run_scripts_and_propose(
-        self, draft: EntryBuilder, batches: list[Body], stamp_ms: int
+        self, draft: EntryDraft, batches: list[Body], stamp_ms: int
     ) -> Steps[None]:
         """Run the entry's scripts, replace them with the writes that they made, and propose it."""
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
@@ -263,7 +263,7 @@ class Proposer:
             rewritten.append(replace_requests(data, requests))
         yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, rewritten), stamp_ms)
 
-    def _assemble_and_propose(self, draft: EntryBuilder, entry: Rope, stamp_ms: int) -> Steps[None]:
+    def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
         """Join the entry's bytes in steps and propose it, or requeue it if that took too long."""
         data = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
         deadlines_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
@@ -283,7 +283,7 @@ class Proposer:
             return
         self._build_steps = None
 
-    def _submit_to_raft(self, draft: EntryBuilder, data: Part, stamp_ms: int) -> None:
+    def _submit_to_raft(self, draft: EntryDraft, data: Part, stamp_ms: int) -> None:
         """Pass an encoded entry to the Raft core, with the followers that await its commit."""
         self._proposed_bytes += len(data)
         self._raft_driver.propose(
@@ -299,7 +299,7 @@ class Proposer:
 
     def _on_proposal_outcome(
         self,
-        draft: EntryBuilder,
+        draft: EntryDraft,
         size_bytes: int,
         stamp_ms: int,
         proposed_at: Micros,
@@ -322,7 +322,7 @@ class Proposer:
             size_bytes += len(selected[-1][1].data)
         return size_bytes
 
-    def _on_proposal_refused(self, refusal: Refusal, draft: EntryBuilder) -> None:
+    def _on_proposal_refused(self, refusal: Refusal, draft: EntryDraft) -> None:
         """Requeue or reject the batches of an entry that the Raft core has refused."""
         # The next leader may accept the batch.
         is_transient = refusal in _TRANSIENT_REFUSALS and self._admission.forwards_writes
@@ -335,7 +335,7 @@ class Proposer:
         )
 
     def _requeue_or_reject(
-        self, draft: EntryBuilder, error: ErrorReply, code: RejectionCode, *, is_transient: bool
+        self, draft: EntryDraft, error: ErrorReply, code: RejectionCode, *, is_transient: bool
     ) -> None:
         """Dispose of the batches of an entry that did not enter the log.
 

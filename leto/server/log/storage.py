@@ -195,22 +195,22 @@ class Storage:
                 )
             self._emit_event(snapshot.writer.taken)
 
-    def read_chunk(self, order: ReadSnapshotChunk) -> None:
+    def read_chunk(self, action: ReadSnapshotChunk) -> None:
         """Read and verify a snapshot chunk for a follower, and pass it to the Raft core."""
-        self.snapshots_sent_count += order.offset == 0
+        self.snapshots_sent_count += action.offset == 0
 
         def on_read(data: tuple[bytes, ...]) -> None:
-            metadata = self.log.snapshots.mark_of(order.last_included)
+            metadata = self.log.snapshots.mark_of(action.last_included)
             assert metadata is not None, "nothing is compacted that a transfer still reads"
-            corruption = self._verifier.check(order, metadata, data[0])
+            corruption = self._verifier.check(action, metadata, data[0])
             if corruption is not None:
                 self._on_corruption(str(corruption))
                 return
             self._emit_event(
-                SnapshotChunkRead(transfer=order.transfer, offset=order.offset, data=data[0])
+                SnapshotChunkRead(transfer=action.transfer, offset=action.offset, data=data[0])
             )
 
-        self._disk_queue.submit((read_chunk(order),), on_read)
+        self._disk_queue.submit((read_chunk(action),), on_read)
 
     def read_entries(self, action: ReadEntries) -> None:
         """Read entries that are no longer in memory from disk, so the core can send them."""

@@ -96,8 +96,8 @@ class ReplicatedMachine(ProgramMachine):
         super().__init__(command_level=LEGACY_LEVEL)  # the first level that has such machines
         self.commands = CommandTable(machine)
         self.machine = machine
-        self._common = context_of(machine)
-        self._common.undo_log.commit()
+        self._context = context_of(machine)
+        self._context.undo_log.commit()
         self._sessions = SessionTable()
         self._idempotency_keys = NamedAnswers()
         self._requests_this_step = 0  # requests applied since the last yield
@@ -109,7 +109,7 @@ class ReplicatedMachine(ProgramMachine):
     @property
     def version(self) -> int:
         """The program version that the log records for all nodes; 0 before the first call."""
-        return self._common.version
+        return self._context.version
 
     def initial_request(self) -> Request:
         """Build the VERSION request with the fields' initial values, which precedes all calls."""
@@ -140,13 +140,13 @@ class ReplicatedMachine(ProgramMachine):
     def _apply(self, request: Request, stamp_ms: int) -> Reply:
         """Execute one request of the log by its command name, and return the reply."""
         self.advance_time(stamp_ms)
-        self._common.now_ms = self.stamp_ms
+        self._context.now_ms = self.stamp_ms
         command_name, *args = request
-        if self._common.level != self.command_level and command_name != DATABASE:
+        if self._context.level != self.command_level and command_name != DATABASE:
             # An earlier release started this log.
             convert_to_level(self.machine, self.command_level)
         match command_name:
-            case b"CALL" | b"NAMED" | b"SETTLE" if self._common.version == 0:
+            case b"CALL" | b"NAMED" | b"SETTLE" if self._context.version == 0:
                 return NOT_INITIALIZED
             case b"CALL":
                 session_id, sequence_number, lowest_in_flight = CALL_HEADER.unpack(args[0])
@@ -205,9 +205,9 @@ class ReplicatedMachine(ProgramMachine):
     def _raise_version(self, version: int, state_lines: list[bytes]) -> None:
         """Apply VERSION: raise the program version. The first one also sets the initial state."""
         self._check_version(version)
-        if self._common.version == 0 and state_lines:
+        if self._context.version == 0 and state_lines:
             self._read_state(state_lines)
-        self._common.version = max(self._common.version, version)
+        self._context.version = max(self._context.version, version)
 
     def _check_version(self, version: int) -> None:
         """Raise `ProgramTooOld` if `version` is newer than this node's program."""
@@ -229,8 +229,8 @@ class ReplicatedMachine(ProgramMachine):
 
     def snapshot(self, chunk_bytes: int) -> Iterator[bytes]:
         """Freeze the state now, and return an iterator that lazily encodes it in chunks."""
-        version = self._common.version
-        stores_text = self._common.level == LEGACY_LEVEL
+        version = self._context.version
+        stores_text = self._context.level == LEGACY_LEVEL
 
         def to_stored_format(result: bytes | None) -> str | bytes | None:
             return result.decode(*_TEXT_CODEC) if stores_text and result is not None else result
@@ -252,7 +252,7 @@ class ReplicatedMachine(ProgramMachine):
         [format_byte] = [
             format_byte
             for format_byte, level in SNAPSHOT_FORMATS.items()
-            if level == self._common.level
+            if level == self._context.level
         ]
         return _frames_to_chunks(format_byte, frames, chunk_bytes)
 
@@ -297,7 +297,7 @@ class ReplicatedMachine(ProgramMachine):
         match kind:
             case b"V":
                 self._check_version(int(content))
-                self._common.version = int(content)
+                self._context.version = int(content)
             case b"S":
                 data = self._unread_session_bytes + content
                 self._unread_session_bytes = data[self._sessions_reader.read(data, 0) :]
@@ -322,7 +322,7 @@ class ReplicatedMachine(ProgramMachine):
         self.result_checksum.reset()
         for observer in self.observers:
             observer.on_restored()
-        self.stamp_ms = self._common.now_ms = self._sessions.stamp_ms
+        self.stamp_ms = self._context.now_ms = self._sessions.stamp_ms
 
 
 def _yield_then_return(reply: Reply) -> Steps[Reply]:

@@ -42,7 +42,7 @@ from leto.server.sharding.gossip_report import GossipReport
 from leto.server.sharding.info import ShardInfo
 from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
-from leto.server.sharding.split import ReplyCallback, Split, admin_error
+from leto.server.sharding.split import ReplyCallback, ShardSplitter, admin_error
 from leto.server.sharding.split_point import find_split_point
 from leto.steps import Steps
 from leto.wire import ClusterId
@@ -71,7 +71,7 @@ class ShardManager:
         self.set_clients_paused: Callable[[bool], None] = lambda _is_paused: None
         self.on_slots_changed: Callable[[], None] = lambda: None
         self._member: LocalMember | None = None  # this and `_split` are set in `on_boot`
-        self._split: Split | None = None
+        self._split: ShardSplitter | None = None
         self._is_moving = False  # moving to a new shard, whose first command is not applied yet
         self._own_slots: range | None = None
         self.gossip.on_change = self._on_shard_map_change
@@ -94,7 +94,7 @@ class ShardManager:
             after.voters == before.splitting for before, after in pairwise(configurations)
         )
         self._member = member
-        self._split = Split(self._host, self._log, self._machine, member, self.gossip)
+        self._split = ShardSplitter(self._host, self._log, self._machine, member, self.gossip)
         self.gossip.on_boot(member.cluster_view)
         member.serve_shard_command, member.on_configuration_change = (
             self._execute_admin_command,
@@ -301,7 +301,7 @@ class ShardManager:
         """Serve RAFT WEIGH as a background job: find the slot that halves this shard's data."""
         on_reply((yield from find_split_point(self._machine, slots)))
 
-    def _meet(self, split: Split, address_text: str, on_reply: ReplyCallback) -> None:
+    def _meet(self, split: ShardSplitter, address_text: str, on_reply: ReplyCallback) -> None:
         """Serve RAFT MEET: add this shard, restored from a backup, to the cluster at an address.
 
         Fetch a gossip report from that address, and then merge the two shard maps.
@@ -323,7 +323,9 @@ class ShardManager:
 
         connection.send_requests([(b"RAFT", b"TELL", b"%x" % ANY_SHARD)], on_response)
 
-    def _join_shard_map(self, split: Split, report: GossipReport, on_reply: ReplyCallback) -> None:
+    def _join_shard_map(
+        self, split: ShardSplitter, report: GossipReport, on_reply: ReplyCallback
+    ) -> None:
         """Finish RAFT MEET: propose a shard map that merges the reported rows with ours.
 
         If another shard starts at the same slot, this one replaces it by getting a later creation

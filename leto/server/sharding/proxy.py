@@ -181,7 +181,9 @@ class _ProxySession:
         if remote is None:  # for example, this node has just moved and has no shard map yet
             self._retry_or_fail(encode_reply(SLOT_NOT_SERVED, request.protocol))
             return
-        if self._client is not None and self._proxy.loses_owner(self._client, request.commands):
+        if self._client is not None and self._proxy.would_lose_session_owner(
+            self._client, request.commands
+        ):
             redirect = moved_error(request.slot, remote.likely_leader.address)
             self._finish(encode_reply(redirect, request.protocol))
             return
@@ -199,7 +201,7 @@ class _ProxySession:
         )
         self._sent_at = self._host.turn.now
         self._schedule_next_check(request)
-        commands = self._commands_for(request, connection)
+        commands = self._prepare_commands(request, connection)
         connection.send_requests(commands, partial(self._on_response, remote, node))
 
     def _connection_to(self, remote: RemoteShard, request: _ProxyRequest) -> ShardConnection:
@@ -213,7 +215,7 @@ class _ProxySession:
             setup_requests.append((b"HELLO", b"3"))
         if request.db_index:
             setup_requests.append((b"SELECT", b"%d" % request.db_index))
-        if self._client is not None and self._proxy.names_user(self._client):
+        if self._client is not None and self._proxy.must_send_user(self._client):
             setup_requests.append((b"RAFT", b"AS", self._client.identity.name))
         shard_id, address = remote.shard.shard_id, remote.likely_leader.inner_address
         existing = self._connections.get(shard_id)
@@ -229,7 +231,9 @@ class _ProxySession:
         self._connections[shard_id] = setup_requests, connection
         return connection
 
-    def _commands_for(self, request: _ProxyRequest, connection: ShardConnection) -> list[Request]:
+    def _prepare_commands(
+        self, request: _ProxyRequest, connection: ShardConnection
+    ) -> list[Request]:
         """Return the commands to send, after an UNWATCH if there may be stale watches.
 
         For a WATCH, also record the connection on which the keys are watched.
@@ -445,16 +449,18 @@ class ShardProxy:
             and (client.guard is None or self.host.cluster_secret.is_set)
         )
 
-    def names_user(self, client: ClientConnection) -> bool:
+    def must_send_user(self, client: ClientConnection) -> bool:
         """Return whether proxy connections must name the client's user, for ACL and sessions."""
         is_non_default_user = client.identity.name != DEFAULT_USER
         return client.guard is not None or (is_non_default_user and self.host.cluster_secret.is_set)
 
-    def loses_owner(self, client: ClientConnection, commands: Sequence[Request]) -> bool:
+    def would_lose_session_owner(
+        self, client: ClientConnection, commands: Sequence[Request]
+    ) -> bool:
         """Return whether proxying would run this client's SESSION commands as the default user."""
         return (
             client.identity.name != DEFAULT_USER
-            and not self.names_user(client)
+            and not self.must_send_user(client)
             and self._machine.command_level >= SESSION_OWNERS_LEVEL
             and any(command[0].upper() == b"SESSION" for command in commands)
         )

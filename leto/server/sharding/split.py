@@ -84,7 +84,7 @@ def admin_error(reason: str) -> ErrorReply:
     return ErrorReply(f"ERR {reason}; nothing was changed")
 
 
-class Split:
+class ShardSplitter:
     """The driver of shard splits. On the leader, a timer performs one step at a time."""
 
     def __init__(

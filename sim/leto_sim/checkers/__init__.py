@@ -98,16 +98,16 @@ class Checkers:
         # Known to a node before it handles a forced recovery.
         self._leader_before: NodeId | None = None
         self.coverage = CoverageCounter()
-        self.ledger = CommittedLog()
-        self.configurations = ConfigurationChecker(self.ledger)
-        self.safety = StateMachineSafety(self.ledger)
+        self.committed_log = CommittedLog()
+        self.configurations = ConfigurationChecker(self.committed_log)
+        self.safety = StateMachineSafety(self.committed_log)
         self.determinism = DeterminismChecker()
         # If clocks drift more than leases tolerate, lease reads may be stale.
         stale_policies = (
             (ReadPolicy.STALE,) if trusts_clocks else (ReadPolicy.STALE, ReadPolicy.LEASE)
         )
         self.requests = RequestChecker(
-            self.safety, self.ledger, self.configurations, self._nodes, stale_policies
+            self.safety, self.committed_log, self.configurations, self._nodes, stale_policies
         )
         self.leases = LeaseChecker(
             self.configurations, self._durable_states, trusts_clocks=trusts_clocks
@@ -136,7 +136,7 @@ class Checkers:
 
     @property
     def commits(self) -> int:
-        return self.ledger.last.index
+        return self.committed_log.last.index
 
     def on_node_started(self, node: ObservedNode) -> None:
         """Register a new incarnation of a node, and check the state that it has recovered."""
@@ -157,7 +157,7 @@ class Checkers:
         """Return checkers for a new shard that shares this shard's log up to `index`."""
         new = Checkers()
         new.coverage, new.on_change = self.coverage, self.on_change
-        new.ledger.inherit(self.ledger, index)
+        new.committed_log.inherit(self.committed_log, index)
         new.configurations.inherit(self.configurations, index)
         new.safety.inherit(self.safety, index)
         return new
@@ -205,7 +205,7 @@ class Checkers:
         if truncates:
             self._previous[node.node_id].truncated_from = write.truncate_from
             if write.cluster_id is None:  # otherwise it drops entries of the shard that it leaves
-                self.ledger.check_truncation(node, write)
+                self.committed_log.check_truncation(node, write)
         if truncates or has_snapshot:
             self.coverage.on_write_issued(node, write)
         if write.entries and node.status.role in (_LEADER, _CANDIDATE):
@@ -227,7 +227,7 @@ class Checkers:
 
         After a forced recovery, the history continues from this node's log.
         """
-        last_kept_index = self.ledger.last_matching_index(node.memory_log)
+        last_kept_index = self.committed_log.last_matching_index(node.memory_log)
         recovery = ForcedRecovery(
             at_us=self.now(),
             entry=entry,
@@ -243,7 +243,7 @@ class Checkers:
             self.on_forced(configuration)
         self.coverage.record(CoveragePoint.QUORUM_GIVEN_UP)
         for checker in (
-            self.ledger,
+            self.committed_log,
             self.configurations,
             self._elections,
             self.safety,
@@ -361,7 +361,7 @@ class Checkers:
         """Record newly committed entries, and check that it was safe to commit them."""
         if node.status.role is _LEADER is before.summary[0]:
             check_commits_own_term(node)
-        newly_committed = self.ledger.on_commit_advanced(node)
+        newly_committed = self.committed_log.on_commit_advanced(node)
         if newly_committed:
             current = node.status.configuration
             # A joint configuration ends when both of its quorums have committed it. The

@@ -53,7 +53,7 @@ class ConfigurationChecker:
     """A checker that tracks the configuration entries of each node's log, and validates them."""
 
     def __init__(self, ledger: "CommittedLog") -> None:
-        self._ledger = ledger
+        self._committed_log = ledger
         self.latest: Configuration | None = None  # the newest one in any log
         self.issued: dict[EntryId, Configuration] = {}  # all that any node has ever appended
         self._latest_id: EntryId = BEFORE_LOG
@@ -92,7 +92,7 @@ class ConfigurationChecker:
         return [self.issued[entry] for entry in (last, *pending)]
 
     def _committed_ids(self) -> Iterator[EntryId]:
-        return (entry for entry in self.issued if self._ledger.id_at(entry.index) == entry)
+        return (entry for entry in self.issued if self._committed_log.id_at(entry.index) == entry)
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
         """Forget the configurations of the terms that a forced recovery discards."""
@@ -212,7 +212,7 @@ class ConfigurationChecker:
         The previous configuration, at index `after`, must be committed, and so must an entry of the
         leader's own term (§4.1; raft-dev 2015-07).
         """
-        committed = self._ledger.id_at(node.status.commit_index)
+        committed = self._committed_log.id_at(node.status.commit_index)
         is_own_term = change.term == node.status.current_term  # else appended by an earlier leader
         is_early = committed is not None and committed.term < change.term
         if is_own_term and (is_early or after > node.status.commit_index):

@@ -47,7 +47,7 @@ class StateMachineSafety:
     """A checker of the entries that nodes apply, and of the contents that result."""
 
     def __init__(self, ledger: "CommittedLog") -> None:
-        self._ledger = ledger
+        self._committed_log = ledger
         self._applied: dict[Index, Entry] = {}  # as applied by the first node to do so
         self._applied_until: dict[EntryId, dict[Index, Entry]] = {}  # before each recovery
         self._last_applied: dict[NodeId, Index] = {}
@@ -107,7 +107,7 @@ class StateMachineSafety:
             last_applied = index
             first = self._applied.get(index)
             if first is None:
-                if self._ledger.id_at(index) != entry.id:
+                if self._committed_log.id_at(index) != entry.id:
                     raise node_violation(
                         STATE_MACHINE_SAFETY, node, f"applies uncommitted {entry.id}"
                     )

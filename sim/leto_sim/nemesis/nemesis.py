@@ -26,8 +26,8 @@ Arguments = TypeVarTuple("Arguments")
 _IMMEDIATE_US: Final = 1
 _RETRY_INTERVAL_US: Final = 20 * MS
 _JOIN_POLL_INTERVAL_US: Final = 5 * MS  # shorter than a promotion, which takes two heartbeats
-_SHARE_OF_STARVED_LEADERS: Final = 0.3  # probability; see `Nemesis.heal_quorum`
-_SHARE_OF_FULL_LEADERS: Final = 0.5  # probability that an unhealed leader gets a full disk
+_STARVED_LEADER_PROBABILITY: Final = 0.3  # probability; see `Nemesis.heal_quorum`
+_FULL_LEADER_PROBABILITY: Final = 0.5  # probability that an unhealed leader gets a full disk
 
 
 class Cluster(World, Protocol):
@@ -276,7 +276,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             self.resolve_victim(f.LEADER),
             [name for name in self._names if name not in core],
         )
-        if leader in others and not self.is_changing and rng.random() < _SHARE_OF_STARVED_LEADERS:
+        if leader in others and not self.is_changing and rng.random() < _STARVED_LEADER_PROBABILITY:
             # The leader reaches only followers with full disks and one healed node. It cannot
             # commit, so it must hand over its leadership.
             for name in others:
@@ -298,7 +298,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         if (
             name == self.resolve_victim(f.LEADER)
             and "full" in failure_modes
-            and rng.random() < _SHARE_OF_FULL_LEADERS
+            and rng.random() < _FULL_LEADER_PROBABILITY
         ):
             failure_mode = "full"  # the leader must then hand over its leadership
         self.cluster.log_event(f"{name} stays {failure_mode}")

@@ -268,7 +268,7 @@ class Operator(ABC, Generic[MachineT]):
         self._rounds_left -= 1
         if not _lack_quorum(survivors) or not any(map(_is_in_configuration, survivors)):
             return
-        committed = self._world.checker_set.ledger.last
+        committed = self._world.checker_set.committed_log.last
         committed_survives = any(machine.durable_state.contains(committed) for machine in survivors)
         if self._best_first and self._rounds_left > 0 and committed_survives:
             return

@@ -335,9 +335,9 @@ class MachineRunner:
             partial(self._store_snapshot, action.last_included, content), self._snapshot_us
         )
 
-    def read_chunk(self, order: act.ReadSnapshotChunk) -> None:
-        is_slow = order.transfer % 2 and not order.offset  # simulates a page cache miss
-        self._schedule(partial(self._read_chunk, order), self._snapshot_us if is_slow else 0)
+    def read_chunk(self, action: act.ReadSnapshotChunk) -> None:
+        is_slow = action.transfer % 2 and not action.offset  # simulates a page cache miss
+        self._schedule(partial(self._read_chunk, action), self._snapshot_us if is_slow else 0)
 
     def read_entries(self, action: act.ReadEntries) -> None:
         self._schedule(partial(self._read_entries, action))

@@ -123,7 +123,7 @@ class NodeLevelRun(WorkloadRun):
     def __init__(
         self, scenario: Scenario, parts: SystemUnderTest = REGISTERS, *, traced: bool = False
     ) -> None:
-        self._quorum_only_share = float(scenario.heals_core_only)
+        self._quorum_only_probability = float(scenario.heals_core_only)
         self._progress_timeout_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
         self._progress_timeout_us += _CLIENT_TIMEOUTS_TO_RECOVER * scenario.habits.patience_us
         self._progress_timeout_us += _SNAPSHOT_TIME_FACTOR * scenario.snapshot_us
@@ -171,7 +171,7 @@ class NodeLevelRun(WorkloadRun):
 
     def _await_progress(self) -> None:
         """Run until an entry beyond the leader's current log is committed."""
-        ledger, leader = self.cluster.checker_set.ledger, self.cluster.leader
+        ledger, leader = self.cluster.checker_set.committed_log, self.cluster.leader
         proposed = ledger.last.index if leader is None else leader.status.last_log.index
         self.run_until(lambda: ledger.last.index > proposed, "nothing is committed")
 

@@ -211,7 +211,9 @@ _SIMULATED: Final[Sequence[tuple[Any, Callable[..., Any]]]] = (
     # Python before 3.12 has no audit event for this.
     (start_new_thread, unsupported_function(_UNSUPPORTED_AUDIT_EVENTS["_thread.start_new_thread"])),
 )
-_ON_UNIX: Final[Mapping[ModuleType, Mapping[str, Callable[..., Any]]]] = {  # missing on Windows
+_UNIX_ONLY_FAKES: Final[
+    Mapping[ModuleType, Mapping[str, Callable[..., Any]]]
+] = {  # missing on Windows
     time: {
         "clock_gettime": _fake_clock_gettime,
         "clock_gettime_ns": lambda program, clock: (
@@ -230,7 +232,7 @@ _FAKES: Final = [
         *_SIMULATED,
         *(
             (getattr(module, name), simulated)
-            for module, functions in _ON_UNIX.items()
+            for module, functions in _UNIX_ONLY_FAKES.items()
             for name, simulated in functions.items()
             if hasattr(module, name)
         ),

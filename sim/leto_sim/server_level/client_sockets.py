@@ -34,7 +34,7 @@ _SUBSCRIBE_COMMANDS: Final = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIB
 _CLOSING_COMMANDS: Final = frozenset({b"QUIT", b"SYNC"})  # what follows SYNC is not a reply
 _TRANSACTION_END_COMMANDS: Final = frozenset({b"EXEC", b"DISCARD", b"RESET"})
 _FULL_ERROR: Final = pattern("(^|: )(MISCONF|OOM command) ")
-_RECOVERY_WAITS_US: Final = 10 * SECOND
+_RECOVERY_TIMEOUT_US: Final = 10 * SECOND
 _CHECK_INTERVAL_US: Final = SECOND // 4
 
 
@@ -49,14 +49,14 @@ class _Client:
     last_command: str = "none"  # for reports
     may_be_closed: bool = False  # after SENTINEL by a leader change; after AUTH by a new password
     has_subscribed: bool = False  # the server may close it if it could have missed a message
-    has_left: bool = False  # it sent QUIT or a protocol error; later input is ignored
+    has_quit: bool = False  # it sent QUIT or a protocol error; later input is ignored
     queued: list[tuple[Request, Reply]] | None = None  # since MULTI; None outside a transaction
     requests: RequestParser = attrs.field(factory=RequestParser)
     replies: ReplyParser = attrs.field(factory=ReplyParser)
 
     def on_request_data(self, data: bytes, now: Micros) -> None:
         """Parse data from the client, and add its requests to `pending`."""
-        if self.has_left:
+        if self.has_quit:
             return
         if not self.pending:
             self.silent_since = now
@@ -67,11 +67,11 @@ class _Client:
             self.may_be_closed |= request[0] in {b"SENTINEL", b"AUTH"}
             self.has_subscribed |= request[0].upper() in _SUBSCRIBE_COMMANDS
             if request[0] in _CLOSING_COMMANDS:
-                self.has_left = True
+                self.has_quit = True
                 return
         if self.requests.error is not None:
             self.pending.append(())  # a protocol error gets a reply too
-            self.has_left = True
+            self.has_quit = True
 
 
 def _kind_of(request: Request) -> Kind | None:
@@ -87,7 +87,7 @@ def _kind_of(request: Request) -> Kind | None:
 def blocking_timeout_us(request: Request) -> float:
     """Return how long a request may block: 0 if it never does, infinity without a timeout."""
     if request[:2] == (b"RAFT", b"RECOVER"):
-        return _RECOVERY_WAITS_US
+        return _RECOVERY_TIMEOUT_US
     command = command_for(request) if request else None
     if not isinstance(command, Command) or not command.is_blocking:
         return 0
@@ -186,7 +186,7 @@ class ClientConnectionChecker:
         client = self._clients.pop(connection, None)
         if client is None or self._may_close_any or client.may_be_closed:
             return
-        if client.pending or not (client.has_left or client.has_subscribed):
+        if client.pending or not (client.has_quit or client.has_subscribed):
             message = f"closes client connection {connection}, whose last command was {client.last_command}"
             raise node_violation(NEVER_CLOSED_WITHOUT_REPLY, self._node, message)
 

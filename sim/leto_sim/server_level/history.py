@@ -60,8 +60,8 @@ class History:
         self.operations += self._open.values()
         self._open.clear()
 
-    def on_forced_recovery(self, agreed: Index) -> None:
-        self._recovery_points.append(self.reply_checker.on_forced_recovery(agreed))
+    def on_forced_recovery(self, last_kept_index: Index) -> None:
+        self._recovery_points.append(self.reply_checker.on_forced_recovery(last_kept_index))
 
     def histories_to_check(self) -> Iterator[Sequence[KeyOperation]]:
         """Yield the history up to each forced recovery, and finally the history that survived.

@@ -141,7 +141,9 @@ class KeyValueRun(ServerLevelRun):
         self._set_clients_paused(paused=True)
         self._run_for(FINAL_AFTER_US)
         self._await_progress()
-        self.cluster.reply_checker.final_after_index = self.cluster.checker_set.ledger.last.index
+        self.cluster.reply_checker.final_after_index = (
+            self.cluster.checker_set.committed_log.last.index
+        )
 
     def _end_finality_check(self) -> None:
         """Give reconnecting nodes time to reveal a late write, then allow writes again."""

@@ -159,7 +159,7 @@ class ServerOperator(Operator[ServerMachine]):
         self._cluster.change_peer_port(machine)
         self._pending_moves += 1
         args = (b"JOIN", machine.peer_address.encode(), machine.name.encode())
-        self.send_command(self._cluster.addresses, args, has_moved, on_reply)
+        self.send_command(self._cluster.addresses, args, confirms_move, on_reply)
         return True
 
     # --- Removing and replacing nodes ---
@@ -232,7 +232,7 @@ class ServerOperator(Operator[ServerMachine]):
             if not other.awaits_old_member_removal
         ]
         removal.disconnect = self.send_command(
-            addresses, (b"LEAVE", machine.name.encode()), has_left, on_reply
+            addresses, (b"LEAVE", machine.name.encode()), confirms_leave, on_reply
         )
 
     def _wipe_and_restart(self, machine: ServerMachine) -> None:
@@ -386,7 +386,9 @@ class ServerOperator(Operator[ServerMachine]):
             self._cluster.cut_power(machine)
             # It is still a member if the cluster recovered by promoting others, without force.
             replace = partial(self._replace_if_destroyed, machine, address)
-            self.send_command(live_addresses, (b"LEAVE", machine.name.encode()), has_left, replace)
+            self.send_command(
+                live_addresses, (b"LEAVE", machine.name.encode()), confirms_leave, replace
+            )
 
     def _replace_if_destroyed(self, machine: ServerMachine, address: str, _: Reply) -> None:
         if machine.is_gone:
@@ -402,12 +404,12 @@ def parse_survivor_info(name: str, reply: Reply) -> Survivor:
     return Survivor(name, last, int(fields.get("commit_index", 0)), names)
 
 
-def has_left(reply: Reply) -> bool:
+def confirms_leave(reply: Reply) -> bool:
     """Return whether a reply to LEAVE shows that the node is no longer a member."""
     return not isinstance(reply, ErrorReply) or "no such member" in reply.message
 
 
-def has_moved(reply: Reply) -> bool:
+def confirms_move(reply: Reply) -> bool:
     """Return whether a reply to JOIN is final: OK, or the node was wiped and must leave first."""
     return reply == OK or (isinstance(reply, ErrorReply) and "first" in reply.message)
 

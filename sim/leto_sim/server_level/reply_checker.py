@@ -165,15 +165,15 @@ class ReplyChecker:
         self.log_positions[token] = len(self.log_positions)
         self._awaiting_apply.pop(token, None)
 
-    def on_forced_recovery(self, agreed: Index) -> RecoveryPoint:
+    def on_forced_recovery(self, last_kept_index: Index) -> RecoveryPoint:
         """Discard the writes after log index `agreed`, and return a record of the recovery."""
         position = self.history_position()
-        discarded = [token for token, index in self._applied.items() if index > agreed]
+        discarded = [token for token, index in self._applied.items() if index > last_kept_index]
         first_discarded_position = next(
             (
                 applied_position
                 for index, applied_position in self._applied_positions
-                if index > agreed
+                if index > last_kept_index
             ),
             position,
         )
@@ -181,8 +181,10 @@ class ReplyChecker:
         for token in discarded:
             del self._applied[token], self.log_positions[token]
             self._discarded[token] = None
-        self._applied_positions = [pair for pair in self._applied_positions if pair[0] <= agreed]
-        self._checked_index = min(self._checked_index, agreed)
+        self._applied_positions = [
+            pair for pair in self._applied_positions if pair[0] <= last_kept_index
+        ]
+        self._checked_index = min(self._checked_index, last_kept_index)
         self.has_forced_recovery = True
         return RecoveryPoint(
             position=position,

@@ -58,7 +58,7 @@ class ServerLevelRun(Run):
 
     level = "server"
     _can_join_under_load = False  # with some settings, a new node never catches up under load
-    _quorum_only_share = 0.2  # low, because that phase takes as long as all the others
+    _quorum_only_probability = 0.2  # low, because that phase takes as long as all the others
     _cluster_kind: Callable[..., ServerCluster] = ServerCluster
     _nemesis_kind: Callable[..., ServerNemesis] = ServerNemesis
 

@@ -1,6 +1,6 @@
 import pytest
 
-from leto.kv.acl import drop_unsupported_rules, level_of_rules
+from leto.kv.acl import command_level_of_rules, drop_unsupported_rules
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,7 @@ from leto.kv.acl import drop_unsupported_rules, level_of_rules
 )
 def test_rules_wait_until_every_node_knows_their_commands(rules, level):
     """An older node would refuse all rules of such a change, and have another user from then on."""
-    assert level == level_of_rules(rules.encode().split())
+    assert level == command_level_of_rules(rules.encode().split())
 
 
 def test_rules_about_what_no_node_can_run_are_left_out():

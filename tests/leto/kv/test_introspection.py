@@ -3,7 +3,7 @@ import pytest
 import leto.server  # noqa: F401 - it declares the commands of connections and nodes
 from leto.kv import errors
 from leto.kv.commands.introspection import command_reply
-from leto.kv.commands.table import commands_by_name
+from leto.kv.commands.table import commands_sorted_by_name
 from leto.resp import ErrorReply, SetReply, Simple
 
 GET = (
@@ -21,7 +21,7 @@ def names_of(reply):
 def test_command_describes_the_whole_table(request_):
     reply = command_reply(request_)
 
-    assert [command.name.encode() for command in commands_by_name()] == names_of(reply)
+    assert [command.name.encode() for command in commands_sorted_by_name()] == names_of(reply)
 
 
 def test_command_info_describes_those_named_and_marks_the_unknown():
@@ -43,7 +43,7 @@ def test_command_docs_documents_those_named_and_leaves_the_unknown_out():
 
 
 def test_command_counts_and_lists_the_whole_table():
-    names = tuple(command.name.encode() for command in commands_by_name())
+    names = tuple(command.name.encode() for command in commands_sorted_by_name())
 
     assert len(names) == command_reply((b"COMMAND", b"count"))
     listed = command_reply((b"COMMAND", b"LIST"))

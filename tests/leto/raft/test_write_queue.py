@@ -44,9 +44,9 @@ def test_a_held_message_leaves_with_its_write_in_the_order_of_holding():
     for term in (1, 2, 3):
         lane.record_hard_state(HardState(term, None))
         lane.issue(last_index=0, now=0)
-    lane.delay_message(message(1), after=2)
-    lane.delay_message(message(2), after=1)
-    lane.delay_message(message(3), after=3)
+    lane.delay_message(message(1), after_seq=2)
+    lane.delay_message(message(2), after_seq=1)
+    lane.delay_message(message(3), after_seq=3)
 
     assert [] == lane.complete(1)
     assert [message(1), message(2)] == lane.complete(2)
@@ -73,7 +73,7 @@ def test_what_is_held_is_bounded():
     lane.issue(last_index=0, now=0)
 
     for term in range(DELAYED_MESSAGES_MAX + 1):
-        lane.delay_message(message(term), after=1)
+        lane.delay_message(message(term), after_seq=1)
 
     assert [message(term) for term in range(DELAYED_MESSAGES_MAX)] == lane.complete(1)
 

@@ -88,7 +88,7 @@ def test_only_what_was_asked_for_is_applied_and_once(promises, data):
 
 def test_what_is_given_up_with_a_quorum_is_owed_to_no_client(promises):
     promises.on_applied([entry(1, b"<a.1>")])
-    cut = promises.on_forced_recovery(agreed=0)
+    cut = promises.on_forced_recovery(last_kept_index=0)
     promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
 
     promises.check_acknowledged_applied()
@@ -144,7 +144,7 @@ def test_a_forced_configuration_begins_another_history(promises):
     promises.on_applied([entry(1, b"<a.1>"), entry(2, b"<a.2>")])
     seen = history.begin_operation(b"k", KeyCommand(Verb.GET))
     history.end_operation(seen, RequestOutcome.ACKNOWLEDGED, b"<a.2>")
-    history.on_forced_recovery(agreed=1)
+    history.on_forced_recovery(last_kept_index=1)
     history.end_operation(void, RequestOutcome.UNKNOWN)
     never = history.begin_operation(b"k", KeyCommand(Verb.SET, b"<a.3>"))
     history.end_operation(never, RequestOutcome.UNKNOWN)

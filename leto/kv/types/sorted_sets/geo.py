@@ -128,7 +128,7 @@ class _GeoMatch:
 class _Search:
     """A geospatial search in one sorted set: its parsed options, and the steps that execute it."""
 
-    value: SortedSet
+    sorted_set: SortedSet
     command_level: int
     center: Position = (0.0, 0.0)
     center_option: bytes = b""  # FROMMEMBER, FROMLONLAT or BYPOLYGON
@@ -180,9 +180,9 @@ class _Search:
         self.center_option = name
         if name == b"FROMLONLAT":
             self.center = _read_position(*values)
-        elif self.value:  # a missing key gives an empty result, not an unknown-member error
+        elif self.sorted_set:  # a missing key gives an empty result, not an unknown-member error
             self.center = decode_position(
-                required(self.value.score(values[0]), errors.NO_SUCH_GEO_MEMBER)
+                required(self.sorted_set.score(values[0]), errors.NO_SUCH_GEO_MEMBER)
             )
 
     def _read_shape(self, name: bytes, values: Request) -> None:
@@ -236,7 +236,7 @@ class _Search:
 
         Redis's own cells are used where possible, so that unsorted results come in the same order.
         """
-        order, area = self.value.order, (self.center, self.east_m, self.north_m)
+        order, area = self.sorted_set.order, (self.center, self.east_m, self.north_m)
         reach_m = math.hypot(self.east_m, self.north_m) if self.shape == b"BYBOX" else self.east_m
         uses_redis_order = self.command_level >= _REDIS_ORDER_LEVEL and self.polygon is None
         redis_cells = redis_search_cells(*area, reach_m) if uses_redis_order else None

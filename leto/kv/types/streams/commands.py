@@ -19,8 +19,8 @@ from leto.kv.types.streams.producers import COUNT_MAX, DURATION_S_MAX, auto_idem
 from leto.kv.types.streams.records import (
     AFTER_LAST_ID,
     FIRST_ID,
+    ID_PART_MAX,
     LAST_ID,
-    NUMBER_MAX,
     StreamId,
     format_id,
     make_id,
@@ -47,12 +47,12 @@ _PRODUCER_OPTION_ARG_COUNTS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
     "Append an entry to a stream",
 )
 def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    options = _Options(keyspace.command_level, least_id=make_id(stamp_ms, 0))
+    options = _Options(keyspace.command_level, lowest_new_id=make_id(stamp_ms, 0))
     options.read(arguments, is_adding=True)
     key, fields_and_values = arguments[1], arguments[options.next_arg_index + 1 :]
     if not fields_and_values or len(fields_and_values) % 2:
         return errors.wrong_arity("xadd")
-    if options.greatest_id == FIRST_ID:
+    if options.highest_new_id == FIRST_ID:
         return errors.STREAM_ID_ZERO
     if options.producer and not options.idempotent_id and not HAS_XXHASH:
         return XXHASH_MISSING
@@ -66,8 +66,8 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
             return format_id(duplicate_id)
     if stream.last_id == LAST_ID:
         return errors.STREAM_EXHAUSTED
-    new_id = max(options.least_id, next_id(stream.last_id))
-    if new_id > options.greatest_id:
+    new_id = max(options.lowest_new_id, next_id(stream.last_id))
+    if new_id > options.highest_new_id:
         return errors.STREAM_ID_TOO_SMALL
     stream.append(new_id, fields_and_values)
     stream.expire_idempotent_ids(stamp_ms)
@@ -100,8 +100,8 @@ class _Options:
 
     command_level: int
     # The lowest id allowed for the new entry; for `*`, the current time.
-    least_id: StreamId = FIRST_ID
-    greatest_id: StreamId = LAST_ID
+    lowest_new_id: StreamId = FIRST_ID
+    highest_new_id: StreamId = LAST_ID
     creates_stream: bool = True
     length_max: int | None = None  # MAXLEN
     min_id: StreamId | None = None  # MINID
@@ -188,9 +188,9 @@ class _Options:
         self.has_id = True
         lowest = highest = text
         if text.endswith(b"-*"):  # only the milliseconds are given
-            lowest, highest = text[:-1] + b"0", text[:-1] + b"%d" % NUMBER_MAX
-        self.least_id = read_id(lowest)
-        self.greatest_id = read_id(highest)
+            lowest, highest = text[:-1] + b"0", text[:-1] + b"%d" % ID_PART_MAX
+        self.lowest_new_id = read_id(lowest)
+        self.highest_new_id = read_id(highest)
 
     def _validate(self, *, is_adding: bool) -> None:
         """Raise `CommandError` if the parsed options conflict, or if XTRIM has no threshold."""
@@ -379,7 +379,7 @@ def read_bounds(first: bytes, last: bytes) -> tuple[StreamId, StreamId]:
     """
     first_id = read_start(first)
     is_exclusive = last[:1] == b"(" and len(last) > 1
-    last_id = required(_read_bound(last, NUMBER_MAX), errors.INVALID_STREAM_ID)
+    last_id = required(_read_bound(last, ID_PART_MAX), errors.INVALID_STREAM_ID)
     if is_exclusive:
         if last_id == FIRST_ID:
             raise CommandError(errors.INVALID_END_ID)

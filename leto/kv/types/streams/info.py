@@ -115,7 +115,7 @@ def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
     fields |= {
         b"idmp-duration": producers.duration_s,
         b"idmp-maxsize": producers.count_max,
-        b"pids-tracked": len(producers.entries),
+        b"pids-tracked": len(producers.ids_by_producer),
         b"iids-tracked": producers.idempotent_id_count,
         b"iids-added": producers.added_count,
         b"iids-duplicates": producers.duplicate_count,

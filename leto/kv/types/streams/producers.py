@@ -35,28 +35,28 @@ class Producers:
     duplicate_count: int = 0  # retries that were detected
     # Maps producer, then idempotent id, to stream id. Producers are ordered by their latest entry,
     # and ids by insertion, both oldest first.
-    entries: dict[bytes, dict[bytes, StreamId]] = attrs.field(factory=dict)
+    ids_by_producer: dict[bytes, dict[bytes, StreamId]] = attrs.field(factory=dict)
     size_bytes: int = 0
 
-    def find(self, producer: bytes, name: bytes, stamp_ms: int) -> StreamId | None:
+    def find(self, producer: bytes, idempotent_id: bytes, stamp_ms: int) -> StreamId | None:
         """Return the stream id for a producer's idempotent id; None if absent or expired."""
-        stream_id = self.entries.get(producer, {}).get(name)
+        stream_id = self.ids_by_producer.get(producer, {}).get(idempotent_id)
         return None if stream_id is None or self._is_expired(stream_id, stamp_ms) else stream_id
 
     def _is_expired(self, stream_id: StreamId, stamp_ms: int) -> bool:
         """Return whether the time in `stream_id` is more than `duration_s` before `stamp_ms`."""
         return id_time_ms(stream_id) + self.duration_s * 1000 < stamp_ms
 
-    def add(self, producer: bytes, name: bytes, stream_id: StreamId) -> None:
+    def add(self, producer: bytes, idempotent_id: bytes, stream_id: StreamId) -> None:
         """Record an entry's idempotent id; evict the producer's oldest beyond `count_max`."""
-        producer_ids = self.entries.pop(producer, None)
+        producer_ids = self.ids_by_producer.pop(producer, None)
         if producer_ids is None:
             producer_ids = {}
             self.size_bytes += _size_bytes(producer)
-        if producer_ids.pop(name, None) is None:
-            self.size_bytes += _size_bytes(name)
-        self.entries[producer] = producer_ids
-        producer_ids[name] = stream_id
+        if producer_ids.pop(idempotent_id, None) is None:
+            self.size_bytes += _size_bytes(idempotent_id)
+        self.ids_by_producer[producer] = producer_ids
+        producer_ids[idempotent_id] = stream_id
         self.added_count += 1
         if len(producer_ids) > self.count_max:
             oldest = next(iter(producer_ids))
@@ -65,11 +65,11 @@ class Producers:
 
     def remove_expired(self, stamp_ms: int) -> None:
         """Remove the producers whose newest id has expired."""
-        while self.entries:
-            producer, producer_ids = next(iter(self.entries.items()))
+        while self.ids_by_producer:
+            producer, producer_ids = next(iter(self.ids_by_producer.items()))
             if not self._is_expired(next(reversed(producer_ids.values())), stamp_ms):
                 break
-            del self.entries[producer]
+            del self.ids_by_producer[producer]
             self.size_bytes -= _size_bytes(producer) + sum(map(_size_bytes, producer_ids))
 
     def configure(self, duration_s: int | None, count_max: int | None) -> None:
@@ -77,18 +77,20 @@ class Producers:
         settings = (duration_s or self.duration_s, count_max or self.count_max)
         if settings != (self.duration_s, self.count_max):
             self.duration_s, self.count_max = settings
-            self.entries.clear()
+            self.ids_by_producer.clear()
             self.size_bytes = 0
 
     @property
     def idempotent_id_count(self) -> int:
         """The number of remembered ids, over all producers."""
-        return sum(map(len, self.entries.values()))
+        return sum(map(len, self.ids_by_producer.values()))
 
     def copy(self) -> "Producers":
         """Return an independent copy."""
-        entries = {producer: producer_ids.copy() for producer, producer_ids in self.entries.items()}
-        return attrs.evolve(self, entries=entries)
+        entries = {
+            producer: producer_ids.copy() for producer, producer_ids in self.ids_by_producer.items()
+        }
+        return attrs.evolve(self, ids_by_producer=entries)
 
     # Snapshot format.
 
@@ -100,7 +102,7 @@ class Producers:
         yield b"p" + _SETTINGS.pack(
             self.duration_s, self.count_max, self.added_count, self.duplicate_count
         )
-        for producer, producer_ids in self.entries.items():
+        for producer, producer_ids in self.ids_by_producer.items():
             length = len(producer).to_bytes(_LENGTH_BYTES, "big")
             for idempotent_id, stream_id in producer_ids.items():
                 yield b"i" + stream_id + length + producer + idempotent_id

@@ -18,7 +18,7 @@ from leto.kv.errors import INVALID_STREAM_ID, required
 StreamId: TypeAlias = bytes
 
 ID_BYTES: Final = 16
-NUMBER_MAX: Final = 2**64 - 1  # for both the milliseconds and the sequence number
+ID_PART_MAX: Final = 2**64 - 1  # for both the milliseconds and the sequence number
 FIRST_ID: Final[StreamId] = bytes(ID_BYTES)  # 0-0, which no entry can have
 LAST_ID: Final[StreamId] = b"\xff" * ID_BYTES
 AFTER_LAST_ID: Final = LAST_ID + b"\xff"  # greater than every record
@@ -52,7 +52,7 @@ def parse_id(text: bytes, default_sequence: int = 0) -> StreamId | None:
     if not all(map(_NUMBER.fullmatch, parts)):
         return None
     values = [int(time_ms), int(sequence) if dash else default_sequence]
-    return None if max(values) > NUMBER_MAX else _ID.pack(*values)
+    return None if max(values) > ID_PART_MAX else _ID.pack(*values)
 
 
 def read_id(text: bytes) -> StreamId:

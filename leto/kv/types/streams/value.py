@@ -209,20 +209,22 @@ class Stream(Collection):
 
     # Idempotent producers.
 
-    def find_duplicate(self, producer: bytes, name: bytes, stamp_ms: int) -> StreamId | None:
+    def find_duplicate(
+        self, producer: bytes, idempotent_id: bytes, stamp_ms: int
+    ) -> StreamId | None:
         """Return the stream id recorded for a producer's idempotent id, and count the duplicate.
 
         Return None if the id is not remembered.
         """
         if self.producers is None:
             return None
-        stream_id = self.producers.find(producer, name, stamp_ms)
+        stream_id = self.producers.find(producer, idempotent_id, stamp_ms)
         self.producers.duplicate_count += stream_id is not None
         return stream_id
 
-    def add_idempotent_id(self, producer: bytes, name: bytes, stream_id: StreamId) -> None:
+    def add_idempotent_id(self, producer: bytes, idempotent_id: bytes, stream_id: StreamId) -> None:
         """Record the producer's idempotent id for a new entry."""
-        self._change_producers(lambda producers: producers.add(producer, name, stream_id))
+        self._change_producers(lambda producers: producers.add(producer, idempotent_id, stream_id))
 
     def expire_idempotent_ids(self, stamp_ms: int) -> None:
         """Remove the producers whose idempotent ids have all expired at `stamp_ms`."""

@@ -249,7 +249,7 @@ class Joiner:
             # This node may itself have been that leader.
             self._try_next_target("the leader that it names has no data")
         elif result.is_blank and (len(self._targets) > 1 or is_self):
-            self._handle_blank_node(result, is_here=is_self)
+            self._handle_blank_node(result, is_self=is_self)
         elif result.cluster_id == NO_CLUSTER:
             self._try_next_target("it belongs to no cluster yet")
         elif result.cluster_id == self._identity.cluster_id:
@@ -260,7 +260,7 @@ class Joiner:
                 result.cluster_id, lambda: None if probe.is_closed else self._send_join()
             )
 
-    def _handle_blank_node(self, result: ProbeResult, *, is_here: bool) -> None:
+    def _handle_blank_node(self, result: ProbeResult, *, is_self: bool) -> None:
         """Record a blank target for the bootstrap decision, and move to the next target.
 
         `is_here` means that the target is this node itself.
@@ -269,7 +269,7 @@ class Joiner:
             self._try_next_target("it is still starting")
             return
         self.bootstrap.record_blank(self._current_target, result)
-        self._try_next_target("" if is_here else "it belongs to no cluster yet")
+        self._try_next_target("" if is_self else "it belongs to no cluster yet")
 
     def _persist_cluster_id(self, cluster_id: ClusterId, on_durable: Callable[[], None]) -> None:
         """Make the cluster id durable, then call `on_durable` unless joining has ended by then."""

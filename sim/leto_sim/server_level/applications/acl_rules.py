@@ -29,7 +29,7 @@ from leto_sim.server_level.redis_client import ClientRequest
 USERS_REPLICATED: Final = "every node knows the users"
 ACL_ENFORCED: Final = "a client with rules neither reads nor changes another's keys"
 
-_SECRET: Final = b"nobody-reads-this"
+_SECRET_VALUE: Final = b"nobody-reads-this"
 _USERNAME: Final = b"bob"
 _SETUSER_COMMAND: Final = (
     b"ACL SETUSER bob reset on >pw ~bob:* %R~open:* &* +@all -@dangerous +sort +sort_ro +restore"
@@ -44,7 +44,7 @@ ZRANGE scores1 0 -1 WITHSCORES; XRANGE stream1 - +"""
 def _for_protected_keys(text: bytes) -> Iterator[Request]:
     """Yield each `;`-separated command in `text` once for each protected key prefix."""
     for prefix in _PREFIXES:
-        value = _SECRET if prefix == b"secret:" else b"for-all"
+        value = _SECRET_VALUE if prefix == b"secret:" else b"for-all"
         for request in text.split(b";"):
             name, key, *args = request.split()
             yield name, prefix + key, *[value if arg == b"VALUE" else arg for arg in args]
@@ -172,7 +172,7 @@ class RestrictedUserFuzzer(CommandFuzzer):
 
 def _check_no_secret_leaked(request: ClientRequest, reply: Reply) -> None:
     """Check that the reply does not contain the secret, then pass it to the request's handler."""
-    if _SECRET in encode_reply(reply, RESP3):
+    if _SECRET_VALUE in encode_reply(reply, RESP3):
         message = f"{b' '.join(request.arguments)!r} is answered {reply!r}"
         raise PropertyViolated(ACL_ENFORCED, message)
     request.on_reply(reply)

@@ -41,7 +41,7 @@ FLUSHABLE_DATABASE: Final = b"4"
 _STEPS_MAX: Final = 12  # per pipeline
 _ALL_STEPS: Final = 200  # more steps than any transcript has
 _SEND_MODES: Final = 5  # ways to send steps; all but the first three send them directly
-_SEND_MODES_WHEN_FAST: Final = 12
+_SEND_MODES_WITHOUT_FAULTS: Final = 12
 _REREAD_SHARE: Final = 0.4
 _CACHE_CHECK_SHARE: Final = 0.1  # probability of checking a cached read during a transcript
 _DELETE_SHARE: Final = 0.5
@@ -295,7 +295,7 @@ class TranscriptRequests(RequestSource):
             )
 
         expects_no_errors = not any(isinstance(step.reply, ErrorReply) for step in steps)
-        match self._rng.randrange(_SEND_MODES_WHEN_FAST if self._is_hurried else _SEND_MODES):
+        match self._rng.randrange(_SEND_MODES_WITHOUT_FAULTS if self._is_hurried else _SEND_MODES):
             case 0 if expects_no_errors:
                 return self._pipeline([(b"MULTI",), *requests, (b"EXEC",)], check_exec_reply)
             case 1 if expects_no_errors and all(step.is_scriptable for step in steps):

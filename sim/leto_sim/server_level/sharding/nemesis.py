@@ -12,7 +12,7 @@ from leto_sim import faults as f
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.nemesis import ServerNemesis
-from leto_sim.server_level.operator import REMOVED_MESSAGE, ServerOperator, has_left
+from leto_sim.server_level.operator import REMOVED_MESSAGE, ServerOperator, confirms_leave
 from leto_sim.server_level.redis_client import CONNECTION_LOST, ClientBehaviour
 from leto_sim.server_level.sharding.cluster import ShardedCluster
 from leto_sim.server_level.sharding.ownership import Shard
@@ -160,7 +160,7 @@ class SplitNemesis(ServerNemesis):
         """Send LEAVE for the node to each of `shards` in turn, then restart its machine empty."""
 
         def on_reply(reply: Reply) -> None:
-            remaining_shards = shards[1:] if has_left(reply) else shards
+            remaining_shards = shards[1:] if confirms_leave(reply) else shards
             self.cluster.scheduler.after(_RETRY_US, self._replace, machine, remaining_shards)
 
         if shards:

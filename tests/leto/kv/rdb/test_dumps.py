@@ -76,7 +76,7 @@ def loaded(source):
         assert isinstance(item, Key)
         value = item.value
         if isinstance(value, ChunkedCollection):
-            value = item.value.kind()
+            value = item.value.collection_type()
             for piece in item.value.chunks:
                 value.load(piece)
         databases[item.database].put(item.name, value)
@@ -124,7 +124,7 @@ def test_no_damage_makes_anything_but_an_error(place, noise, end):
         ):
             if isinstance(item, Key) and isinstance(item.value, ChunkedCollection):
                 for piece in item.value.chunks:
-                    item.value.kind.is_valid_dump(piece)
+                    item.value.collection_type.is_valid_dump(piece)
 
 
 SMALL_DUMP = dump_of(filled()).replace(b"x" * 20_000, b"").replace(b"v" * 70_000, b"")

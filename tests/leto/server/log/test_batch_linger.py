@@ -28,17 +28,17 @@ def test_two_groups_of_clients_become_one(returning):
         answer_and_hear_again(returning, other)
 
     returning.on_replies_sent(one, 0)
-    assert returning.should_linger(waiting=len(other))
+    assert returning.should_linger(queued_count=len(other))
     for client in one:
         returning.on_request(client, 100)
-    assert not returning.should_linger(waiting=len(one + other))
+    assert not returning.should_linger(queued_count=len(one + other))
 
 
 def test_a_lone_client_does_not_wait(returning):
     client = InternalRequester()
     for _ in range(10):
         answer_and_hear_again(returning, [client])
-        assert not returning.should_linger(waiting=1)
+        assert not returning.should_linger(queued_count=1)
 
 
 @pytest.mark.parametrize("others_are_answered", [True, False])
@@ -52,7 +52,7 @@ def test_clients_that_take_their_time_are_not_waited_for(returning, others_are_a
             returning.on_request(client, 100 if others_are_answered else 50_000)
 
     returning.on_replies_sent(slow, 0)
-    assert not returning.should_linger(waiting=1)
+    assert not returning.should_linger(queued_count=1)
 
 
 def test_clients_that_are_blocked_are_not_waited_for(returning):
@@ -60,9 +60,9 @@ def test_clients_that_are_blocked_are_not_waited_for(returning):
     answer_and_hear_again(returning, [client], times=3)
 
     returning.on_replies_sent([client], 0)
-    assert returning.should_linger(waiting=1)
+    assert returning.should_linger(queued_count=1)
     returning.stop_expecting(client)
-    assert not returning.should_linger(waiting=1)
+    assert not returning.should_linger(queued_count=1)
 
 
 def test_a_batch_leaves_in_time_whoever_is_missing():
