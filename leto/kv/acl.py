@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from leto.control_commands import CONTROL_COMMANDS_LEVEL
 from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.key_specs import keys_with_access
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, Command, command_for, find_command
+from leto.kv.commands.table import Command, command_for, find_command
 from leto.kv.generic.glob import compile_glob
 from leto.kv.requests.classify import session_inner_request
 from leto.kv.storage.databases import USERS_DB, Databases
+from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL
 from leto.resp import OK, ErrorReply, MapReply, SetReply
 
 if TYPE_CHECKING:
@@ -380,7 +380,7 @@ def drop_unsupported_rules(rules: Iterable[bytes], command_level: int) -> tuple[
     """Return the rules without those that name a command which some node may not have."""
     names = (
         _UNSUPPORTED_COMMANDS
-        if command_level >= NEWEST_OPTIONS_LEVEL
+        if command_level >= REDIS_8_LEVEL
         else _UNSUPPORTED_COMMANDS + _UNSUPPORTED_BELOW_LEVEL_4
     )
     unsupported_rules = [f"{sign}{name}".encode() for name in names.split() for sign in "+-"]
@@ -396,7 +396,7 @@ def command_level_of_rules(rules: Iterable[bytes]) -> int:
         if command and subcommand:
             command = command.subcommand_of((container, subcommand))
         if command and tuple(map(int, command.since.split(".")[:2])) > _REDIS_VERSION_BELOW_LEVEL_4:
-            return NEWEST_OPTIONS_LEVEL
+            return REDIS_8_LEVEL
     return CONTROL_COMMANDS_LEVEL
 
 

@@ -17,24 +17,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
-from leto.control_commands import (
-    CLOCK,
-    COMMAND_LEVEL,
-    DATABASE,
-    LEVEL,
-    SESSION_OWNERS_LEVEL,
-    SHARDING_LEVEL,
-)
+from leto.control_commands import CLOCK, DATABASE, LEVEL
 from leto.kv import errors
 from leto.kv.acl import DEFAULT_USER, User, Users
-from leto.kv.commands.table import (
-    NEWEST_OPTIONS_LEVEL,
-    Command,
-    CommandGroup,
-    Kind,
-    command_for,
-    find_command,
-)
+from leto.kv.commands.table import Command, CommandGroup, Kind, command_for, find_command
 from leto.kv.errors import CommandError, call_or_error_reply
 from leto.kv.events import KeyspaceEvents
 from leto.kv.generic.dumps import has_large_value
@@ -71,7 +57,7 @@ from leto.kv.requests.transactions import (
     decode_requests,
     watch_token_of,
 )
-from leto.kv.script_effects import SCRIPT_EFFECTS_LEVEL, ScriptEffects
+from leto.kv.script_effects import ScriptEffects
 from leto.kv.sharding.changes import CHANGE_SHARD_MAP
 from leto.kv.sharding.shard_map import CROSS_SLOT, ShardMap
 from leto.kv.sharding.slots import slot_of_transaction
@@ -87,6 +73,13 @@ from leto.kv.storage.databases import (
 from leto.kv.storage.frozen_state import FrozenState
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.prng import Prng
+from leto.levels import (
+    COMMAND_LEVEL,
+    REDIS_8_LEVEL,
+    SCRIPT_EFFECTS_LEVEL,
+    SESSION_OWNERS_LEVEL,
+    SHARDING_LEVEL,
+)
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, decode_reply
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_steps, run_to_end
 
@@ -266,7 +259,7 @@ class KeyValueMachine(KeyValueState):
         self, execute: Execute, db_index: int, request: Request
     ) -> Reply | Incremental[Reply]:
         """Execute a script's command, or reject it as unknown if older nodes may not support it."""
-        if required_command_level(request) >= NEWEST_OPTIONS_LEVEL:
+        if required_command_level(request) >= REDIS_8_LEVEL:
             return errors.unknown_command(request)
         return execute(db_index, request)
 
@@ -318,7 +311,7 @@ class KeyValueMachine(KeyValueState):
         execute: Execute = self._execute_nested
         if self.shard_map is not None:
             execute = partial(_execute_if_local, self.shard_map, execute)
-        if self.command_level < NEWEST_OPTIONS_LEVEL:
+        if self.command_level < REDIS_8_LEVEL:
             execute = partial(self._execute_if_supported, execute)
         user = sender_of(request)
         if user != DEFAULT_USER and self.command_level >= SESSION_OWNERS_LEVEL:

@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from leto.control_commands import DATABASE, SESSION_OWNERS_LEVEL, control_command
+from leto.control_commands import DATABASE, control_command
 from leto.kv import errors
 from leto.kv.commands.table import command_for
 from leto.kv.lua import TOO_MANY_COLLISIONS
@@ -46,6 +46,7 @@ from leto.kv.requests.transactions import TRANSACTION, decode_requests
 from leto.kv.sharding.slots import slot_of_request, slot_of_transaction
 from leto.kv.storage.admission import Admission
 from leto.kv.storage.databases import ENTRY_FULL_REASON, SCRIPTS_DB, request_size_bytes
+from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
 from leto.steps import Incremental, Steps
 
@@ -56,9 +57,6 @@ if TYPE_CHECKING:
 
 _OUTCOME_PREFIX: Final = control_command(OUTCOME)
 _IN_SCRIPT_CACHE: Final = (DATABASE, b"%d" % SCRIPTS_DB)
-
-SCRIPT_EFFECTS_LEVEL: Final = 3
-"""The command level that adds effects replication. Below it, every node runs each script."""
 
 
 def has_script(request: Request) -> bool:

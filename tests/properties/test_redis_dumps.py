@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.control_commands import COMMAND_LEVEL
 from leto.kv import KeyValueMachine
 from leto.kv.rdb.checksum import crc64
 from leto.kv.rdb.output import encode_length, encode_string
 from leto.kv.rdb.packed import encode_listpack
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK
 from tests.support.redis_agreement import MANY_COMMANDS, agree, as_read, execute
 

@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL
+from leto.levels import REDIS_8_LEVEL
 from tests.support.redis_agreement import MANY_COMMANDS, VALUES, any_case, assert_agreement
 
 IDS = [b"%d-%d" % (time_ms, number) for time_ms in (1, 8, 9, 9) for number in range(5)]
@@ -98,4 +98,4 @@ def test_streams_are_answered_as_redis_does(redis, requests):
     begun = [tuple(line.encode().split()) for line in BEFORE.split("\n")[1:-1]]
 
     # From the next level on, groups count what they have read as Redis 8 does.
-    assert_agreement(redis, [*begun, *requests], NEWEST_OPTIONS_LEVEL - 1)
+    assert_agreement(redis, [*begun, *requests], REDIS_8_LEVEL - 1)

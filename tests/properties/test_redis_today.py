@@ -5,8 +5,9 @@ import time
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
+from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, RESP3
 from tests.leto.kv.test_scripts import Leader
 from tests.support.random_requests import random_request

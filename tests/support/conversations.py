@@ -16,9 +16,10 @@ from tempfile import TemporaryDirectory
 import attrs
 
 import leto.kv
-from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
+from leto.control_commands import LEVEL, control_command
 from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, may_block
 from leto.kv.commands.key_specs import keys_with_access
+from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, ErrorReply, Simple, decode_reply, encode_reply
 from leto_sim.server_level.applications import transcripts
 from leto_sim.server_level.applications.grammar import RequestGenerator, load_syntaxes

@@ -15,8 +15,9 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 
-from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine, Kind, command_for
+from leto.levels import COMMAND_LEVEL
 from leto.resp import (
     RESP3,
     ErrorReply,

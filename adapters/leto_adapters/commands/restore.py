@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from leto.control_commands import COMMAND_LEVEL, SHARDING_LEVEL
 from leto.kv.sharding import changes
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
+from leto.levels import COMMAND_LEVEL, SHARDING_LEVEL
 from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, SnapshotMark

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from leto.control_commands import PROGRAMS_LEVEL
+from leto.levels import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
 from leto.replicated.machine import context_of
 from leto.server.program import ResultCallback

@@ -67,13 +67,6 @@ if TYPE_CHECKING:
 REDIS_VERSION: Final = "7.4.0"
 """The Redis version that Leto reports and imitates. Clients choose their commands by it."""
 
-NEWEST_OPTIONS_LEVEL: Final = 4
-"""The command level for the options that Redis 8 and Valkey 9 added to existing commands.
-
-Below this level, a node rejects them with a syntax error as older nodes do, because the log may
-contain such requests.
-"""
-
 _ACCESS_FLAGS: Final = frozenset(["RO", "RW", "OW", "RM", "access", "update", "insert", "delete"])
 _FLAGS_EXCLUDED_FROM_HELP: Final = frozenset(["admin", "pubsub", "readonly", "write"])
 _NAME: Final = re.compile(r"([A-Z_]+(?: [A-Z-]+(?![^ ]))?) ?(.*)")

@@ -18,7 +18,6 @@ from itertools import chain
 from typing import Final, TypeAlias
 from zlib import crc32
 
-from leto.control_commands import COMMAND_LEVEL
 from leto.kv import errors
 from leto.kv.commands.options import at_least_parser, read_at_least, read_integer, read_options
 from leto.kv.commands.table import CommandGroup
@@ -43,16 +42,11 @@ from leto.kv.storage.collection import Collection
 from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace, Value
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.registry import COLLECTION_TYPES
+from leto.levels import COMMAND_LEVEL, NEWER_RDB_TYPES_LEVEL, REDIS_DUMP_FORMAT_LEVEL
 from leto.resp import INTEGER_MAX, OK, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_steps, start_steps
 
 command = CommandGroup("generic")
-
-REDIS_DUMP_FORMAT_LEVEL: Final = 3
-"""The command level from which DUMP writes Redis's format."""
-
-NEWER_RDB_TYPES_LEVEL: Final = 4
-"""The command level from which RESTORE accepts the RDB types that Redis 7.4 and Valkey 9 added."""
 
 _LIBRARIES_CODE: Final = 255
 _STRING_CODE: Final = 0

@@ -6,14 +6,14 @@ These functions also look inside requests that wrap another one, such as SESSION
 from itertools import pairwise
 from typing import Final
 
-from leto.control_commands import CONTROL_COMMANDS_LEVEL, SHARDING_LEVEL
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, Command, command_for
+from leto.kv.commands.table import Command, command_for
 from leto.kv.generic.dumps import level_of_dump
 from leto.kv.requests.envelope import AS_USER, unwrap_envelope
 from leto.kv.types.bits import NEWEST_OPERATIONS
 from leto.kv.types.conditions import VALUE_CONDITIONS
 from leto.kv.types.streams.commands import has_newest_options
 from leto.kv.types.streams.xread import has_claim_option
+from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL, SHARDING_LEVEL
 from leto.resp import ErrorReply, Request
 
 _AGGREGATE_COUNT: Final = (b"AGGREGATE", b"COUNT")
@@ -53,17 +53,17 @@ def required_command_level(request: Request) -> int:
             options = {arg.upper() for arg in request[3:]}
             return 1 if options.isdisjoint(VALUE_CONDITIONS) else 2 if b"IFEQ" in options else 4
         case "xadd" | "xtrim", _ if has_newest_options(request):
-            return NEWEST_OPTIONS_LEVEL
+            return REDIS_8_LEVEL
         case "xreadgroup", _ if has_claim_option(request):
-            return NEWEST_OPTIONS_LEVEL
+            return REDIS_8_LEVEL
         case "bitop", (_, operation, *_) if operation.upper() in NEWEST_OPERATIONS:
-            return NEWEST_OPTIONS_LEVEL
+            return REDIS_8_LEVEL
         case "geosearchstore", _ if b"BYPOLYGON" in map(bytes.upper, request[3:]):
-            return NEWEST_OPTIONS_LEVEL
+            return REDIS_8_LEVEL
         case "zinterstore" | "zunionstore", _ if _AGGREGATE_COUNT in pairwise(
             map(bytes.upper, request[4:])
         ):
-            return NEWEST_OPTIONS_LEVEL
+            return REDIS_8_LEVEL
     return max(command.level, subcommand.level)
 
 

@@ -18,12 +18,12 @@ cannot know which level the log will have when its request is appended.
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from leto.control_commands import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL
 from leto.kv import errors
 from leto.kv.acl import DEFAULT_USER
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
 from leto.kv.requests.classify import session_inner_request, session_routing_key
 from leto.kv.requests.envelope import AS_USER, user_in
+from leto.levels import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL
 from leto.resp import (
     OK,
     RESP3,

@@ -12,10 +12,10 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.control_commands import SESSION_OWNERS_LEVEL
 from leto.kv.storage.databases import FrozenDatabases, release_databases
 from leto.kv.storage.keyspace import BUCKET_COUNT, Value
 from leto.kv.storage.snapshot import write_snapshot
+from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, encode_reply
 from leto.sessions.snapshot import write_sessions
 from leto.sessions.table import FrozenSessions

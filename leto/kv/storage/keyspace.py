@@ -36,6 +36,7 @@ from leto.kv import errors
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.cow_sorted_list import CowSortedList
 from leto.kv.storage.prng import Prng
+from leto.levels import LOG_INDEX_VERSIONS_LEVEL
 from leto.resp import IncrementalAggregate, Reply
 from leto.steps import (
     ELEMENTS_AT_ONCE,
@@ -71,8 +72,6 @@ _DRAWS_MAX: Final = 1_000  # each draw succeeds with a probability of at least 1
 _ELEMENTS_FREED_AT_ONCE: Final = 1_000  # collections with more elements are freed incrementally
 _WORK_PER_ELEMENT: Final = 20  # work units for each element that a command processes
 BYTES_PER_WORK_UNIT: Final = 10  # for commands that process strings
-# The command level from which collection versions are derived from the log index.
-_LOG_INDEX_VERSIONS_LEVEL: Final = 4
 _INDEX_BITS: Final = 23  # in a version, the key's checksum is added above these bits
 _LOG_POSITION_MASK: Final = (1 << 55) - 1
 _LOG_POSITION_FLAG: Final = 1 << 55  # keeps these versions distinct from counted ones
@@ -472,7 +471,7 @@ class Keyspace:
         shared counter. Corruption of one key on one node then does not change the versions of other
         keys, and WATCH still works for them on that node.
         """
-        if not self.entry_index or self.command_level < _LOG_INDEX_VERSIONS_LEVEL:
+        if not self.entry_index or self.command_level < LOG_INDEX_VERSIONS_LEVEL:
             self.change_count += 1
             return self.change_count
         log_position = self.entry_index + (crc32(key) << _INDEX_BITS)
@@ -489,7 +488,7 @@ class Keyspace:
         not affect later commands. Corruption of one key on one node then does not change the random
         choices for other keys.
         """
-        if self.command_level < _LOG_INDEX_VERSIONS_LEVEL:
+        if self.command_level < LOG_INDEX_VERSIONS_LEVEL:
             return self.prng
         self.prng.state = (self.prng.state + 1) & _PRNG_STATE_MASK
         return Prng(self.prng.state)

@@ -42,11 +42,11 @@ from typing import Final
 
 import attrs
 
-from leto.control_commands import SESSION_OWNERS_LEVEL
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.databases import SHARD_MAP_DB, Databases, FrozenDatabases
 from leto.kv.storage.keyspace import FrozenKeyspace, KeyspaceState
 from leto.kv.types.registry import COLLECTION_TYPES
+from leto.levels import SESSION_OWNERS_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.sessions import SessionTable
 from leto.sessions.snapshot import SessionsReader, write_sessions

@@ -15,10 +15,11 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
+from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace
 from leto.kv.types.strings import VALUE_BYTES_MAX, overwrite_range
+from leto.levels import REDIS_8_LEVEL
 from leto.resp import Reply, Request, parse_integer
 
 command = CommandGroup("bitmap")
@@ -140,7 +141,7 @@ def _bits_in_exactly_one(numbers: Sequence[int]) -> int:
     return in_any & ~in_several
 
 
-# Operations on the first value and the OR of all the others; since `NEWEST_OPTIONS_LEVEL`.
+# Operations on the first value and the OR of all the others; since `REDIS_8_LEVEL`.
 _FIRST_VERSUS_REST_OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {
     b"DIFF": lambda first, others: first & ~others,
     b"DIFF1": lambda first, others: others & ~first,
@@ -157,7 +158,7 @@ NEWEST_OPERATIONS: Final = (*_FIRST_VERSUS_REST_OPERATIONS, b"ONE")
 def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, operation, destination, *keys = arguments
     name = operation.upper()
-    is_supported = keyspace.command_level >= NEWEST_OPTIONS_LEVEL or name not in NEWEST_OPERATIONS
+    is_supported = keyspace.command_level >= REDIS_8_LEVEL or name not in NEWEST_OPERATIONS
     if not is_supported or name not in {*_OPERATIONS, *NEWEST_OPERATIONS, b"NOT"}:
         return errors.SYNTAX
     if name == b"NOT" and len(keys) > 1:

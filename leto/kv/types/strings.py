@@ -11,12 +11,13 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import read_at_least, read_count, read_integer
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
+from leto.kv.commands.table import CommandGroup
 from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeFormat
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.conditions import VALUE_CONDITIONS, ValueCondition
 from leto.kv.types.floats import add_long_doubles, parse_long_double
+from leto.levels import REDIS_8_LEVEL
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, parse_integer
 
 command = CommandGroup("string", level=1)
@@ -47,7 +48,7 @@ def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     is_string = old is None or isinstance(old, bytes)
     if not is_string and (options.get or options.value_condition is not None):
         return errors.WRONG_TYPE
-    if options.needs_newest_level and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
+    if options.needs_newest_level and keyspace.command_level < REDIS_8_LEVEL:
         return errors.SYNTAX
     returned_value = old if options.get and isinstance(old, bytes) else None
     if options.condition == (b"XX" if old is None else b"NX"):
@@ -83,7 +84,7 @@ class _Options:
 
     @property
     def needs_newest_level(self) -> bool:
-        """True if the options need `NEWEST_OPTIONS_LEVEL`: any value condition but a lone IFEQ."""
+        """True if the options need `REDIS_8_LEVEL`: any value condition but a lone IFEQ."""
         match = self.value_condition
         return match is not None and (match.option != b"IFEQ" or self.condition is not None)
 

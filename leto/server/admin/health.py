@@ -8,7 +8,7 @@ exported as metrics, and `examples/monitoring` has alerts for them.
 
 from typing import TYPE_CHECKING, Final
 
-from leto.control_commands import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL
 from leto.server.admin.status import ServerStatus
 from leto.server.host.turn import Turn
 

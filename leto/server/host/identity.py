@@ -6,7 +6,7 @@ local address observed on a connection. Peers cannot dial this node until a host
 
 import attrs
 
-from leto.control_commands import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL
 from leto.raft.types import NodeId
 from leto.server.addresses import Address, parse_address
 from leto.server.settings import Settings

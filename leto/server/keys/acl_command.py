@@ -7,7 +7,7 @@ the log. So no plaintext password enters the log, not even one that was mistyped
 from collections.abc import Iterable
 from typing import Final
 
-from leto.control_commands import CONTROL_COMMANDS_LEVEL, control_command
+from leto.control_commands import control_command
 from leto.kv import CHANGE_USERS, errors, help_or_error
 from leto.kv.acl import (
     BOOTSTRAP_USER,
@@ -22,6 +22,7 @@ from leto.kv.commands.categories import CATEGORIES, commands_in_category
 from leto.kv.commands.table import find_command
 from leto.kv.errors import PATTERN_TOO_LONG
 from leto.kv.generic.glob import PATTERN_BYTES_MAX
+from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.resp import OK, Double, ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.auth import AclLogEntry

@@ -14,6 +14,7 @@ import attrs
 
 from leto.control_commands import control_command
 from leto.kv import CHANGE_SETTINGS, KeyValueMachine
+from leto.levels import SETTINGS_LEVEL
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.admin.config_command import config_reply
 from leto.server.admin.parameters import ConfigChanges, parse_config_changes
@@ -27,7 +28,6 @@ from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
 
 _REQUIREPASS: Final = b"requirepass"
-_SETTINGS_LEVEL: Final = 3  # the command level that introduced replicated settings
 
 
 @attrs.define(eq=False)
@@ -126,7 +126,7 @@ class ClusterConfig:
         rejection = self._admission.check_write(force_forward=True)
         if rejection is not None or cluster_view is None:
             return rejection or errors.LOADING
-        if cluster_view.target_level(machine, machine.command_level) < _SETTINGS_LEVEL:
+        if cluster_view.target_level(machine, machine.command_level) < SETTINGS_LEVEL:
             return (
                 errors.needs_raft_upgrade("config set")
                 if self._admission.is_level_known

@@ -20,8 +20,8 @@ import attrs
 
 from leto.control_commands import control_command
 from leto.kv.requests.envelope import COMPARE
-from leto.kv.script_effects import SCRIPT_EFFECTS_LEVEL
 from leto.kv.storage.frozen_state import DIGEST_BYTES, PART_COUNT, FrozenState, KeyDigest
+from leto.levels import SCRIPT_EFFECTS_LEVEL
 from leto.resp import RESP3, ErrorReply, Reply, Simple, encode_reply, encode_requests
 from leto.server.admin.check_result import CheckResult, DivergedNode, decode_payload
 from leto.server.host.host import EXIT_FAILED

@@ -22,13 +22,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Final
 
-from leto.control_commands import (
-    COMMAND_LEVEL,
-    CONTROL_COMMANDS_LEVEL,
-    LEVEL,
-    SESSION_OWNERS_LEVEL,
-    control_command,
-)
+from leto.control_commands import LEVEL, control_command
 from leto.kv import (
     AS_USER,
     FORWARDED,
@@ -49,6 +43,7 @@ from leto.kv.acl import DEFAULT_USER
 from leto.kv.errors import too_many_arguments, unknown_command, unknown_subcommand
 from leto.kv.requests.sessions import with_user
 from leto.kv.script_effects import has_script
+from leto.levels import COMMAND_LEVEL, CONTROL_COMMANDS_LEVEL, SESSION_OWNERS_LEVEL
 from leto.raft.types import Micros, Term
 from leto.resp import (
     ErrorReply,

@@ -11,7 +11,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
-from leto.control_commands import CONTROL_COMMANDS_LEVEL, clock_command, level_command
+from leto.control_commands import clock_command, level_command
+from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.raft.actions import AnnounceRole, Committed, Outcome, Refused, RoleName, Transferred
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry

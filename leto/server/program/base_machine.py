@@ -6,7 +6,7 @@ clients do not read them, nothing in them expires, and their memory use is unkno
 
 from typing import TYPE_CHECKING, NoReturn
 
-from leto.control_commands import PROGRAMS_LEVEL
+from leto.levels import PROGRAMS_LEVEL
 from leto.resp import Request
 from leto.server.program.consistency_check import ResultChecksum
 

@@ -14,10 +14,11 @@ Invariants:
 from collections.abc import Iterator
 from typing import Final
 
+from leto.levels import COMPARE_LEVEL
 from leto.machine import StateMachine
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.program.base_machine import ProgramMachine
-from leto.server.program.consistency_check import COMPARE, COMPARE_LEVEL, DIFFER
+from leto.server.program.consistency_check import COMPARE, DIFFER
 from leto.server.program.failures import RAISED_PREFIX
 from leto.server.program.rollback import RollbackApplier, describe_error
 

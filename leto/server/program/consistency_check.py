@@ -31,6 +31,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias, TypeVar
 from zlib import crc32
 
+from leto.levels import COMPARE_LEVEL, VOTING_LEVEL
 from leto.raft.errors import LetoError
 from leto.resp import ErrorReply, Reply, Request, encode_requests
 from leto.server.admin.status import ServerStatus
@@ -45,8 +46,6 @@ DIFFER: Final = b"DIFFER"
 
 CHECK_INTERVAL_US: Final = 50_000
 _CHECKS_TO_VERIFY: Final = 2
-COMPARE_LEVEL: Final = 3  # the command level that introduced COMPARE
-_VOTING_LEVEL: Final = 4  # the command level that introduced DIFFER
 _VOTE_TIMEOUT_US: Final = 1_000_000  # how long a node waits for other votes after its own
 _REMEMBERED_CHECKS_MAX: Final = 1_000  # about a minute of checks, which may still get votes
 
@@ -295,7 +294,7 @@ class ChecksumExchange:
         cluster_view, checksum = self._status.cluster_view, self._checksum
         assert cluster_view is not None, "this node leads"
         voters = cluster_view.raft.configuration.voters
-        supports_voting = checksum.uses_voting or not cluster_view.members_below(_VOTING_LEVEL)
+        supports_voting = checksum.uses_voting or not cluster_view.members_below(VOTING_LEVEL)
         return len(voters) // 2 + 1 if supports_voting and len(voters) > 1 else 0
 
     def _schedule_vote(self, name: bytes, own_sum: int, quorum: bytes) -> None:

@@ -30,7 +30,8 @@ from itertools import chain
 from struct import Struct
 from typing import Final, Protocol
 
-from leto.control_commands import DATABASE, LEVEL, PROGRAMS_LEVEL
+from leto.control_commands import DATABASE, LEVEL
+from leto.levels import PROGRAMS_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.errors import LetoError
 from leto.replicated import CommandTable, Machine, NotPlain, comparable_outcome

@@ -17,11 +17,12 @@ from typing import Final
 
 import attrs
 
-from leto.control_commands import SHARDING_LEVEL, control_command
+from leto.control_commands import control_command
 from leto.kv import KeyValueMachine, help_or_error
 from leto.kv.requests.envelope import RELAYED
 from leto.kv.sharding import changes
 from leto.kv.sharding.shard_map import Shard, ShardMap, decode_shards
+from leto.levels import SHARDING_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry
 from leto.resp import OK, ErrorReply, Request, encode_requests, parse_integer

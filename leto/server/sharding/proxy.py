@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.control_commands import DATABASE, SESSION_OWNERS_LEVEL
+from leto.control_commands import DATABASE
 from leto.kv import (
     TRANSACTION,
     WATCH,
@@ -37,6 +37,7 @@ from leto.kv.acl import DEFAULT_USER
 from leto.kv.sharding.shard_map import SLOT_NOT_SERVED, ShardNode, is_moved, moved_error
 from leto.kv.sharding.slots import slot_of_request, slot_of_transaction
 from leto.kv.storage.databases import SCRIPTS_DB
+from leto.levels import SESSION_OWNERS_LEVEL
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Protocol, Reply, Request, encode_reply
 from leto.server.clients.client_modes import ClientMode

@@ -28,11 +28,12 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.control_commands import SHARDING_LEVEL, level_command
+from leto.control_commands import level_command
 from leto.kv import KeyValueMachine
 from leto.kv.sharding import changes
 from leto.kv.sharding.shard_map import NO_SHARD, Shard, ShardMap, ShardNode
 from leto.kv.storage.keyspace import BUCKET_COUNT
+from leto.levels import SHARDING_LEVEL
 from leto.raft.actions import Committed, Outcome, Refused
 from leto.raft.configuration import ChangeRole, ConfigurationChange, MemberRole, RemoveMember
 from leto.raft.configuration import Member as RaftMember

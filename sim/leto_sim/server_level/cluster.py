@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from leto.control_commands import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL
 from leto.raft.actions import RoleName
 from leto.raft.types import Micros, NodeId
 from leto.resp import OK, Reply, Request

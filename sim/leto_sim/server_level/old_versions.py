@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from leto.control_commands import COMMAND_LEVEL, DATABASE, LEVEL
+from leto.control_commands import DATABASE, LEVEL
 from leto.kv import command_for, required_command_level, unwrap_envelope
+from leto.levels import COMMAND_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.resp import ErrorReply

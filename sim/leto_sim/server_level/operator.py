@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from leto.control_commands import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.events import ConfigurationForced
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId

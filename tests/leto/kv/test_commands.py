@@ -1,8 +1,8 @@
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL
 from leto.kv import errors
 from leto.kv.commands.table import COMMANDS, Kind, command_for, find_command
+from leto.levels import COMMAND_LEVEL
 
 
 @pytest.mark.parametrize("name", [b"get", b"GET", b"Get", b"gEt"])

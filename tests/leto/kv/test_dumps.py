@@ -1,9 +1,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.control_commands import COMMAND_LEVEL
 from leto.kv import KeyValueMachine
 from leto.kv.rdb.checksum import crc64
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, ErrorReply
 from leto.steps import Incremental
 

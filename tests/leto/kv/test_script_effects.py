@@ -5,10 +5,11 @@ from itertools import chain
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine, deny_growth
 from leto.kv.requests.transactions import TRANSACTION, encode_transaction
 from leto.kv.script_effects import ScriptEffects, has_script
+from leto.levels import COMMAND_LEVEL
 from leto.resp import NULL_ARRAY, OK, ErrorReply
 from leto.steps import run_steps
 

@@ -2,11 +2,12 @@
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL, level_command
+from leto.control_commands import level_command
 from leto.kv import KeyValueMachine, command_for, errors
 from leto.kv.errors import call_or_error_reply
 from leto.kv.requests.sessions import session_reply
 from leto.kv.storage.keyspace import Keyspace
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, RESP2, encode_reply
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, SessionTable
 

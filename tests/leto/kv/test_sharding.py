@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.control_commands import COMMAND_LEVEL, control_command, level_command
+from leto.control_commands import control_command, level_command
 from leto.kv import KeyValueMachine
 from leto.kv.requests.transactions import TRANSACTION, encode_transaction
 from leto.kv.script_effects import ScriptEffects
@@ -13,6 +13,7 @@ from leto.kv.sharding import changes
 from leto.kv.sharding.shard_map import CROSS_SLOT, Shard, ShardMap, ShardNode
 from leto.kv.sharding.slots import NO_SLOT, SEVERAL_SLOTS, slot_of, slot_of_request
 from leto.kv.storage.keyspace import BUCKET_COUNT
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, ErrorReply
 from leto.steps import run_steps
 

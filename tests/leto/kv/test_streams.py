@@ -4,12 +4,13 @@ import time
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import xadd, xdel, xrange, xtrim
 from leto.kv.types.streams.value import Stream
 from leto.kv.types.streams.xread import resolve_last_ids
+from leto.levels import COMMAND_LEVEL
 
 MILLION = 1_000_000
 

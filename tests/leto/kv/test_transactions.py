@@ -2,9 +2,9 @@
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL
 from leto.kv import KeyValueMachine
 from leto.kv.requests.transactions import watch_token_of
+from leto.levels import COMMAND_LEVEL
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL
 from leto.server.world import LogLevel, LogLine
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.scenario import ServerScenario

@@ -8,7 +8,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import option_arg_counts, read_count, read_integer
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
+from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.storage.keyspace import Keyspace
@@ -20,6 +20,7 @@ from leto.kv.types.sorted_sets.commands import (
     split_options,
     store_sorted_set,
 )
+from leto.levels import REDIS_8_LEVEL
 from leto.resp import Reply, Request, parse_double
 from leto.steps import (
     ELEMENTS_PER_STEP,
@@ -43,7 +44,7 @@ _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"MIN": min,
     b"MAX": max,
 }
-# AGGREGATE COUNT sums a score of 1 per input; since `NEWEST_OPTIONS_LEVEL`.
+# AGGREGATE COUNT sums a score of 1 per input; since `REDIS_8_LEVEL`.
 _COUNT: Final = b"COUNT"
 
 
@@ -102,7 +103,7 @@ class _Operation:
             case b"AGGREGATE":
                 is_count = values[0].upper() == _COUNT
                 aggregate = _AGGREGATES.get(b"SUM" if is_count else values[0].upper())
-                if aggregate is None or (is_count and self.command_level < NEWEST_OPTIONS_LEVEL):
+                if aggregate is None or (is_count and self.command_level < REDIS_8_LEVEL):
                     raise CommandError(errors.SYNTAX)
                 self.aggregate = aggregate
                 for source in self.inputs:

@@ -13,7 +13,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import option_arg_counts, read_at_least, read_count
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
+from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sorted_sets.commands import (
@@ -37,6 +37,7 @@ from leto.kv.types.sorted_sets.geohash import (
     redis_search_cells,
 )
 from leto.kv.types.sorted_sets.polygons import Polygon
+from leto.levels import REDIS_8_LEVEL, REDIS_GEO_ORDER_LEVEL
 from leto.resp import NULL_ARRAY, Double, Reply, Request, parse_double, parse_integer
 from leto.steps import Incremental, Steps, collect, iter_small_chunks, release, sort_in_steps
 
@@ -44,9 +45,8 @@ command = CommandGroup("geo")
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"CH")
-_POLYGON: Final = b"BYPOLYGON"  # since `NEWEST_OPTIONS_LEVEL`
+_POLYGON: Final = b"BYPOLYGON"  # since `REDIS_8_LEVEL`
 _VERTICES_MIN: Final = 3
-_REDIS_ORDER_LEVEL: Final = 3  # from this command level on, unsorted results are in Redis's order
 
 
 @command(
@@ -205,7 +205,7 @@ class _Search:
 
     def _read_polygon(self, values: Request) -> None:
         """Parse the vertices of BYPOLYGON, and derive the center and extent of the search."""
-        if self.command_level < NEWEST_OPTIONS_LEVEL:
+        if self.command_level < REDIS_8_LEVEL:
             raise CommandError(errors.SYNTAX)
         count = read_count(values[0], 1, errors.INVALID_VERTEX_COUNT)
         if count < _VERTICES_MIN or len(values) != 1 + 2 * count:
@@ -238,7 +238,7 @@ class _Search:
         """
         order, area = self.sorted_set.order, (self.center, self.east_m, self.north_m)
         reach_m = math.hypot(self.east_m, self.north_m) if self.shape == b"BYBOX" else self.east_m
-        uses_redis_order = self.command_level >= _REDIS_ORDER_LEVEL and self.polygon is None
+        uses_redis_order = self.command_level >= REDIS_GEO_ORDER_LEVEL and self.polygon is None
         redis_cells = redis_search_cells(*area, reach_m) if uses_redis_order else None
         ranges = [((low, b""), (high, b"")) for low, high in redis_cells or covering_cells(*area)]
         count = sum([order.bisect_left(high) - order.bisect_left(low) for low, high in ranges])

@@ -11,7 +11,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import at_least_parser, read_at_least, read_integer, read_options
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
+from leto.kv.commands.table import CommandGroup
 from leto.kv.digests import HAS_XXHASH, XXHASH_MISSING
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
@@ -30,6 +30,7 @@ from leto.kv.types.streams.records import (
 )
 from leto.kv.types.streams.references import ACKED, DELREF, POLICIES, trim_by_policy
 from leto.kv.types.streams.value import Stream, decode_entry_fields
+from leto.levels import REDIS_8_LEVEL
 from leto.resp import NULL_ARRAY, OK, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or_defer
 
@@ -141,14 +142,12 @@ class _Options:
 
     def _is_policy_option(self, option: bytes) -> bool:
         """Return whether `option` is a supported deletion policy, and none was given before."""
-        is_supported = self.command_level >= NEWEST_OPTIONS_LEVEL
+        is_supported = self.command_level >= REDIS_8_LEVEL
         return is_supported and not self.policy and option in POLICIES
 
     def _is_producer_option(self, option: bytes, arguments: Request) -> bool:
         """Return whether `option` is a supported IDMP or IDMPAUTO with enough arguments."""
-        is_supported = (
-            self.command_level >= NEWEST_OPTIONS_LEVEL and option in _PRODUCER_OPTION_ARG_COUNTS
-        )
+        is_supported = self.command_level >= REDIS_8_LEVEL and option in _PRODUCER_OPTION_ARG_COUNTS
         return is_supported and self.next_arg_index + _PRODUCER_OPTION_ARG_COUNTS[option] < len(
             arguments
         )
@@ -413,8 +412,8 @@ def entry_reply(record: bytes) -> tuple[Reply, ...]:
 
 
 def has_newest_options(request: Request) -> bool:
-    """Return whether an XADD or XTRIM request uses options that need `NEWEST_OPTIONS_LEVEL`."""
-    options = _Options(NEWEST_OPTIONS_LEVEL)
+    """Return whether an XADD or XTRIM request uses options that need `REDIS_8_LEVEL`."""
+    options = _Options(REDIS_8_LEVEL)
     try:  # noqa: SIM105 - `suppress` would double the time of this function
         options.read(request, is_adding=request[0].upper() == b"XADD")
     except CommandError:

@@ -11,7 +11,7 @@ from typing import Final
 
 from leto.kv import errors
 from leto.kv.commands.options import read_at_least, read_integer
-from leto.kv.commands.table import NEWEST_OPTIONS_LEVEL, CommandGroup
+from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import apply_to_ids, entry_reply, read_bounds
@@ -27,6 +27,7 @@ from leto.kv.types.streams.records import (
 )
 from leto.kv.types.streams.value import UNKNOWN, ConsumerGroup, Delivery, Stream
 from leto.kv.types.streams.xread import XreadOptions
+from leto.levels import REDIS_8_LEVEL
 from leto.resp import NULL_ARRAY, OK, MapReply, Reply, Request
 from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, collect, run_or_defer
 
@@ -79,9 +80,9 @@ def _xgroup_setid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
 def _clamp_entries_read(keyspace: Keyspace, stream: Stream, entries_read: int) -> int:
     """Cap a client's ENTRIESREAD at the number of entries ever added to the stream.
 
-    Below `NEWEST_OPTIONS_LEVEL` it is not capped, as in earlier releases.
+    Below `REDIS_8_LEVEL` it is not capped, as in earlier releases.
     """
-    if keyspace.command_level < NEWEST_OPTIONS_LEVEL:
+    if keyspace.command_level < REDIS_8_LEVEL:
         return entries_read
     return min(entries_read, stream.added_count)
 
@@ -156,7 +157,7 @@ def _xgroup_destroy(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> R
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     options = XreadOptions(keyspace.command_level)
     options.read(arguments, is_group=True)
-    if options.claim_min_idle_ms is not None and keyspace.command_level < NEWEST_OPTIONS_LEVEL:
+    if options.claim_min_idle_ms is not None and keyspace.command_level < REDIS_8_LEVEL:
         return errors.SYNTAX
     assert options.group is not None, "it was read"
     after_ids: list[StreamId] = []
@@ -262,7 +263,7 @@ def _deliver_new(
         has_missed_entries = group.last_id < stream.entries.first_id
         group.last_id = record[:ID_BYTES]
         can_increment = group.entries_read != UNKNOWN and not stream.has_gap_from(group.last_id)
-        if options.command_level >= NEWEST_OPTIONS_LEVEL:  # XSETID may have lowered the count
+        if options.command_level >= REDIS_8_LEVEL:  # XSETID may have lowered the count
             can_increment = (
                 can_increment and not has_missed_entries and group.entries_read < stream.added_count
             )

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
 from leto.server.host.identity import NodeIdentity

@@ -2,11 +2,11 @@
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL
 from leto.kv import KeyValueMachine
 from leto.kv.errors import STRING_TOO_BIG
 from leto.kv.rdb.checksum import crc64
 from leto.kv.rdb.input import decompress_in_steps
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, Simple, encode_request
 from leto.server.log import errors
 from leto.server.settings import Limits

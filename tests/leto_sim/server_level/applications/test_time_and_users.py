@@ -4,9 +4,10 @@ from random import Random
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL, DATABASE, LEVEL
+from leto.control_commands import DATABASE, LEVEL
 from leto.kv import KeyValueMachine
 from leto.kv.script_effects import ScriptEffects
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, encode_requests
 from leto.steps import run_steps
 from leto_sim.result import PropertyViolated

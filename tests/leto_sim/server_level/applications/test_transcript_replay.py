@@ -4,8 +4,9 @@ from random import Random
 
 import pytest
 
-from leto.control_commands import COMMAND_LEVEL, LEVEL, control_command
+from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
+from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, RESP2, ErrorReply, Push, decode_reply, encode_reply
 from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.transcript_replay import (

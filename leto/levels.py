@@ -1,0 +1,79 @@
+"""The command levels, and the level that introduced each feature.
+
+A *command level* is a version number for the behaviour of log entries. A node that skipped an
+unknown command, or applied a known one differently, would diverge from the others. So each node
+reports the highest level that it supports, and the log moves to a level only when all members
+support it (`leto.control_commands.level_command`).
+
+    Level  What it added
+    1      Strings, expiry and sessions.
+    2      Collections, databases, transactions, scripts, users and control commands.
+    3      Effects replication for scripts, Redis's DUMP format, replicated settings, consistency
+           checks, and application state machines.
+    4      The commands and options of Redis 7.4, Redis 8 and Valkey 9, voting in consistency
+           checks, and the current encoding of application values.
+    5      Shards.
+    6      Owners and exact replies for sessions.
+
+A released level never changes its meaning. After a release, a new level is needed for a new write
+command, for a new option of an existing one, and for any change to what an entry stores or replies.
+A command declares its own level and those of its options (`leto.kv.commands.table`). Every other
+feature has a constant here, and code compares the log's level only with these constants.
+"""
+
+from typing import Final
+
+COMMAND_LEVEL: Final = 6
+"""The highest command level that this version supports."""
+
+# Level 2.
+
+CONTROL_COMMANDS_LEVEL: Final = 2
+"""The requests that servers generate: control commands, `FORWARDED`, `AS` and transactions."""
+
+# Level 3.
+
+SCRIPT_EFFECTS_LEVEL: Final = 3
+"""Effects replication. Below this level, every node runs each script."""
+
+REDIS_DUMP_FORMAT_LEVEL: Final = 3
+"""DUMP writes Redis's format, and RESTORE accepts it."""
+
+REDIS_GEO_ORDER_LEVEL: Final = 3
+"""Unsorted results of geospatial searches are in the same order as in Redis."""
+
+SETTINGS_LEVEL: Final = 3
+"""Settings that are replicated through the log."""
+
+COMPARE_LEVEL: Final = 3
+"""Consistency checks (`COMPARE`)."""
+
+# Level 4.
+
+REDIS_8_LEVEL: Final = 4
+"""The commands, options and corrected results of Redis 7.4, Redis 8 and Valkey 9."""
+
+NEWER_RDB_TYPES_LEVEL: Final = 4
+"""RESTORE accepts the RDB types that Redis 7.4 and Valkey 9 added."""
+
+LOG_INDEX_VERSIONS_LEVEL: Final = 4
+"""The versions of collections, which WATCH compares, are derived from the log index."""
+
+VOTING_LEVEL: Final = 4
+"""The nodes vote on the result of a consistency check (`DIFFER`)."""
+
+PROGRAMS_LEVEL: Final = 4
+"""The last level that affects application state machines. Their logs need no higher level."""
+
+# Level 5.
+
+SHARDING_LEVEL: Final = 5
+"""Shards; see `leto.kv.sharding`."""
+
+# Level 6.
+
+SESSION_OWNERS_LEVEL: Final = 6
+"""A session belongs to the user who opened it; see `leto.kv.requests.sessions`."""
+
+EXACT_SESSION_REPLIES_LEVEL: Final = 6
+"""Replies in a session keep the digits that do not fit into a double."""
