@@ -1,5 +1,5 @@
 # `make demo` and `make test` need nothing but Python 3.11 or newer with venv: they create .venv and install into it,
-# once, exactly what constraints/ names. Nothing is installed outside .venv.
+# once, exactly what tools/constraints/ names. Nothing is installed outside .venv.
 
 PYTHON ?= $(firstword $(shell command -v python3.11 python3) python3)
 VENV := .venv
@@ -22,12 +22,12 @@ help: ## Show this list
 demo: $(VENV)/run.stamp ## Start a cluster of three nodes here; Ctrl-C stops it
 	@exec $(BIN)/python -m leto_adapters.demo
 
-playground: $(VENV)/test.stamp playground/node_modules ## Three servers in a web page, on 127.0.0.1:8000 (needs npm)
-	$(BIN)/python playground/build.py
+playground: $(VENV)/test.stamp tools/playground/node_modules ## Three servers in a web page, on 127.0.0.1:8000 (needs npm)
+	$(BIN)/python tools/playground/build.py
 	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/playground 8000
 
-playground/node_modules: playground/package-lock.json
-	npm ci --prefix playground --no-audit --no-fund
+tools/playground/node_modules: tools/playground/package-lock.json
+	npm ci --prefix tools/playground --no-audit --no-fund
 	@touch $@
 
 test: $(VENV)/bench.stamp ## Run the tests; ARGS="tests/leto -k inline" runs a part of them
@@ -43,35 +43,35 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 
 thorough: export HYPOTHESIS_PROFILE := thorough
 thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug, many seeds
-	if command -v npm >/dev/null; then $(MAKE) playground/node_modules; fi
+	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
 	$(PYTEST) -m "thorough or not thorough" --timeout 3600
 	$(MAKE) compiled ON_COMPILED="tests/examples/test_counters.py \
 		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire \
-		$(addprefix tests/leto/server/,clients groups host keys log)"
+		$(addprefix tests/leto/server/,clients sharding host keys log)"
 	$(BIN)/leto-sim mutants --time-each 5m --jobs 2
 	$(BIN)/leto-sim campaign --seeds 1..10000 --enforce-sometimes
 	$(BIN)/leto-sim campaign --seeds 1..1000 --level server
 
 bench: $(VENV)/bench.stamp ## Measure three nodes: throughput, failover, expiry, a snapshot under load; and the simulator
-	$(BIN)/python -m benchmarks.throughput
-	$(BIN)/python -m benchmarks.failover
-	$(BIN)/python -m benchmarks.gaps
-	$(BIN)/python -m benchmarks.expiry
-	$(BIN)/python -m benchmarks.snapshot_under_load
-	$(BIN)/python -m benchmarks.linearizability
-	$(BIN)/python -m benchmarks.simulation
-	$(BIN)/python -m benchmarks.programs
+	$(BIN)/python -m benchmarks.speed.throughput
+	$(BIN)/python -m benchmarks.faults.failover
+	$(BIN)/python -m benchmarks.speed.gaps
+	$(BIN)/python -m benchmarks.faults.expiry
+	$(BIN)/python -m benchmarks.speed.snapshot_under_load
+	$(BIN)/python -m benchmarks.speed.linearizability
+	$(BIN)/python -m benchmarks.speed.simulation
+	$(BIN)/python -m benchmarks.speed.programs
 
 dissertation: $(VENV)/test.stamp ## Write build/dissertation.md: what Raft demands, and the tests that show it
 	@mkdir -p build
 	$(BIN)/python tests/paper/overview.py >build/dissertation.md
 
 soak: $(VENV)/test.stamp ## Three nodes under load for ten minutes, or ARGS="--minutes 60"
-	$(BIN)/python -m benchmarks.soak $(ARGS)
+	$(BIN)/python -m benchmarks.faults.soak $(ARGS)
 
 torture: $(VENV)/test.stamp ## As root: break three nodes in every way for an hour, or ARGS="--minutes 5"
-	$(BIN)/python -m benchmarks.torture $(ARGS)
+	$(BIN)/python -m benchmarks.faults.torture $(ARGS)
 
 check: lint layout mypy imports ## All of: lint, layout, mypy, imports
 
@@ -90,9 +90,9 @@ imports:
 	$(BIN)/lint-imports
 
 # What meets most of the compiled modules in half a minute; the examples are those of the manual, in one loop.
-ON_COMPILED ?= tests/released tests/scripts/test_scripts.py \
+ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
-	tests/leto/kv/test_lua_numbers.py tests/leto/resp/test_requests.py \
+	tests/leto/kv/lua/test_numbers.py tests/leto/resp/test_requests.py \
 	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
 	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \
 	tests/leto/server/keys/test_routing.py tests/leto/server/keys/test_forwarding.py \
@@ -120,19 +120,19 @@ format: $(VENV)/check.stamp ## Format, and repair what the linter can repair
 	$(BIN)/ruff format
 
 constraints: ## Choose new versions of everything that is installed (needs the network)
-	$(PYTHON) constraints/choose.py
+	$(PYTHON) tools/constraints/choose.py
 
 clean: ## Remove what the other targets made, but not the demo's data
 	rm -rf $(VENV) .coverage .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache build dist
 	find leto sim adapters tests benchmarks examples -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # Each stage contains the one before it, so each is one install on top of the other.
-$(VENV)/run.stamp: constraints/run.txt pyproject.toml
+$(VENV)/run.stamp: tools/constraints/run.txt pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(INSTALL) --require-hashes --requirement $<
 	$(INSTALL) --no-build-isolation --editable .
 	@touch $@
 
-$(VENV)/test.stamp $(VENV)/bench.stamp $(VENV)/check.stamp: $(VENV)/%.stamp: constraints/%.txt $(VENV)/run.stamp
+$(VENV)/test.stamp $(VENV)/bench.stamp $(VENV)/check.stamp: $(VENV)/%.stamp: tools/constraints/%.txt $(VENV)/run.stamp
 	$(INSTALL) --require-hashes --requirement $<
 	@touch $@

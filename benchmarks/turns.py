@@ -21,8 +21,8 @@ from typing import TypeAlias
 
 import attrs
 
-from benchmarks.report import parser, run, table
-from benchmarks.throughput import SCRIPT
+from benchmarks.speed.throughput import SCRIPT
+from benchmarks.support.report import parser, run, table
 from leto.machine import StateMachine
 from leto.resp import Request, encode_request
 from leto.server import Server, Settings, WriteMode

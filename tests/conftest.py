@@ -47,7 +47,7 @@ def pytest_addoption(parser):
     parser.addoption(
         "--update",
         action="store_true",
-        help="rewrite tests/scripts/*.script and the page of commands",
+        help="rewrite tests/traces/*.script and the page of commands",
     )
 
 

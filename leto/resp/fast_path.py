@@ -7,7 +7,7 @@ request, and leaves that to the slow path.
 One call splits a window of the buffer at every CRLF, and each resulting line is compared with the
 length in the header before it. If the lengths match, the CRLF after an argument is its real
 terminator, so the result is exact. The compiled build scans byte by byte instead: see
-`native/fast_path.py`.
+`tools/native/fast_path.py`.
 """
 
 from leto.resp.length_headers import ARGUMENT_COUNT_BY_HEADER, BULK_LENGTH_BY_HEADER, WINDOW_BYTES

@@ -29,7 +29,7 @@ def told_by_tests():
 
 def told_by_scripts():
     """Places, sentence and script of each sentence of a script that names a section."""
-    for path in sorted((FOLDER.parent / "scripts").glob("*.script")):
+    for path in sorted((FOLDER.parent / "traces").glob("*.script")):
         for line in path.read_text(encoding="utf-8").splitlines():
             if places := IN_PARENTHESES.findall(line):
                 sentence = IN_PARENTHESES.sub("", line).removeprefix("# ")

@@ -1,4 +1,4 @@
-"""Chapter 3, the basic algorithm: what tests/scripts does not tell."""
+"""Chapter 3, the basic algorithm: what tests/traces does not tell."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Chapter 4, changes of membership: what tests/scripts does not tell."""
+"""Chapter 4, changes of membership: what tests/traces does not tell."""
 
 from itertools import combinations
 

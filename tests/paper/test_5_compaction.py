@@ -1,4 +1,4 @@
-"""Chapter 5, log compaction: what tests/scripts does not tell."""
+"""Chapter 5, log compaction: what tests/traces does not tell."""
 
 import attrs
 

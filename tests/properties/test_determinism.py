@@ -17,7 +17,7 @@ print(run_seed(level_named(sys.argv[1]), {SEED}, nodes=3, events_max={EVENTS}).d
 """
 
 
-# For whole servers, `tests/native/test_sources.py` compares two processes, too.
+# For whole servers, `tests/tools/native/test_sources.py` compares two processes, too.
 @pytest.mark.parametrize("level", ["node", pytest.param("server", marks=pytest.mark.thorough)])
 def test_a_seed_gives_one_run_whatever_strings_hash_to(level):
     here = run_seed(level_named(level), SEED, nodes=3, events_max=EVENTS).digest

@@ -9,7 +9,7 @@ from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
 from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, RESP3
-from tests.leto.kv.test_scripts import Leader
+from tests.leto.kv.lua.test_scripts import Leader
 from tests.support.random_requests import random_request
 from tests.support.redis_agreement import Redis, agree, as_read, execute
 

@@ -179,7 +179,7 @@ def test_constraints_pin_every_dependency_with_hashes():
         for stage, requirements in stages.items()
         for requirement in requirements
         if re.split(r"[\[<>=;\s]", requirement)[0]
-        not in pinned.findall((ROOT / "constraints" / f"{stage}.txt").read_text())
+        not in pinned.findall((ROOT / "tools" / "constraints" / f"{stage}.txt").read_text())
     }
 
     assert set() == missing

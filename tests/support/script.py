@@ -1,4 +1,4 @@
-"""The language of the golden traces, which `tests/scripts/README.md` explains.
+"""The language of the golden traces, which `tests/traces/README.md` explains.
 
 Each command is a method of `PlanBounds`, `do_` and its verb, which is given the words behind the verb.
 """

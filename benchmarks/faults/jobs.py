@@ -1,0 +1,87 @@
+"""The halves of Celery and RQ that `queues` starts: `python -m benchmarks.faults.jobs celery worker PORT LOG`.
+
+Each prints a line of JSON for each job that was added or done, and for each warning or error. The
+producer reads in the worker's log how far that is, and never has many jobs wait.
+"""
+
+import json
+import logging
+import signal
+import sys
+import threading
+import warnings
+from pathlib import Path
+
+import redis
+
+from benchmarks.support.client import HOST
+
+EVERY_S = 0.25
+AHEAD_MAX = 10
+
+
+def say(**what):
+    """Tell `queues`."""
+    print(json.dumps(what), flush=True)  # noqa: T201 - it reads it
+
+
+def do(number):
+    """The job."""
+    say(done=number)
+
+
+class _Errors(logging.Handler):
+    def emit(self, record):
+        say(error=f"{record.name}: {record.getMessage()}"[:300])
+
+
+def _celery(port):
+    from celery import Celery  # noqa: PLC0415 - the other is not imported, for a quick start
+
+    app = Celery("jobs", broker=f"redis://{HOST}:{port}/0", backend=f"redis://{HOST}:{port}/1")
+    app.conf.update(worker_hijack_root_logger=False, worker_redirect_stdouts=False)
+    task = app.task(name="do")(do)
+    return task.delay, lambda: app.worker_main(["--quiet", "worker", "--pool", "solo"])
+
+
+def _rq(port):
+    from rq import Queue, SimpleWorker  # noqa: PLC0415
+
+    connection = redis.Redis(HOST, port, db=2)
+    queue = Queue(connection=connection)
+    return (
+        lambda number: queue.enqueue("benchmarks.faults.jobs.do", number),
+        lambda: SimpleWorker([queue], connection=connection).work(logging_level="WARNING"),
+    )
+
+
+def _produce(add, worker_log):
+    has_to_stop = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: has_to_stop.set())
+    number = 0
+    while not has_to_stop.wait(EVERY_S):
+        if number - worker_log.read_bytes().count(b"done") >= AHEAD_MAX:
+            continue
+        number += 1
+        try:
+            add(number)
+        except Exception as error:  # noqa: BLE001 - whatever the application would have met
+            say(error=f"{type(error).__name__}: {error}")
+        else:
+            say(added=number)
+
+
+def main():
+    """Run one half."""
+    application, role, port, worker_log = sys.argv[1:]
+    warnings.simplefilter("ignore")  # Celery's, of being run by root
+    logging.basicConfig(level=logging.WARNING, handlers=[_Errors()])
+    add, work = {"celery": _celery, "rq": _rq}[application](int(port))
+    if role == "worker":
+        work()
+    else:
+        _produce(add, Path(worker_log))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,207 @@
+"""Do job queues do every job while leaders are killed, frozen and replaced?
+
+Three nodes run with `-writes forward`. A producer at one follower adds up to four jobs a second, and a worker
+at the other does them, both with the settings that they have by default. The leader dies, stands still or
+hands over; then it leads again, for the next time. Shown is how many jobs were added and never done, and
+all errors that either program has told. Bull, bee-queue and BullMQ need `npm ci --prefix tests/applications`.
+"""
+
+import contextlib
+import json
+import shutil
+import signal
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+
+import attrs
+
+from benchmarks.faults.clients import FAULTS
+from benchmarks.support.cluster import READY_WITHIN_S, scratch_directory, three_nodes
+from benchmarks.support.processes import Failure, Program, wait_until
+from benchmarks.support.report import parser, run, table
+
+WITHIN_S = 3600
+CALM_S = 1.0  # before each fault
+LAST_JOBS_WITHIN_S = 90.0  # at most a few
+HERE = Path(__file__).parent
+NODE_MODULES = HERE.parents[1] / "tests" / "applications" / "node_modules"
+PYTHON = ("celery", "rq")
+NODE = ("bull", "bee-queue", "bullmq")
+
+
+@attrs.frozen(kw_only=True)
+class Work:
+    """What one application has done."""
+
+    added: int
+    lost: int
+    repeated: int
+    errors: Counter
+
+
+@attrs.frozen(kw_only=True)
+class Report:
+    """What all of them have done during one kind of fault."""
+
+    fault: str
+    times: int
+    work: dict[str, Work]
+
+    @property
+    def violations(self):
+        """Whatever an application has noticed."""
+        lost = [f"{name}: {one.lost} jobs are lost" for name, one in self.work.items() if one.lost]
+        errors = [
+            f"{name}: {count} x {text}"
+            for name, one in self.work.items()
+            for text, count in one.errors.items()
+        ]
+        return lost + errors
+
+    def lines(self):
+        """A table."""
+        rows = [
+            (name, str(one.added), str(one.lost), str(one.repeated), str(one.errors.total()))
+            for name, one in self.work.items()
+        ]
+        return table((f"{self.fault} {self.times} times", "added", "lost", "twice", "errors"), rows)
+
+
+def command(application, role, port, worker_log):
+    """What runs one half of an application."""
+    if application in PYTHON:
+        return [
+            sys.executable,
+            "-m",
+            "benchmarks.faults.jobs",
+            application,
+            role,
+            str(port),
+            str(worker_log),
+        ]
+    node = shutil.which("node")
+    if node is None or not (NODE_MODULES / application).is_dir():
+        raise Failure(f"{application} needs node, and `npm ci --prefix tests/applications`")
+    return [
+        node,
+        str(HERE / "jobs.js"),
+        str(NODE_MODULES),
+        application,
+        role,
+        str(port),
+        str(worker_log),
+    ]
+
+
+def measure(parent, applications, *, fault, times):
+    """Let applications work through so many faults."""
+    with (
+        scratch_directory(parent) as scratch,
+        three_nodes(scratch, "-writes", "forward") as cluster,
+        contextlib.ExitStack() as programs,
+    ):
+        victim = cluster.leader
+        at, to = (node.port for node in cluster.nodes if node is not victim)
+        halves = {}
+        for name in applications:
+            halves[name] = producer, worker = [
+                Program(
+                    name=f"{name} {role}",
+                    command=command(name, role, port, scratch / f"{name}.worker"),
+                    log=scratch / f"{name}.{role}",
+                )
+                for role, port in (("producer", at), ("worker", to))
+            ]
+            for program in (worker, producer):
+                program.start()
+                programs.callback(program.kill)
+        for name, (_, worker) in halves.items():
+            wait_until(f"{name} works", lambda w=worker: said(w, "done"), timeout_s=READY_WITHIN_S)
+        for _ in range(times):
+            lead(cluster, victim)
+            time.sleep(CALM_S)
+            FAULTS[fault](cluster)
+            cluster.wait_ready()
+        time.sleep(CALM_S)
+        for producer, worker in halves.values():
+            producer.check_alive()
+            worker.check_alive()
+            producer.process.send_signal(signal.SIGTERM)  # it adds no more
+        for producer, _ in halves.values():
+            producer.process.wait(READY_WITHIN_S)
+        with contextlib.suppress(Failure):  # the table tells
+            wait_until(
+                "all jobs",
+                lambda: not any(map(missing, halves.values())),
+                timeout_s=LAST_JOBS_WITHIN_S,
+            )
+        return Report(
+            fault=fault, times=times, work={name: judged(*both) for name, both in halves.items()}
+        )
+
+
+def lead(cluster, node):
+    """Have this node lead."""
+
+    def does_lead():
+        if node.leads:
+            return True
+        cluster.leader.execute("RAFT", "TRANSFER", node.name)
+        return False
+
+    wait_until(f"{node.name} leads", does_lead, timeout_s=READY_WITHIN_S)
+
+
+def said(program, word):
+    """All that a program has told under this word, in order; what is not JSON is an error."""
+    found = []
+    for line in program.log.read_text(errors="replace").splitlines():
+        try:
+            record = json.loads(line)
+        except ValueError:
+            record = {"error": line}
+        if isinstance(record, dict) and word in record:
+            found.append(record[word])
+    return found
+
+
+def missing(halves):
+    """The jobs that were added and not done."""
+    producer, worker = halves
+    return set(said(producer, "added")) - set(said(worker, "done"))
+
+
+def judged(producer, worker):
+    """What the words of both programs come to."""
+    done = said(worker, "done")
+    return Work(
+        added=len(said(producer, "added")),
+        lost=len(missing((producer, worker))),
+        repeated=len(done) - len(set(done)),
+        errors=Counter(said(producer, "error") + said(worker, "error")),
+    )
+
+
+def main():
+    """Parse the flags and measure."""
+    flags = parser(__doc__)
+    flags.add_argument(
+        "applications", nargs="*", metavar="APPLICATION", help=", ".join(PYTHON + NODE)
+    )
+    flags.add_argument("--fault", choices=FAULTS, default="killed")
+    flags.add_argument("--times", type=int, default=10, metavar="N", help="default: 10")
+    arguments = flags.parse_args()
+    applications = arguments.applications or [*PYTHON, *NODE]
+    return run(
+        lambda: measure(
+            arguments.directory, applications, fault=arguments.fault, times=arguments.times
+        ),
+        as_json=arguments.json,
+        within_s=WITHIN_S,
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

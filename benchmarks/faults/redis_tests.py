@@ -1,0 +1,121 @@
+"""How many of Redis's own tests pass at a node, of those that pass at a redis-server.
+
+Runs each unit of Redis's Tcl suite twice, at a new redis-server and at a new node. What passes at the first
+alone is expected to stand in `redis_tests.toml`, with the reason.
+
+    .venv/bin/python -m benchmarks.faults.redis_tests PATH [--leto PATH] [UNIT ...]
+
+PATH is the source of Redis, as `apt-get source redis` unpacks it.
+"""
+
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+
+import attrs
+
+from benchmarks.support.client import HOST
+from benchmarks.support.cluster import installed, one_node, redis_server, scratch_directory
+from benchmarks.support.processes import free_ports
+from benchmarks.support.report import parser, run, table
+
+WITHIN_S = 4 * 3600
+UNIT_WITHIN_S = 1800
+TAGS = "-slow -needs:debug -needs:repl"
+PROGRAMS = ("redis-server", "redis-cli", "redis-benchmark")
+LEFT_OUT = Path(__file__).with_suffix(".toml")
+
+_PASSED = re.compile(r"^\[ok\]: (.*?)(?: \(\d+ ms\))?$", re.MULTILINE)
+_COLORS = re.compile(r"\x1b\[[0-9;]*m")
+
+
+@attrs.frozen
+class Unit:
+    """One file of tests."""
+
+    name: str
+    expected: int  # passed at the redis-server
+    missing: Sequence[str]  # of these, what failed at the node
+
+
+@attrs.frozen
+class Result:
+    """All of them."""
+
+    units: Sequence[Unit]
+
+    @property
+    def violations(self) -> Sequence[str]:
+        """The tests that fail for no reason that is known."""
+        reasons = tomllib.loads(LEFT_OUT.read_text("utf-8"))["redis"]
+        known = {test for reason in reasons for test in reason["tests"]}
+        return [f"{u.name}: {test}" for u in self.units for test in u.missing if test not in known]
+
+    def lines(self) -> Sequence[str]:
+        """A table, and the sum."""
+        rows = [
+            [unit.name, str(unit.expected - len(unit.missing)), str(unit.expected)]
+            for unit in self.units
+            if unit.expected
+        ]
+        passed, expected = (sum(int(row[column]) for row in rows) for column in (1, 2))
+        return table(["Unit", "passed", "of"], [*rows, ["all", str(passed), str(expected)]])
+
+
+def measure(source: Path, parent: Path | None, leto: Path | None, units: Sequence[str]) -> Result:
+    """Run the units, or all."""
+    with scratch_directory(parent) as scratch:
+        suite = scratch / "suite"
+        shutil.copytree(source, suite, symlinks=True)
+        for program in PROGRAMS:
+            (suite / "src" / program).unlink(missing_ok=True)
+            (suite / "src" / program).symlink_to(installed(program))
+        helper = (suite / "tests" / "test_helper.tcl").read_text("utf-8")
+        listed = re.search(r"all_tests \{(.*?)\}", helper, re.DOTALL)
+        assert listed is not None, "no list of tests"
+        return Result([_compare(suite, unit, leto) for unit in units or listed[1].split()])
+
+
+def _compare(suite: Path, unit: str, leto: Path | None) -> Unit:
+    with scratch_directory(suite.parent) as scratch, redis_server(scratch, syncs=False) as server:
+        expected = _passed(suite, unit, server.port)
+    if not expected:
+        return Unit(unit, 0, [])  # it starts servers of its own
+    with scratch_directory(suite.parent) as scratch, one_node(scratch, leto) as node:
+        missing = expected - _passed(suite, unit, node.port)
+    print(f"{unit}: {missing.total()} of {expected.total()} fail", file=sys.stderr)
+    return Unit(unit, expected.total(), list(missing.elements()))
+
+
+def _passed(suite: Path, unit: str, port: int) -> Counter[str]:
+    """The tests that pass at a server, each as often as it did."""
+    command = ["./runtest", "--host", HOST, "--port", str(port), "--single", unit]
+    command += ["--ignore-encoding", "--ignore-digest", "--tags", TAGS]
+    command += ["--clients", "1", "--durable", "--baseport", str(free_ports(1)[0])]
+    done = subprocess.run(
+        command, cwd=suite, capture_output=True, timeout=UNIT_WITHIN_S, check=False
+    )
+    return Counter(_PASSED.findall(_COLORS.sub("", done.stdout.decode("utf-8", "replace"))))
+
+
+def main() -> int:
+    """Parse the flags and measure."""
+    flags = parser(__doc__)
+    flags.add_argument("source", type=Path, metavar="PATH", help="the source of Redis 7.0.15")
+    flags.add_argument("units", nargs="*", metavar="UNIT", help="such as unit/type/list")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="run at this program instead")
+    chosen = flags.parse_intermixed_args()
+    return run(
+        lambda: measure(chosen.source, chosen.directory, chosen.leto, chosen.units),
+        as_json=chosen.json,
+        within_s=WITHIN_S,
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

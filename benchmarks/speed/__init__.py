@@ -1,0 +1,1 @@
+"""Benchmarks that measure throughput, latency and memory."""

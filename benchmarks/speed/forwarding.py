@@ -1,0 +1,139 @@
+"""What the clients of each node cost every node, and how much that lets the cluster serve.
+
+Three nodes with `-writes forward`, and redis-benchmarks whose clients are all at the leader, at all three
+nodes, or at the two followers: processor time a request of each node, and the requests a second that
+the busiest one could bear on a core of its own. All nodes share the processors of this machine, so that
+the requests a second that are seen here say little of three machines. With `--learners 5` there are
+eight nodes, of which five have no vote: what eight cores would bear.
+"""
+
+import sys
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import attrs
+
+from benchmarks.speed.throughput import COMMANDS, Load, redis_benchmark
+from benchmarks.support.cluster import Node, scratch_directory, three_nodes, with_learners
+from benchmarks.support.report import middle, parser, run, table
+
+WITHIN_S = 900
+REQUESTS = 60_000
+FORWARD = ("-writes", "forward")
+AT_LEADER, AT_ALL, AT_FOLLOWERS = "the leader", "all nodes", "the followers"
+
+
+@attrs.frozen(kw_only=True)
+class Cost:
+    """Microseconds of processor time a request: medians of all rounds."""
+
+    leader_us: float
+    follower_us: float  # of the busier one
+
+    @property
+    def bearable_per_s(self) -> float:
+        """The requests a second at which the busiest node needs a whole core."""
+        return 1e6 / max(self.leader_us, self.follower_us)
+
+
+@attrs.frozen(kw_only=True)
+class Forwarding:
+    """The cost of each command, by where its clients are."""
+
+    costs: Mapping[str, Mapping[str, Cost]]
+    rounds: int
+    clients: int
+    violations: tuple[str, ...] = ()
+
+    def lines(self) -> Sequence[str]:
+        """A row for each command and place."""
+        rows = [
+            (
+                f"{command} at {place}",
+                f"{cost.leader_us:,.0f}",
+                f"{cost.follower_us:,.0f}",
+                f"{cost.bearable_per_s:,.0f}",
+                f"{cost.bearable_per_s / costs[AT_LEADER].bearable_per_s:.1f}",
+            )
+            for command, costs in self.costs.items()
+            for place, cost in costs.items()
+        ]
+        header = ("", "leader us", "follower us", "bearable req/s", "of the leader's")
+        return [
+            f"Processor time a request, {self.clients} clients, median of {self.rounds} rounds in turns:",
+            *table(header, rows),
+        ]
+
+
+def measure(
+    parent: Path | None, *, rounds: int, leto: Path | None, learners: int, clients: int
+) -> Forwarding:
+    """Ask at each place in turns."""
+    with (
+        scratch_directory(parent) as scratch,
+        three_nodes(scratch, *FORWARD, leto=leto) as cluster,
+        with_learners(cluster, scratch, *FORWARD, count=learners, leto=leto) as further,
+    ):
+        leader = cluster.leader
+        followers = [*(node for node in cluster.nodes if node is not leader), *further]
+        places = {AT_LEADER: [leader], AT_ALL: [leader, *followers], AT_FOLLOWERS: followers}
+        costs: dict[str, dict[str, Cost]] = {}
+        for command in COMMANDS:
+            in_turns = [
+                {
+                    place: _ask(command, clients, asked, leader, followers)
+                    for place, asked in places.items()
+                }
+                for _ in range(rounds)
+            ]
+            costs[command] = {
+                place: Cost(
+                    leader_us=middle([costs[place].leader_us for costs in in_turns]),
+                    follower_us=middle([costs[place].follower_us for costs in in_turns]),
+                )
+                for place in places
+            }
+    return Forwarding(costs=costs, rounds=rounds, clients=clients)
+
+
+def _ask(
+    command: str, clients: int, asked: Sequence[Node], leader: Node, followers: Sequence[Node]
+) -> Cost:
+    """Have as many clients at each of these nodes ask for as much."""
+    load = Load(clients // len(asked), 1, REQUESTS // len(asked))
+    nodes = [leader, *followers]
+    before = [node.program.processor_s() for node in nodes]
+    with ThreadPoolExecutor(len(asked)) as threads:
+        list(threads.map(lambda node: redis_benchmark(node.port, command, load), asked))
+    requests = load.requests * len(asked)
+    leader_us, *follower_us = [
+        (node.program.processor_s() - earlier) * 1e6 / requests
+        for node, earlier in zip(nodes, before, strict=True)
+    ]
+    return Cost(leader_us=leader_us, follower_us=max(follower_us))
+
+
+def main() -> int:
+    """Parse the flags and measure."""
+    flags = parser(__doc__)
+    flags.add_argument("--rounds", type=int, default=3, metavar="N", help="default: 3")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program `leto`")
+    flags.add_argument("--learners", type=int, default=0, metavar="N", help="further nodes: none")
+    flags.add_argument("--clients", type=int, default=200, metavar="N", help="in all: 200")
+    arguments = flags.parse_args()
+    return run(
+        lambda: measure(
+            arguments.directory,
+            rounds=arguments.rounds,
+            leto=arguments.leto,
+            learners=arguments.learners,
+            clients=arguments.clients,
+        ),
+        as_json=arguments.json,
+        within_s=WITHIN_S,
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,160 @@
+"""A replicated counter of Leto beside one of PySyncObj: throughput, the longest gap, and what is left.
+
+Three processes on this machine, ten callers in each. They count for some seconds; then each process
+in turn is killed with SIGKILL and started again; then all are killed at once.
+
+`pip install pysyncobj==0.3.17`, then `python -m benchmarks.speed.replicated [--seconds 10]`
+"""
+
+import importlib.util
+import sys
+import tempfile
+import time
+from itertools import pairwise
+from pathlib import Path
+
+import attrs
+
+from benchmarks.support import report
+from benchmarks.support.client import HOST
+from benchmarks.support.processes import Failure, Program, free_ports
+
+NODES = 3
+LIBRARIES = ("leto", "pysyncobj", "pysyncobj-journal")
+WITHIN_S = 600
+STARTED_WITHIN_S = 60
+
+
+@attrs.frozen
+class Found:
+    """What became of one library's counter."""
+
+    library: str
+    calls_per_s: float
+    longest_gap_s: float
+    acknowledged: int  # the greatest total that any caller was told
+    left: int  # after SIGKILL of all
+
+
+@attrs.frozen
+class ConsistencyCheck:
+    """All of them."""
+
+    found: list[Found]
+
+    @property
+    def violations(self) -> list[str]:
+        """What Leto had promised."""
+        leto = self.found[0]
+        return [] if leto.left >= leto.acknowledged else [f"{leto.acknowledged} were acknowledged"]
+
+    def lines(self) -> list[str]:
+        """A table."""
+        rows = [
+            [
+                one.library,
+                f"{one.calls_per_s:,.0f}",
+                report.seconds(one.longest_gap_s),
+                f"{one.acknowledged:,}",
+                f"{one.left:,}",
+            ]
+            for one in self.found
+        ]
+        header = ["library", "calls/s", "longest gap", "acknowledged", "left after kill -9 of all"]
+        return report.table(header, rows)
+
+
+def measure(library: str, root: Path, seconds: float) -> Found:
+    """Count, and kill."""
+    addresses = [f"{HOST}:{port}" for port in free_ports(NODES)]
+    programs = [
+        Program(
+            name=f"n{number}",
+            command=[
+                *(sys.executable, "-m", "benchmarks.speed.replicated_worker", library),
+                *(str(root / f"n{number}"), address, *addresses),
+            ],
+            log=root / f"n{number}.log",
+        )
+        for number, address in enumerate(addresses)
+    ]
+    try:
+        for program in programs:
+            program.start()
+        _until_all_count(programs, 1)
+        began = time.monotonic()
+        time.sleep(seconds)
+        calls = [at for program in programs for at, _ in _calls(program) if at >= began]
+        rate = len(calls) / (time.monotonic() - began)
+        gap_s = max(_gap_without(programs, program) for program in programs)
+        for program in programs:
+            program.kill()
+        acknowledged = max(total for program in programs for _, total in _calls(program))
+        for program in programs:
+            program.start()
+        _until_all_count(programs, 3)  # each was started three times
+        left = max(_totals(program)[-1] for program in programs)
+    finally:
+        for program in programs:
+            program.kill()
+    return Found(library, rate, gap_s, acknowledged, left)
+
+
+def _gap_without(programs: list[Program], lost: Program) -> float:
+    """The longest time without any call's end while one process is killed, and comes back."""
+    began = time.monotonic()
+    lost.kill()
+    time.sleep(5)
+    lost.start()
+    _until_all_count(programs, 2, of=lost)
+    ends = sorted(
+        at for program in programs if program is not lost for at, _ in _calls(program) if at > began
+    )
+    return max((later - earlier for earlier, later in pairwise([began, *ends])), default=0)
+
+
+def _calls(program: Program) -> list[tuple[float, int]]:
+    lines = program.log.read_text().splitlines()
+    return [
+        (float(at), int(total))
+        for at, _, total in (line.partition(" ") for line in lines)
+        if at.replace(".", "").isdigit() and total.isdigit()
+    ]
+
+
+def _totals(program: Program) -> list[int]:
+    """What the counter was at each start."""
+    lines = program.log.read_text().splitlines()
+    return [int(line.split()[1]) for line in lines if line.startswith("total ")]
+
+
+def _until_all_count(programs: list[Program], starts: int, of: Program | None = None) -> None:
+    give_up_at = time.monotonic() + STARTED_WITHIN_S
+    for program in programs if of is None else [of]:
+        while len(_totals(program)) < starts:
+            program.check_alive()
+            if time.monotonic() > give_up_at:
+                raise Failure(f"{program.name} does not count:\n{program.last_lines()}")
+            time.sleep(0.05)
+
+
+def main() -> int:
+    """Measure all, one after the other."""
+    flags = report.parser(__doc__)
+    flags.add_argument("--seconds", type=float, default=10, help="of counting undisturbed")
+    chosen = flags.parse_args()
+
+    def compare() -> ConsistencyCheck:
+        if importlib.util.find_spec("pysyncobj") is None:
+            raise Failure("PySyncObj is missing: pip install pysyncobj==0.3.17")
+        found = []
+        for library in LIBRARIES:
+            with tempfile.TemporaryDirectory(dir=chosen.directory) as root:
+                found.append(measure(library, Path(root), chosen.seconds))
+        return ConsistencyCheck(found)
+
+    return report.run(compare, as_json=chosen.json, within_s=WITHIN_S)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""Code that the benchmarks share: clusters, clients, processes and reports."""

@@ -1,0 +1,142 @@
+"""A cluster of three etcd nodes, as it is installed, on free ports of 127.0.0.1.
+
+Responsible for starting them with their default settings and for finding out who leads.
+It asks through etcd's HTTP gateway, as its users without gRPC do.
+"""
+
+import asyncio
+import base64
+import contextlib
+import json
+import re
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Generator, Sequence
+from pathlib import Path
+from typing import cast
+
+import attrs
+
+from benchmarks.support.client import HOST
+from benchmarks.support.cluster import NODES, READY_WITHIN_S, installed
+from benchmarks.support.processes import Failure, Program, free_ports, wait_until
+
+ASK_WITHIN_S = 1.0
+
+
+@attrs.frozen(kw_only=True)
+class EtcdNode:
+    """One node: a process of `etcd` and its port of clients."""
+
+    name: str
+    port: int
+    program: Program
+
+    @property
+    def leads(self) -> bool:
+        """Does it say that it is the leader?"""
+        status = self._post("/v3/maintenance/status", {})
+        header = cast("dict[str, str]", status.get("header", {}))
+        return bool(header) and header.get("member_id") == status.get("leader")
+
+    @property
+    def serves(self) -> bool:
+        """Does it answer a linearizable read?"""
+        return "header" in self._post("/v3/kv/range", {"key": _encoded("a")})
+
+    def _post(self, path: str, content: dict[str, str]) -> dict[str, object]:
+        """Its answer; empty if it has none now."""
+        request = urllib.request.Request(
+            f"http://{HOST}:{self.port}{path}", json.dumps(content).encode()
+        )
+        try:
+            with urllib.request.urlopen(request, timeout=ASK_WITHIN_S) as answer:  # noqa: S310
+                return cast("dict[str, object]", json.load(answer))
+        except (OSError, urllib.error.URLError, ValueError):
+            return {}
+
+
+def put(key: str, value: str, *, keep: bool = False) -> bytes:
+    """The bytes of an HTTP request that writes.
+
+    The node closes the connection behind its answer, unless it is to `keep` it.
+    """
+    return _request("put", {"key": _encoded(key), "value": _encoded(value)}, keep=keep)
+
+
+def get(key: str) -> bytes:
+    """The bytes of an HTTP request that reads, linearizably."""
+    return _request("range", {"key": _encoded(key)}, keep=True)
+
+
+def ask_many(
+    port: int, *, clients: int, requests: int, request_of: Callable[[int], bytes]
+) -> list[float]:
+    """The seconds that each answer took, to so many clients, each of which waits for its own.
+
+    Raises:
+        Failure: an answer was not that all is well.
+    """
+    numbers, taken_s = iter(range(requests)), list[float]()
+
+    async def ask() -> None:
+        reader, writer = await asyncio.open_connection(HOST, port)
+        for number in numbers:
+            began = time.perf_counter()
+            writer.write(request_of(number))
+            head = await reader.readuntil(b"\r\n\r\n")
+            length = re.search(rb"Content-Length: (\d+)", head)
+            if not head.startswith(b"HTTP/1.1 200") or length is None:
+                raise Failure(f"etcd answers {head!r}")
+            await reader.readexactly(int(length[1]))
+            taken_s.append(time.perf_counter() - began)
+        writer.close()
+
+    async def ask_all() -> None:
+        await asyncio.gather(*(ask() for _ in range(clients)))
+
+    asyncio.run(ask_all())
+    return taken_s
+
+
+def _request(name: str, content: dict[str, str], *, keep: bool) -> bytes:
+    body = json.dumps(content).encode()
+    head = f"POST /v3/kv/{name} HTTP/1.1\r\nHost: {HOST}\r\n"
+    head += "" if keep else "Connection: close\r\n"
+    return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
+
+
+@contextlib.contextmanager
+def three_etcd_nodes(scratch: Path) -> Generator[Sequence[EtcdNode]]:
+    """A cluster that serves; its processes are gone afterwards."""
+    etcd = installed("etcd")
+    ports = free_ports(2 * NODES)
+    names = [f"etcd{place + 1}" for place in range(NODES)]
+    peers = [f"http://{HOST}:{port}" for port in ports[NODES:]]
+    everybody = ",".join(f"{name}={peer}" for name, peer in zip(names, peers, strict=True))
+    nodes: list[EtcdNode] = []
+    for name, port, peer in zip(names, ports[:NODES], peers, strict=True):
+        client = f"http://{HOST}:{port}"
+        command = [etcd, "--name", name, "--data-dir", str(scratch / name)]
+        command += ["--listen-client-urls", client, "--advertise-client-urls", client]
+        command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        command += ["--initial-cluster", everybody]
+        program = Program(name=name, command=command, log=scratch / f"{name}.log")
+        nodes.append(EtcdNode(name=name, port=port, program=program))
+    try:
+        for node in nodes:
+            node.program.start()
+        wait_until(
+            "three etcd nodes that serve",
+            lambda: all(node.serves for node in nodes),
+            timeout_s=READY_WITHIN_S,
+        )
+        yield nodes
+    finally:
+        for node in nodes:
+            node.program.stop()
+
+
+def _encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()

@@ -1,0 +1,197 @@
+"""The page with three real servers, in a browser, as a visitor uses it."""
+
+import os
+import shutil
+import subprocess
+import sys
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+
+# The browser needs half a minute to load Python and Leto.
+pytestmark = pytest.mark.thorough
+
+ROOT = Path(__file__).parents[3]
+PATIENCE_MS = 60_000
+
+
+class Quiet(SimpleHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def address():
+    if not (ROOT / "tools" / "playground" / "node_modules").exists() and not os.environ.get("CI"):
+        pytest.skip("npm ci --prefix tools/playground has not been run")
+    subprocess.run([sys.executable, ROOT / "tools" / "playground" / "build.py"], check=True)
+    handler = partial(Quiet, directory=ROOT / "build" / "playground")
+    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    yield f"http://127.0.0.1:{server.server_port}/"
+    server.shutdown()
+    server.server_close()
+
+
+class Visitor:
+    """Somebody at the page, who does not wait longer than necessary."""
+
+    def __init__(self, page, address):
+        self.page = page
+        page.goto(address)
+        expect(page.locator("#visit")).to_be_visible(timeout=PATIENCE_MS)
+        page.get_by_label("Fast").check()
+
+    def server(self, name):
+        return self.page.locator(".server", has=self.page.get_by_role("heading", name=name))
+
+    def press(self, name, button):
+        self.server(name).get_by_role("button", name=button, exact=True).click()
+
+    def type(self, name, line, answer=None):
+        field = self.page.get_by_label(f"Command for {name}")
+        field.fill(line)
+        field.press("Enter")
+        if answer is not None:
+            expect(self.server(name).locator(".output div").last).to_contain_text(
+                answer, timeout=PATIENCE_MS
+            )
+
+    def leader(self, *, but=None):
+        """Wait for a leader, and return its name."""
+        others = self.page.locator(".server.leader")
+        if but is not None:
+            others = others.filter(has_not=self.page.get_by_role("heading", name=but))
+        expect(others.first).to_be_visible(timeout=PATIENCE_MS)
+        return others.first.locator("h3").inner_text()
+
+    def followers(self):
+        leader = self.leader()
+        names = self.page.locator(".server h3").all_inner_texts()
+        return [name for name in names if name != leader]
+
+    def has_done(self, tasks):
+        expect(self.page.locator("#tasks li.done")).to_have_count(tasks, timeout=PATIENCE_MS)
+
+
+@pytest.fixture(scope="module")
+def visitor(address):
+    with sync_playwright() as playwright:
+        executable = shutil.which("chromium")
+        browser = playwright.chromium.launch(
+            executable_path=executable, args=["--disable-gpu", "--no-sandbox"]
+        )
+        yield Visitor(browser.new_context().new_page(), address)
+        browser.close()
+
+
+def test_each_server_answers_and_the_value_survives_the_leader(visitor):
+    leader = visitor.leader()
+    visitor.type(leader, 'set greeting "<b>hello</b>"', "OK")
+    for name in visitor.followers():
+        visitor.type(name, "get greeting", '"<b>hello</b>"')
+        visitor.type(name, "set greeting x", "(error) not leader")
+    visitor.type(leader, "eval 'return 1' 0", "lupa is not installed")
+
+    visitor.press(leader, "Kill")
+    visitor.type(visitor.leader(but=leader), "get greeting", '"<b>hello</b>"')
+    visitor.type(leader, "ping", "Connection refused")
+
+    visitor.press(leader, "Start")
+    visitor.type(leader, "get greeting", '"<b>hello</b>"')
+
+
+def test_a_link_repeats_the_visit(visitor, address):
+    visitor.page.get_by_role("button", name="Copy link").click()
+    visitor.page.wait_for_function("location.hash.length > 10")
+    page = visitor.page.context.new_page()
+
+    again = Visitor(page, visitor.page.url)
+
+    again.type(again.leader(), "get greeting", '"<b>hello</b>"')
+    assert page.locator("#notice").is_hidden()
+    page.close()  # or its servers would run beside all further tests
+
+
+def begin(visitor, lesson):
+    visitor.page.get_by_label(f"Lesson {lesson}:").click()
+    return visitor.leader()
+
+
+def repair(visitor):
+    visitor.page.get_by_role("button", name="Repair the network").click()
+
+
+def test_lesson_1_elect_a_leader(visitor):
+    begin(visitor, 1)
+    for name in ("id1", "id2", "id3"):
+        visitor.press(name, "Kill")
+    visitor.has_done(1)
+    visitor.press("id1", "Start")
+    visitor.press("id2", "Start")
+    visitor.has_done(2)
+    visitor.press("id3", "Start")
+    visitor.has_done(3)
+
+
+def test_lesson_2_lose_the_leader(visitor):
+    leader = begin(visitor, 2)
+    visitor.type(leader, "set greeting hello", "OK")
+    visitor.has_done(1)
+    visitor.press(leader, "Kill")
+    visitor.has_done(2)
+    visitor.type(visitor.leader(but=leader), "get greeting", '"hello"')
+    visitor.press(leader, "Start")
+    visitor.has_done(4)
+
+
+def test_lesson_3_two_of_three_are_enough(visitor):
+    leader = begin(visitor, 3)
+    one, other = visitor.followers()
+    visitor.press(one, "Kill")
+    visitor.type(leader, "set a 1", "OK")
+    visitor.has_done(1)
+    visitor.press(other, "Kill")
+    visitor.type(leader, "set a 2", "(error)")
+    visitor.has_done(2)
+    visitor.press(one, "Start")
+    visitor.type(visitor.leader(), "set a 3")
+    visitor.has_done(3)
+    visitor.press(other, "Start")
+
+
+def test_lesson_4_a_write_without_an_answer(visitor):
+    leader = begin(visitor, 4)
+    visitor.press(leader, "Cut off")
+    visitor.type(leader, "set color red", "(error)")
+    visitor.has_done(1)
+    visitor.type(visitor.leader(but=leader), "set size big", "OK")
+    repair(visitor)
+    visitor.type(leader, "get size", '"big"')  # it knows by now what was written meanwhile
+    visitor.type(leader, "get color", "(nil)")
+    visitor.has_done(3)
+
+
+def test_lesson_5_a_snapshot_for_a_server_that_was_away(visitor):
+    leader = begin(visitor, 5)
+    away = visitor.followers()[0]
+    visitor.press(away, "Kill")
+    for number in range(8):
+        visitor.type(leader, "incr n", f"(integer) {number + 1}")
+    visitor.has_done(2)
+    visitor.press(leader, "Snapshot")
+    visitor.has_done(3)
+    visitor.press(away, "Start")
+    visitor.has_done(4)
+
+
+def test_lesson_6_never_two_leaders_in_a_term(visitor):
+    leader = begin(visitor, 6)
+    visitor.press(leader, "Cut off")
+    visitor.has_done(1)
+    repair(visitor)
+    visitor.has_done(2)
