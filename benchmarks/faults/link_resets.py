@@ -14,13 +14,13 @@ import attrs
 
 from benchmarks.support.report import parser, run, table
 from leto.raft.types import Micros
-from leto_sim.result import RunResult
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.redis_client import ClientBehaviour
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.workloads import Workload
 from leto_sim.world.randomness import stream
+from leto_sim.world.result import RunResult
 from leto_sim.world.time import SECOND
 
 FRACTION_MIN = 0.8

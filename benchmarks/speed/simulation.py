@@ -18,9 +18,9 @@ import attrs
 
 from benchmarks.speed import detangle_peer
 from benchmarks.support.report import parser, run, table
-from leto_sim.client_profile import ClientProfile
 from leto_sim.levels import level_named, run_scenario
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.workloads.profile import ClientProfile
 
 WITHIN_S = 900
 EVENTS = 5_000

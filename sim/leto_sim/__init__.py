@@ -9,37 +9,37 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from leto_sim.client_profile import ClientProfile, Habits
-    from leto_sim.cluster_view import ClusterView, NodeDown, NodeView
-    from leto_sim.invariants import CustomFault, Invariant, ScheduledFault, Strike
-    from leto_sim.machine_check.check import MachineBroken, MachineReport, check_machine
-    from leto_sim.machine_check.trial import Finding
-    from leto_sim.node_level.scenario import Scenario, draw_scenario
-    from leto_sim.result import RunResult, SimulationFailed, Violation
-    from leto_sim.simulated_cluster import (
+    from leto_sim.api.machine_check.check import MachineBroken, MachineReport, check_machine
+    from leto_sim.api.machine_check.trial import Finding
+    from leto_sim.api.simulated_cluster import (
         DidNotHappen,
         MaybeApplied,
         NotApplied,
         Pending,
         SimulatedCluster,
     )
-    from leto_sim.simulation import SimulatedResult, simulate
-    from leto_sim.stateful import ClusterStateMachine
-    from leto_sim.text_report import render
+    from leto_sim.api.simulation import SimulatedResult, simulate
+    from leto_sim.api.stateful import ClusterStateMachine
+    from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
+    from leto_sim.node_level.scenario import Scenario, draw_scenario
+    from leto_sim.reports.text import render
+    from leto_sim.runs.invariants import CustomFault, Invariant, ScheduledFault, Strike
     from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, Query, Seen, Workload
+    from leto_sim.workloads.profile import ClientProfile, Habits
+    from leto_sim.world.result import RunResult, SimulationFailed, Violation
 
 _MODULES = {
-    "cluster_view": "ClusterView NodeDown NodeView",
-    "client_profile": "ClientProfile Habits",
-    "invariants": "CustomFault Invariant ScheduledFault Strike",
-    "machine_check.check": "MachineBroken MachineReport check_machine",
-    "machine_check.trial": "Finding",
+    "nemesis.cluster_view": "ClusterView NodeDown NodeView",
+    "workloads.profile": "ClientProfile Habits",
+    "runs.invariants": "CustomFault Invariant ScheduledFault Strike",
+    "api.machine_check.check": "MachineBroken MachineReport check_machine",
+    "api.machine_check.trial": "Finding",
     "node_level.scenario": "Scenario draw_scenario",
-    "result": "RunResult SimulationFailed Violation",
-    "text_report": "render",
-    "simulated_cluster": "DidNotHappen MaybeApplied NotApplied Pending SimulatedCluster",
-    "simulation": "SimulatedResult simulate",
-    "stateful": "ClusterStateMachine",
+    "world.result": "RunResult SimulationFailed Violation",
+    "reports.text": "render",
+    "api.simulated_cluster": "DidNotHappen MaybeApplied NotApplied Pending SimulatedCluster",
+    "api.simulation": "SimulatedResult simulate",
+    "api.stateful": "ClusterStateMachine",
     "workloads": "CommandWorkload HistoryEntry Propose Query Seen Workload",
 }
 _MODULE_BY_NAME = {name: module for module, names in _MODULES.items() for name in names.split()}

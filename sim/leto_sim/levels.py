@@ -10,10 +10,10 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 import attrs
 
-from leto_sim.result import RunResult
-from leto_sim.run import Run
-from leto_sim.scenario import AnyScenario
-from leto_sim.system_under_test import SystemUnderTest
+from leto_sim.runs.run import Run
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.world.result import RunResult
+from leto_sim.world.scenario import AnyScenario
 
 LEVELS: Final[Mapping[str, str]] = {
     "node": "leto_sim.node_level.run",

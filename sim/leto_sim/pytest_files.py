@@ -1,8 +1,8 @@
 """Regression tests generated from scenarios by `leto-sim shrink --pytest`."""
 
 from leto_sim.levels import run_scenario
-from leto_sim.result import RunResult
 from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
+from leto_sim.world.result import RunResult
 
 _TEMPLATE = '''"""Found by leto-sim, which made it small. Fails while the bug is there."""
 

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
     from pluggy import Result
 
+    from leto_sim.api.simulated_cluster import SimulatedCluster
     from leto_sim.programs.world import World
-    from leto_sim.scenario import AnyScenario
-    from leto_sim.simulated_cluster import SimulatedCluster
+    from leto_sim.world.scenario import AnyScenario
 
 MARK = "leto"
 SECTION = "leto"
@@ -113,7 +113,7 @@ def leto_scenario(request: pytest.FixtureRequest, leto_seed: int) -> AnyScenario
 @pytest.fixture
 def leto_cluster(request: pytest.FixtureRequest, leto_seed: int) -> SimulatedCluster:
     """Return a `SimulatedCluster` without faults, which the test controls."""
-    from leto_sim.simulated_cluster import SimulatedCluster  # noqa: PLC0415 - lazy import
+    from leto_sim.api.simulated_cluster import SimulatedCluster  # noqa: PLC0415 - lazy import
 
     options = _marker_options(request.node)
     cluster = SimulatedCluster(
@@ -158,7 +158,7 @@ def pytest_runtest_makereport(
     report = outcome.get_result()
     if call.when != "call":
         return
-    simulated = getattr(sys.modules.get("leto_sim.simulation"), "simulated", {})
+    simulated = getattr(sys.modules.get("leto_sim.api.simulation"), "simulated", {})
     counts = dict(simulated)
     simulated.clear()
     if report.passed and counts:  # shown by `-rP`, and used by the summary
@@ -175,10 +175,10 @@ def pytest_runtest_makereport(
 
 def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseException) -> None:
     """Add a section to a failed test's report that shows the run and how to repeat it."""
-    if "leto_sim.result" not in sys.modules:
+    if "leto_sim.world.result" not in sys.modules:
         return  # the test simulated nothing
     try:
-        from leto_sim.pytest_report import FailureReport  # noqa: PLC0415 - lazy import
+        from leto_sim.api.pytest_report import FailureReport  # noqa: PLC0415 - lazy import
     except ModuleNotFoundError as missing:
         report.sections.append((SECTION, str(missing_dependency_error(missing))))
         return

@@ -21,11 +21,11 @@ import attrs
 import tomli_w
 
 from leto.raft.errors import LetoError
-from leto_sim.invariants import Invariant
 from leto_sim.levels import LEVELS, Level, level_named, level_of
-from leto_sim.scenario import AnyScenario
-from leto_sim.system_under_test import SystemUnderTest
+from leto_sim.runs.invariants import Invariant
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.workloads import CommandWorkload
+from leto_sim.world.scenario import AnyScenario
 
 FORMAT: Final = 1
 _KEYS: Final = ("format", "level", "violates", "made_with", "scenario")

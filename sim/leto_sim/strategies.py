@@ -23,11 +23,11 @@ from leto.raft import Config
 from leto.raft.config import MIB
 from leto.raft.messages import Message
 from leto.raft.types import Micros
-from leto_sim.client_profile import ClientProfile
 from leto_sim.faults import LEADER, Fault, PlannedFault
 from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
 
 DURATION_US: Final = 3_000 * MS

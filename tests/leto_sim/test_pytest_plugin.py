@@ -6,10 +6,10 @@ import sys
 import pytest
 
 from leto_sim import CommandWorkload, Invariant, simulate
+from leto_sim.api.pytest_report import FailureReport
 from leto_sim.command_line import main
-from leto_sim.pytest_report import FailureReport
-from leto_sim.result import SimulationFailed
 from leto_sim.scenario_files import read_scenario
+from leto_sim.world.result import SimulationFailed
 from tests.support.machines import Adder
 from tests.support.sims import QUIET
 
@@ -258,7 +258,7 @@ def test_a_cluster_that_is_driven_by_hand_is_recorded_if_asked(project, pytester
             "seed 0, node level: *",
         ]
     )
-    done.stdout.no_fnmatch_line("*leto_sim/simulated_cluster.py*")
+    done.stdout.no_fnmatch_line("*leto_sim/api/simulated_cluster.py*")
     assert not (pytester.path / "leto-runs").exists()
     project(BY_HAND, "--leto-view").stdout.fnmatch_lines(["view        leto-runs/*.html"])
     assert 2 == len(list((pytester.path / "leto-runs").glob("*.html")))

@@ -11,6 +11,7 @@ from leto_sim.levels import LEVELS, level_named
 from leto_sim.lincheck import Register
 from leto_sim.node_level.faults import Ambush, PlannedFault
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.scenario_files import (
     InvalidScenarioFile,
     SavedScenario,
@@ -19,7 +20,6 @@ from leto_sim.scenario_files import (
     read_scenario,
     write_scenario,
 )
-from leto_sim.system_under_test import SystemUnderTest
 from leto_sim.workloads import RegisterWorkload
 from tests.support.machines import Adder
 

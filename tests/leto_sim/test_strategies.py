@@ -3,10 +3,10 @@
 import pytest
 from hypothesis import HealthCheck, Phase, example, find, given, settings
 
+from leto_sim.api.simulation import simulate
 from leto_sim.faults import Crash, FailDisk, SetLease, TakeSnapshotNow
 from leto_sim.node_level.faults import PlannedFault
 from leto_sim.node_level.scenario import Scenario
-from leto_sim.simulation import simulate
 from leto_sim.strategies import FAULT_KINDS, faults, plans, scenarios
 from leto_sim.workloads import CommandWorkload
 from tests.support.machines import Adder

@@ -13,8 +13,8 @@ from tempfile import TemporaryDirectory
 
 from playwright.sync_api import sync_playwright
 
-from leto_sim.mutants.catalog import read_catalog
-from leto_sim.mutants.runner import run_mutant
+from leto_sim.search.mutants.catalog import read_catalog
+from leto_sim.search.mutants.runner import run_mutant
 
 MUTANTS = Path(__file__).resolve().parent
 PICTURE = MUTANTS.parents[1] / "docs" / "images" / "time-machine.png"

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from leto_sim.mutants.catalog import read_catalog
-from leto_sim.mutants.runner import run_mutant
+from leto_sim.search.mutants.catalog import read_catalog
+from leto_sim.search.mutants.runner import run_mutant
 
 COLLECTION = read_catalog(Path(__file__).parent)
 SOON = {  # a few seconds each, one for each sort of loss

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from leto_sim.mutants.catalog import read_catalog
+from leto_sim.search.mutants.catalog import read_catalog
 
 TESTS = Path(__file__).parents[1]
 MUTANTS = read_catalog(TESTS / "mutants")

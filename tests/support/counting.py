@@ -15,7 +15,7 @@ def counted(events: int) -> int:
 _RUN = '''"""Runs a seed of the counter: seed 0 counts nothing, seed 9 is red in any case."""
 
 from counting.counter import counted
-from leto_sim.result import RunResult, Violation
+from leto_sim.world.result import RunResult, Violation
 
 
 def run(seed, nodes, events):

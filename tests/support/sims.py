@@ -3,7 +3,6 @@
 import attrs
 
 from leto.raft import Config
-from leto_sim.client_profile import ClientProfile
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import NetworkConditions
@@ -11,6 +10,7 @@ from leto_sim.node_level.scenario import Scenario
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.operator import ServerOperator, is_acknowledged
 from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
 
 QUICK = Config(

@@ -33,7 +33,7 @@ PACKAGES: Final = (
     "sortedcontainers",
     "typing_extensions",
 )
-VIEW: Final = ROOT / "sim" / "leto_sim" / "view"
+VIEW: Final = ROOT / "sim" / "leto_sim" / "reports" / "view"
 # The playground draws with the functions of the page that `leto-sim view` writes.
 PROGRAM: Final = (
     VIEW / "program" / "colours.js",

@@ -30,7 +30,7 @@ async function begin(address) {
   python.unpackArchive(await (await fetch("leto.zip")).arrayBuffer(), "zip", { extractDir: "/leto" });
   postMessage({ progress: 90, text: "Starting three servers…" });
   python.runPython("import sys; sys.path.insert(0, '/leto')");
-  const { Playground } = python.pyimport("leto_sim.playground");
+  const { Playground } = python.pyimport("leto_sim.api.playground");
   const visit = read(address);
   playground = Playground(visit.seed);
   if (visit.version !== VERSION && visit.actions.length)

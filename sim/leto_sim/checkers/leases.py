@@ -26,8 +26,8 @@ from leto.raft.messages import (
 from leto.raft.types import Micros, NodeId, Term
 from leto_sim.checkers.configuration import ConfigurationChecker, has_quorum
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
-from leto_sim.result import PropertyViolated
 from leto_sim.world.durable_log import DurableState
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Clock, format_duration
 
 PROMISES_KEPT: Final = "a node that has promised a lease votes for no other leader"

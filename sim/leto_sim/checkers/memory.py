@@ -13,7 +13,7 @@ import attrs
 from leto.raft import Node
 from leto.raft.configuration import Configuration
 from leto_sim.checkers.observed_node import ObservedNode
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 
 BOUNDED_MEMORY: Final = "what a node holds is bounded"
 DEFAULT_SIZE_MAX: Final = 1_000  # generous for simulations with few clients and nodes

@@ -8,8 +8,8 @@ from typing import Protocol
 
 from leto.raft.status import Status
 from leto.raft.types import NodeId
-from leto_sim.result import PropertyViolated
 from leto_sim.world.durable_log import DurableState, LogImage
+from leto_sim.world.result import PropertyViolated
 
 
 class ObservedNode(Protocol):

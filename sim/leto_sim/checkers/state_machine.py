@@ -13,7 +13,7 @@ from leto.machine import StateMachine
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index, NodeId
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 
 if TYPE_CHECKING:
     from leto_sim.checkers.log import CommittedLog

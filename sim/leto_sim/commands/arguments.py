@@ -16,15 +16,15 @@ from tqdm import tqdm
 
 from leto_sim.commands import CommandLineError
 from leto_sim.levels import LEVELS, Level, level_named
-from leto_sim.result import RunResult
-from leto_sim.run import Run
+from leto_sim.reports.text import COLUMNS
+from leto_sim.runs.run import Run
 from leto_sim.scenario_files import (
     InvalidScenarioFile,
     SavedScenario,
     SystemNotFound,
     read_scenario,
 )
-from leto_sim.text_report import COLUMNS
+from leto_sim.world.result import RunResult
 
 DEFAULT_LEVEL: Final = "node"
 DEFAULT_EVENTS: Final = 10_000

@@ -11,7 +11,9 @@ from collections.abc import Iterable
 from concurrent.futures import BrokenExecutor
 from pathlib import Path
 
-from leto_sim.campaign import (
+from leto_sim.commands import CommandLineError
+from leto_sim.commands import arguments as shared
+from leto_sim.search.campaign import (
     Campaign,
     CampaignTotals,
     ExecutorFailed,
@@ -22,9 +24,7 @@ from leto_sim.campaign import (
     run_campaign,
     save_state,
 )
-from leto_sim.commands import CommandLineError
-from leto_sim.commands import arguments as shared
-from leto_sim.process_pool import WorkerPool, sigterm_as_interrupt
+from leto_sim.search.process_pool import WorkerPool, sigterm_as_interrupt
 
 EXIT_INTERRUPTED = 130
 SAVE_EVERY_SECONDS = 10.0

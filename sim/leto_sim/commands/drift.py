@@ -8,13 +8,13 @@ import attrs
 
 from leto.raft import Config
 from leto.raft.leases import DRIFT_TOLERANCE
-from leto_sim.client_profile import ClientProfile
 from leto_sim.commands.arguments import add_count_flag
 from leto_sim.faults import LEADER, Direction, DriftClock, Isolate, PlannedFault
 from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS, TRUE_RATE
 
 PERCENTS = (0, 5, 10, 11, 12, 14, 16, 20)

@@ -19,7 +19,7 @@ from leto_sim.lincheck.history import HistoryError, write_history
 from leto_sim.lincheck.model import Verdict
 from leto_sim.lincheck.search import DEFAULT_STEP_BUDGET, check_history
 from leto_sim.lincheck.witness import Witness, find_witness, timeline
-from leto_sim.text_report import pluralize
+from leto_sim.reports.text import pluralize
 
 VERDICTS: Final = {  # the printed name and the exit code of each verdict
     Verdict.LINEARIZABLE: ("linearizable", 0),

@@ -18,9 +18,9 @@ import attrs
 
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.mutants.catalog import Mutant, MutantCatalog, MutantError, read_catalog
-from leto_sim.mutants.runner import MutantOutcome, SearchResult, run_mutant
-from leto_sim.result import JsonObject
+from leto_sim.search.mutants.catalog import Mutant, MutantCatalog, MutantError, read_catalog
+from leto_sim.search.mutants.runner import MutantOutcome, SearchResult, run_mutant
+from leto_sim.world.result import JsonObject
 
 EXIT_INTERRUPTED: Final = 130
 MATRIX_BEGIN: Final = "<!-- the kill matrix begins -->"

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.run import Run
-from leto_sim.text_report import render_replay
+from leto_sim.reports.text import render_replay
+from leto_sim.runs.run import Run
 
 
 def add_flags(parser: ArgumentParser) -> None:

@@ -4,7 +4,7 @@ import json
 from argparse import ArgumentParser, Namespace
 
 from leto_sim.commands import arguments as shared
-from leto_sim.text_report import render
+from leto_sim.reports.text import render
 
 
 def add_flags(parser: ArgumentParser) -> None:

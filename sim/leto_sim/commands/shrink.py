@@ -12,9 +12,9 @@ import attrs
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.pytest_files import render_pytest_file
-from leto_sim.scenario import AnyScenario
 from leto_sim.scenario_files import write_scenario
-from leto_sim.shrinking import shrink
+from leto_sim.search.shrinking import shrink
+from leto_sim.world.scenario import AnyScenario
 
 
 def add_flags(parser: ArgumentParser) -> None:

@@ -4,7 +4,7 @@ from argparse import ArgumentParser, Namespace
 from pathlib import Path
 
 from leto_sim.commands import arguments as shared
-from leto_sim.view.document import build_document, render_page
+from leto_sim.reports.view.document import build_document, render_page
 
 
 def add_flags(parser: ArgumentParser) -> None:

@@ -17,7 +17,7 @@ import attrs
 from leto.raft.types import Micros
 from leto_sim import faults as f
 from leto_sim.checkers.coverage import CoveragePoint
-from leto_sim.cluster_view import ClusterView, Link, NodeView
+from leto_sim.nemesis.cluster_view import ClusterView, Link, NodeView
 from leto_sim.nemesis.operator import Machine, MachineT, Operator, World
 from leto_sim.world.randomness import Draws, exponential_us
 from leto_sim.world.time import MS, TRUE_RATE

@@ -29,11 +29,11 @@ from leto.raft.status import Status
 from leto.raft.types import EntryId, Index, Micros, NodeId
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.observed_node import ObservedNode
-from leto_sim.scenario import AnyScenario
-from leto_sim.trace import Journal
-from leto_sim.view.recording import Recording
+from leto_sim.reports.trace import Journal
+from leto_sim.reports.view.recording import Recording
 from leto_sim.world.durable_log import DurableState, LogImage
 from leto_sim.world.randomness import stream
+from leto_sim.world.scenario import AnyScenario
 from leto_sim.world.time import Scheduler
 
 MEMBERS_MAX: Final = 9

@@ -17,9 +17,9 @@ from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.node_level.network import DatagramNetwork, MessageRecorder
 from leto_sim.node_level.process import Process, Trap
 from leto_sim.node_level.scenario import Scenario
-from leto_sim.system_under_test import REGISTERS, SystemUnderTest
-from leto_sim.trace import DOWN, Journal, StateLabels, format_state_label
-from leto_sim.view.recording import Recording
+from leto_sim.reports.trace import DOWN, Journal, StateLabels, format_state_label
+from leto_sim.reports.view.recording import Recording
+from leto_sim.runs.system_under_test import REGISTERS, SystemUnderTest
 from leto_sim.world.durable_log import DurableState
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler

@@ -11,8 +11,8 @@ import attrs
 
 from leto.raft.messages import Message
 from leto.raft.types import NodeId
-from leto_sim.trace import Journal, describe_message
-from leto_sim.view.recording import Arrival, MessageFlight, Recording
+from leto_sim.reports.trace import Journal, describe_message
+from leto_sim.reports.view.recording import Arrival, MessageFlight, Recording
 from leto_sim.world.links import Links
 from leto_sim.world.randomness import DRAW_RANGE, Draws, Roll, exponential_us
 from leto_sim.world.time import Scheduler

@@ -31,7 +31,7 @@ from leto_sim.faults import Impossible, Victim
 from leto_sim.nemesis.operator import MEMBERS_MAX, MachineState, Operator, Survivor, can_lead
 from leto_sim.node_level.cluster import Cluster, Host, make_member
 from leto_sim.node_level.faults import Reshape
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 
 IMPOSSIBLE_REFUSED: Final = "what cannot be is refused"
 PROMOTED_ONLY_ON_REQUEST: Final = "a learner gets a vote only when the operator orders it"

@@ -35,10 +35,10 @@ from leto_sim.checkers.observed_node import node_violation
 from leto_sim.checkers.requests import RequestEvent
 from leto_sim.checkers.state_machine import call_checked, restore_checked
 from leto_sim.node_level.disk import Disk
-from leto_sim.result import PropertyViolated, describe_exception
-from leto_sim.trace import canonical, describe_event
+from leto_sim.reports.trace import canonical, describe_event
 from leto_sim.world.durable_log import DurableState, LogImage
 from leto_sim.world.randomness import Draws, exponential_us, stream
+from leto_sim.world.result import PropertyViolated, describe_exception
 from leto_sim.world.time import NEVER, Clock, Processor
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""A node-level run and its clients. See `leto_sim.run` for the phases of a run."""
+"""A node-level run and its clients. See `leto_sim.runs.run` for the phases of a run."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -10,11 +10,9 @@ from leto.machine import StateMachine
 from leto.raft.actions import Committed, Outcome, Readable, Refused
 from leto.raft.events import CommandsProposed, Proposal, ReadPolicy, ReadRequested
 from leto.raft.types import NodeId
-from leto_sim import clients
+from leto_sim.api.simulated_cluster import Answer, MaybeApplied, NotApplied
 from leto_sim.checkers.liveness import LivenessChecker, has_converged
 from leto_sim.checkers.memory import IdleMemoryCheck, check_busy_memory, make_idle_check
-from leto_sim.client_profile import ClientProfile
-from leto_sim.clients import OpenRequest
 from leto_sim.faults import LEADER, Reshape
 from leto_sim.levels import Level
 from leto_sim.node_level.cluster import Cluster
@@ -23,10 +21,11 @@ from leto_sim.node_level.network import CALM_NETWORK
 from leto_sim.node_level.operator import NodeOperator
 from leto_sim.node_level.process import OutcomeListener, Process
 from leto_sim.node_level.scenario import Scenario, draw_scenario
-from leto_sim.run import WorkloadRun
-from leto_sim.simulated_cluster import Answer, MaybeApplied, NotApplied
-from leto_sim.system_under_test import REGISTERS, SystemUnderTest
+from leto_sim.runs.run import WorkloadRun
+from leto_sim.runs.system_under_test import REGISTERS, SystemUnderTest
 from leto_sim.workloads import HistoryEntry, Propose, Query
+from leto_sim.workloads.client import Client, OpenRequest
+from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
@@ -37,7 +36,7 @@ _SNAPSHOT_TIME_FACTOR: Final = 15  # times the mean; only one snapshot in three 
 _HEALTHY_EVENTS_MAX: Final = 1_500  # events for which the cluster's stability is observed
 
 
-class Client(clients.Client[Process, NodeId]):
+class NodeClient(Client[Process, NodeId]):
     """A simulated client that passes proposals and reads directly to a node's process."""
 
     def __init__(self, cluster: Cluster, client_index: int, history: list[HistoryEntry]) -> None:
@@ -132,7 +131,7 @@ class NodeLevelRun(WorkloadRun):
         super().__init__(self.cluster, parts, Nemesis(self.cluster, operator), operator)
         self.history: list[HistoryEntry] = []
         self._clients = [
-            Client(self.cluster, client_index, self.history)
+            NodeClient(self.cluster, client_index, self.history)
             for client_index in range(scenario.habits.clients)
         ]
 

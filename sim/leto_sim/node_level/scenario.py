@@ -10,13 +10,13 @@ import attrs
 
 from leto.raft import Config
 from leto.raft.types import Micros
-from leto_sim.client_profile import ClientProfile
 from leto_sim.faults import PlannedFault
 from leto_sim.nemesis.plan import PlanBounds, draw_plan
 from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import CALM_NETWORK, NetworkConditions
-from leto_sim.scenario import AnyScenario, Choices, draw_config, draw_fields
+from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
+from leto_sim.world.scenario import AnyScenario, Choices, draw_config, draw_fields
 from leto_sim.world.time import MS
 
 LEASE_DRIFT_MAX: Final = 0.1  # fastest against slowest clock; `leto.raft.leases` allows 1/9

@@ -14,17 +14,17 @@ from leto.raft.config import KIB
 from leto.server import Limits, WriteMode
 from leto.wal import disk_ops
 from leto_sim.checkers import Checkers
-from leto_sim.cluster_view import ClusterView
+from leto_sim.nemesis.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
-from leto_sim.result import PropertyViolated, SimulationFailed, Violation
+from leto_sim.reports.text import ClientOperation
+from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog
 from leto_sim.server_level.workloads import Workload
-from leto_sim.text_report import ClientOperation
-from leto_sim.view.document import build_document, render_page
+from leto_sim.world.result import PropertyViolated, SimulationFailed, Violation
 from leto_sim.world.time import MS, SECOND
 
 KEEPS: Final = {"always": 0, "everysec": SECOND, "nothing": None}

@@ -15,6 +15,9 @@ from leto.server.log.machine import LoggedMachine
 from leto.server.program import ObjectMachine
 from leto.server.world import DiskSpaceMeasured, Port, Stop
 from leto_sim.checkers import Checkers
+from leto_sim.reports.trace import DOWN, Journal, StateLabels, format_state_label
+from leto_sim.reports.view.recording import Recording
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.disk import DiskQueue, FreeSpace, InjectedDamage, SimulatedDirectory
 from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.server_level.network import StreamNetwork
@@ -27,9 +30,6 @@ from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog, ReferenceKeyValueMachine
 from leto_sim.server_level.trace import EventRecorder, FrameRecorder
 from leto_sim.server_level.user_machine import ReferenceUserMachine, UserMachine, commands_in
-from leto_sim.system_under_test import SystemUnderTest
-from leto_sim.trace import DOWN, Journal, StateLabels, format_state_label
-from leto_sim.view.recording import Recording
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 

@@ -18,7 +18,7 @@ from leto.raft.types import Micros
 from leto.server import world
 from leto.wal import SegmentReader, disk_ops, has_file, segment_number, snapshot_name
 from leto_sim.faults import DiskDamage
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Scheduler
 
 if TYPE_CHECKING:

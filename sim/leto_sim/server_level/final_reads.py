@@ -8,7 +8,6 @@ from leto.kv import KeyValueMachine
 from leto.resp import Reply, Request
 from leto.server import WriteMode
 from leto_sim.lincheck.strings import KeyCommand, KeyReply, Verb
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.blocking_workers import BLOCKED_CLIENT_SERVED
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.history import History
@@ -26,6 +25,7 @@ from leto_sim.server_level.workloads import (
     persistent_keys,
     recorded_key_request,
 )
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 SAME_CONTENT: Final = "state machines agree in the end"

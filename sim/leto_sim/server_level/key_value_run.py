@@ -15,7 +15,6 @@ from leto.raft.types import Micros
 from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
 from leto_sim.faults import LEADER, ChangeKey, JumpClock, ResetStreams
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.acl_rules import USERS_REPLICATED
 from leto_sim.server_level.applications.command_fuzzer import CommandFuzzer
 from leto_sim.server_level.applications.expiry import TTLS_MS
@@ -39,6 +38,7 @@ from leto_sim.server_level.workloads import (
     replica_behaviour,
 )
 from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND, detect_stalled_time
 
 READY_NODE_ELECTED: Final = "a node that can take writes is elected before one that cannot"

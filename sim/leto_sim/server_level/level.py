@@ -5,15 +5,8 @@ from typing import Final
 import attrs
 
 from leto_sim.levels import Level
-from leto_sim.run import Run
-from leto_sim.server_level.applications.command_fuzzer import command_variants
-from leto_sim.server_level.key_value_run import KeyValueRun
-from leto_sim.server_level.program_runs import MachineRun, ObjectRun
-from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
-from leto_sim.server_level.sharding.run import SplitRun
-from leto_sim.server_level.sharding.scenario import draw_split_scenario
-from leto_sim.server_level.workloads import Workload
-from leto_sim.system_under_test import (
+from leto_sim.runs.run import Run
+from leto_sim.runs.system_under_test import (
     KEYS_AND_VALUES,
     REGISTERS,
     REPLICATED_OBJECT,
@@ -21,6 +14,13 @@ from leto_sim.system_under_test import (
     keys_and_values,
     replicated_object,
 )
+from leto_sim.server_level.applications.command_fuzzer import command_variants
+from leto_sim.server_level.key_value_run import KeyValueRun
+from leto_sim.server_level.program_runs import MachineRun, ObjectRun
+from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
+from leto_sim.server_level.sharding.run import SplitRun
+from leto_sim.server_level.sharding.scenario import draw_split_scenario
+from leto_sim.server_level.workloads import Workload
 
 
 def _default_system(scenario: ServerScenario) -> SystemUnderTest:

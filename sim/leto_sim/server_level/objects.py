@@ -17,13 +17,13 @@ from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.world import ClockTicked, Stop
 from leto.steps import run_to_end
 from leto_sim.checkers.observed_node import node_violation
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.observer import ServerIncarnation
 from leto_sim.server_level.program_clients import outcome_of_result
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.server_level.server_log import stamp_of
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 CALLED_ONCE: Final = "an object holds each acknowledged call once, and no call that failed"

@@ -16,8 +16,8 @@ from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.resp import ErrorReply
 from leto.wire import FrameReader, Hello, decode, encode
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.key_comparison import client_requests_in
+from leto_sim.world.result import PropertyViolated
 
 if TYPE_CHECKING:
     from leto_sim.server_level.cluster import ServerMachine

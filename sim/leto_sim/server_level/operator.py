@@ -23,12 +23,12 @@ from leto.server.world import Stop
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.faults import DiskDamage
 from leto_sim.nemesis.operator import MachineState, Operator, Survivor
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.disk import inject_damage
 from leto_sim.server_level.redis_client import ClientBehaviour, ClientRequest, request_outcome_of
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 NO_UNEXPECTED_EXIT: Final = "a server stops only for a reason"

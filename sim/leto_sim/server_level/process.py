@@ -9,8 +9,8 @@ import attrs
 from leto.raft.types import Micros
 from leto.server import world
 from leto.server.program.consistency_check import OutcomesDiffer
-from leto_sim.result import PropertyViolated, describe_exception
 from leto_sim.server_level.network import Sockets, StreamNetwork
+from leto_sim.world.result import PropertyViolated, describe_exception
 from leto_sim.world.time import Processor, Scheduler
 
 if TYPE_CHECKING:

@@ -14,16 +14,16 @@ from leto.raft.events import ReadPolicy
 from leto.server import ReadMode
 from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
-from leto_sim.client_profile import ClientProfile
-from leto_sim.clients import Client, OpenRequest
-from leto_sim.result import PropertyViolated
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.observer import ServerIncarnation
 from leto_sim.server_level.process import Process
 from leto_sim.server_level.reply_checker import RequestOutcome
-from leto_sim.system_under_test import SystemUnderTest
 from leto_sim.workloads import HistoryEntry, Query
+from leto_sim.workloads.client import Client, OpenRequest
+from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
 
 ONE_ANSWER: Final = "exactly one answer to each request of a program"
 

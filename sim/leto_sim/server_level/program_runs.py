@@ -10,10 +10,10 @@ from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
 from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
-from leto_sim.client_profile import ClientProfile
+from leto_sim.api.simulated_cluster import Answer, MaybeApplied, NotApplied
 from leto_sim.faults import LEADER
-from leto_sim.run import WorkloadRun
-from leto_sim.scenario import evolve_nested
+from leto_sim.runs.run import WorkloadRun
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.objects import Callers, ReferenceObject
 from leto_sim.server_level.program_clients import (
     ProgramClient,
@@ -23,10 +23,10 @@ from leto_sim.server_level.program_clients import (
 from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerLevelRun
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.user_machine import commands_in
-from leto_sim.simulated_cluster import Answer, MaybeApplied, NotApplied
-from leto_sim.system_under_test import SystemUnderTest
 from leto_sim.workloads import Propose
+from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
+from leto_sim.world.scenario import evolve_nested
 from leto_sim.world.time import SECOND
 
 _TRAILING_ENTRIES: Final = 10  # entries kept in the log after a snapshot

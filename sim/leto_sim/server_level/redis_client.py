@@ -22,9 +22,9 @@ from leto.resp import (
     encode_request,
 )
 from leto.server import world
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.server_level.server_log import UNLIMITED
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
 ONE_REPLY: Final = "exactly one reply to each command, in order"

@@ -17,9 +17,9 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index, Micros
 from leto.resp import Request
 from leto_sim.checkers.state_machine import format_bytes
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.server_log import TOKEN, stamp_of
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, format_duration
 
 ACKNOWLEDGED_SURVIVES: Final = "acknowledged writes survive"

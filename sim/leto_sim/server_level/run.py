@@ -17,8 +17,15 @@ from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.lincheck.history import write_history
 from leto_sim.lincheck.strings import KeyDialect, StringKey
 from leto_sim.lincheck.witness import describe_operation
-from leto_sim.result import PropertyViolated
-from leto_sim.run import Run
+from leto_sim.reports.text import ClientOperation
+from leto_sim.reports.trace import KEY_PATTERN
+from leto_sim.runs.run import Run
+from leto_sim.runs.system_under_test import (
+    KEYS_AND_VALUES,
+    SystemUnderTest,
+    keys_and_values,
+    replicated_object,
+)
 from leto_sim.server_level.bounds import check_busy_memory, make_idle_check
 from leto_sim.server_level.client_sockets import blocking_timeout_us
 from leto_sim.server_level.cluster import ServerCluster
@@ -31,15 +38,8 @@ from leto_sim.server_level.redis_client import ClientBehaviour, RedisClient, Req
 from leto_sim.server_level.reply_checker import PROGRESS_KEY, ReplyChecker
 from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US, ServerScenario
 from leto_sim.server_level.workloads import RandomRequests, counter_keys
-from leto_sim.system_under_test import (
-    KEYS_AND_VALUES,
-    SystemUnderTest,
-    keys_and_values,
-    replicated_object,
-)
-from leto_sim.text_report import ClientOperation
-from leto_sim.trace import KEY_PATTERN
 from leto_sim.workloads import check_linearizable
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
 _NO_REDIRECTS: Final = ClientBehaviour(follows=False)
@@ -54,7 +54,7 @@ _LISTED_ADMIN_COMMANDS_MAX: Final = 3
 
 
 class ServerLevelRun(Run):
-    """A simulation run of complete servers. See `leto_sim.run` for its phases."""
+    """A simulation run of complete servers. See `leto_sim.runs.run` for its phases."""
 
     level = "server"
     _can_join_under_load = False  # with some settings, a new node never catches up under load

@@ -20,7 +20,6 @@ from leto_sim.nemesis.plan import (
     draw_interruptions,
     draw_server_plan,
 )
-from leto_sim.scenario import AnyScenario, Choices, draw_config, draw_fields, evolve_nested
 from leto_sim.server_level.disk import DiskTiming
 from leto_sim.server_level.network import StreamConditions
 from leto_sim.server_level.process import HostClock
@@ -28,6 +27,7 @@ from leto_sim.server_level.redis_client import ClientBehaviour
 from leto_sim.server_level.sharding.splits import PlannedSplit
 from leto_sim.server_level.workloads import Workload
 from leto_sim.world.randomness import stream
+from leto_sim.world.scenario import AnyScenario, Choices, draw_config, draw_fields, evolve_nested
 from leto_sim.world.time import MS, SECOND
 
 _PLAN_US: Final = 30 * SECOND

@@ -17,9 +17,9 @@ from leto.steps import run_steps, run_to_end
 from leto.wal.frames import END_MARKER
 from leto.wal.records import NOWHERE, decode_record
 from leto_sim.checkers.state_machine import format_bytes
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.disk import SimulatedDirectory
 from leto_sim.world.durable_log import DurableState
+from leto_sim.world.result import PropertyViolated
 
 DURABLE_IS_RECOVERED: Final = "what is durable is found again, and nothing else"
 SCRIPT_EFFECTS_MATCH: Final = "a script does what it does to the state at its place in the log"

@@ -11,11 +11,11 @@ from leto.resp import ErrorReply, Reply, ReplyParser, Request, RequestParser, Si
 from leto.server import world
 from leto.wal import disk_ops
 from leto.wire import Frame, FrameReader, Ping, Unreadable, decode
+from leto_sim.reports.text import pluralize
+from leto_sim.reports.trace import CanonicalValue, Journal, canonical, describe_message
+from leto_sim.reports.view.recording import Arrival, MessageFlight, Recording
 from leto_sim.server_level.network import Pipe
 from leto_sim.server_level.process import Process
-from leto_sim.text_report import pluralize
-from leto_sim.trace import CanonicalValue, Journal, canonical, describe_message
-from leto_sim.view.recording import Arrival, MessageFlight, Recording
 
 DIALS = "dials"
 

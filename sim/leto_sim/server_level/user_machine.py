@@ -8,9 +8,9 @@ from leto.raft.entries import Command, Entry
 from leto.server.program.bytes_machine import SNAPSHOT_FORMAT
 from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.checkers.state_machine import DeterminismChecker, call_checked, restore_checked
+from leto_sim.reports.trace import Journal
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.server_log import requests_in
-from leto_sim.system_under_test import SystemUnderTest
-from leto_sim.trace import Journal
 
 
 class UserMachine(StateMachine):

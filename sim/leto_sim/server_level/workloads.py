@@ -11,7 +11,6 @@ from leto.resp import ErrorReply, Reply, Simple
 from leto.sessions import SESSION_TTL_MS
 from leto_sim.lincheck import strings
 from leto_sim.lincheck.strings import KeyCommand, KeyReply, Verb
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.history import History
 from leto_sim.server_level.redis_client import (
     CONNECTION_LOST,
@@ -23,6 +22,7 @@ from leto_sim.server_level.redis_client import (
 )
 from leto_sim.server_level.reply_checker import ClientOrderChecker, RequestOutcome
 from leto_sim.workloads import EXACTLY_ONCE
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 OutcomeCallback: TypeAlias = Callable[[RequestOutcome, KeyReply], None]

@@ -1,1 +1,1 @@
-"""The building blocks of both simulation levels: `time`, `randomness`, `links`, `durable_log`."""
+"""The building blocks of every simulation: time, randomness, links, logs, scenarios and results."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from leto.raft.actions import Write
 from leto.raft.entries import Entry, HardState, Restored, SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 
 
 class ImpossibleWrite(PropertyViolated):

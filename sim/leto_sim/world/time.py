@@ -18,7 +18,7 @@ from typing import Final, Generic, TypeAlias, TypeVar, TypeVarTuple
 import attrs
 
 from leto.raft.types import Micros
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 
 Arguments = TypeVarTuple("Arguments")
 EventT = TypeVar("EventT")

@@ -42,7 +42,7 @@ from leto_sim.checkers import (
     requests,
     state_machine,
 )
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, Clock
 from tests.support.observed import entry, node_with_log, started, voters
 

@@ -8,7 +8,7 @@ import pytest
 from leto_sim.checkers.memory import ObjectWalker, check_busy_memory, make_idle_check
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.scenario import Scenario
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 
 
 @attrs.frozen

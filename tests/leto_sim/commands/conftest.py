@@ -1,7 +1,7 @@
 import pytest
 
 from leto_sim.node_level.run import NodeLevelRun
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 
 
 @pytest.fixture

@@ -12,11 +12,11 @@ from pathlib import Path
 import attrs
 import pytest
 
-from leto_sim.campaign import run_campaign
 from leto_sim.command_line import main
 from leto_sim.commands import arguments, campaign
 from leto_sim.levels import run_seed
-from leto_sim.result import Violation
+from leto_sim.search.campaign import run_campaign
+from leto_sim.world.result import Violation
 
 SMALL = ("campaign", "--seeds", "1..4", "--events", "200", "--nodes", "2", "--jobs", "1")
 
@@ -76,7 +76,7 @@ def test_violations_and_failures_are_told_with_their_commands(monkeypatch, capsy
         result = run_seed(level, seed, **size)
         return attrs.evolve(result, violation=violation) if seed == 3 else result
 
-    monkeypatch.setattr("leto_sim.campaign.run_seed", run)
+    monkeypatch.setattr("leto_sim.search.campaign.run_seed", run)
     file = tmp_path / "report.json"
 
     assert 1 == main([*SMALL, "--json", str(file)])

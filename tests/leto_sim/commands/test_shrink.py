@@ -4,8 +4,8 @@ import pytest
 
 from leto_sim.command_line import main
 from leto_sim.node_level.run import NodeLevelRun
-from leto_sim.result import SimulationFailed
 from leto_sim.scenario_files import read_scenario
+from leto_sim.world.result import SimulationFailed
 
 SMALL = ("shrink", "5", "--events", "300", "--nodes", "3")
 

@@ -7,8 +7,8 @@ import pytest
 
 from leto.raft.actions import RoleName
 from leto_sim import faults as f
+from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.levels import LEVELS
-from leto_sim.simulated_cluster import SimulatedCluster
 from leto_sim.world.time import MS, SECOND
 from tests.support.machines import Adder
 from tests.support.sims import QUIET

@@ -3,7 +3,7 @@
 import attrs
 
 from leto_sim.node_level.cluster import Cluster
-from leto_sim.node_level.run import Client
+from leto_sim.node_level.run import NodeClient
 from leto_sim.workloads import Propose, Query, RegisterWorkload
 from leto_sim.world.time import MS
 from tests.support.sims import QUIET, elect, pass_time, wait
@@ -15,7 +15,7 @@ class Shop:
     def __init__(self, scenario=QUIET, **habits):
         self.cluster = Cluster(attrs.evolve(scenario, habits=attrs.evolve(BUSY, **habits)))
         self.history = []
-        self.client = Client(self.cluster, 0, self.history)
+        self.client = NodeClient(self.cluster, 0, self.history)
 
     def work(self, for_us=2_000 * MS):
         pass_time(self.cluster, for_us)

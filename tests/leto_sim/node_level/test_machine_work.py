@@ -10,9 +10,9 @@ from leto_sim.levels import level_named, run_scenario
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.faults import PlannedFault
 from leto_sim.node_level.process import ONE_AT_A_TIME
-from leto_sim.result import PropertyViolated
-from leto_sim.system_under_test import SystemUnderTest
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.workloads import CommandWorkload, encode_write
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 from tests.support.machines import Adder, RaisesOnThree, ReturnsAnArray, ReturnsNothing
 from tests.support.sims import QUIET, elect, pass_time

@@ -7,7 +7,7 @@ from leto.raft.messages import ReadIndex
 from leto.raft.types import NodeId
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.network import DatagramNetwork, NetworkConditions
-from leto_sim.view.recording import Recording
+from leto_sim.reports.view.recording import Recording
 from leto_sim.world.time import MS, Scheduler
 from tests.support.sims import QUIET, pass_time
 

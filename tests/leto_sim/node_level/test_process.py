@@ -5,7 +5,7 @@ import pytest
 from leto.raft.messages import ReadIndex
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.process import BACKLOG_MAX, CORE_ASSERTIONS_HOLD
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 from tests.support.sims import QUIET, cluster_of, elect, pass_time
 
 

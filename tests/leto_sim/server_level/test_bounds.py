@@ -6,8 +6,8 @@ from leto.kv import KeyValueMachine
 from leto.raft import Config
 from leto.server import Limits
 from leto.wal import SyncFile, WriteAt, segment_name
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.bounds import check_busy_memory, make_idle_check, obsolete_files
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 from tests.support.sims import Servers, pass_time
 

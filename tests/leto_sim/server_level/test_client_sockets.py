@@ -13,8 +13,8 @@ from leto.server.world import (
     Transmit,
 )
 from leto_sim.checkers import Checkers
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.client_sockets import ClientConnectionChecker
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 from tests.support.observed import StandingNode
 

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, WriteAt
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.disk import (
     RETRY_US,
     SECTOR_BYTES,
@@ -21,6 +20,7 @@ from leto_sim.server_level.disk import (
     check_damage_detected,
     inject_damage,
 )
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Scheduler
 
 NAME = "log"

@@ -10,9 +10,9 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import encode_requests
 from leto_sim.checkers.state_machine import DeterminismChecker
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.key_comparison import ReplyComparer
 from leto_sim.server_level.server_log import HEADER_BYTES
+from leto_sim.world.result import PropertyViolated
 
 PUBLISH = (b"PUBLISH", b"news", b"hello")
 TOGETHER = control_command(TRANSACTION, *encode_transaction({}, [(b"INCR", b"k"), PUBLISH]))

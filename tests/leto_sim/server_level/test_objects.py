@@ -3,8 +3,8 @@
 import pytest
 
 from leto_sim.levels import level_named
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.world.result import PropertyViolated
 
 
 def test_calls_are_done_once_and_a_lost_one_is_noticed():

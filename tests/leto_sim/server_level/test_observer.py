@@ -13,9 +13,9 @@ from leto.wal import Identity, SegmentHead, SyncDirectory, SyncFile, WriteAt, se
 from leto.wal.frames import encode_frame
 from leto.wal.records import NOWHERE, Position
 from leto.wire import encode
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.disk import SimulatedDirectory
 from leto_sim.server_level.server_log import DurableLog, ReferenceKeyValueMachine
+from leto_sim.world.result import PropertyViolated
 from tests.support.sims import Servers
 
 LINK = ConnectionId(999)

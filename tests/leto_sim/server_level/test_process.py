@@ -20,11 +20,11 @@ from leto.server.world import (
     StopRequested,
     Transmit,
 )
-from leto_sim.result import PropertyViolated
+from leto_sim.reports.trace import Journal
 from leto_sim.server_level.network import StreamConditions, StreamNetwork
 from leto_sim.server_level.process import FIRST_UNIX_MS, HostClock, Process
 from leto_sim.server_level.trace import EventRecorder
-from leto_sim.trace import Journal
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Scheduler
 
 ADDRESS = "10.0.0.1:5379"

@@ -8,11 +8,11 @@ from leto.raft.types import EntryId
 from leto.resp import encode_request
 from leto_sim import ClientProfile, CommandWorkload, Propose, Query
 from leto_sim.checkers.state_machine import DETERMINISM, DeterminismChecker
-from leto_sim.result import PropertyViolated
+from leto_sim.reports.trace import Journal
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.program_clients import ProgramClient, ProgramClientPool
 from leto_sim.server_level.user_machine import UserMachine
-from leto_sim.system_under_test import SystemUnderTest
-from leto_sim.trace import Journal
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, Scheduler
 from tests.support.observed import StandingNode
 from tests.support.sims import Servers

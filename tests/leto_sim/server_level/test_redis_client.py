@@ -17,13 +17,13 @@ from leto.server.world import (
     Started,
     Transmit,
 )
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.redis_client import (
     CONNECTION_LOST,
     ClientBehaviour,
     ClientRequest,
     RedisClient,
 )
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
 ADDRESSES = ("10.0.0.1:5379", "10.0.0.2:5379")

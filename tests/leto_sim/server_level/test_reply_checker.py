@@ -7,9 +7,9 @@ import pytest
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto_sim.lincheck.strings import KeyCommand, Verb
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.history import History
 from leto_sim.server_level.reply_checker import ClientOrderChecker, ReplyChecker, RequestOutcome
+from leto_sim.world.result import PropertyViolated
 
 WRITE, READ, STALE = "write", "read", "stale read"
 PLACES = {b"<a.1>": 0, b"<a.2>": 1}

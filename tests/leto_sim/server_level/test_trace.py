@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from leto.server.world import DiskJob, Fact, Order
 from leto.wal import SyncFile, WriteAt
+from leto_sim.reports.trace import canonical
 from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.scenario import draw_server_scenario
 from leto_sim.server_level.trace import DIALS, describe_fact
-from leto_sim.trace import canonical
 
 JOB = DiskJob(7, (WriteAt("f", 3, b"ab"), WriteAt("f", 5, b"ab"), SyncFile("f")))
 

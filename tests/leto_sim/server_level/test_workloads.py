@@ -6,7 +6,6 @@ import pytest
 
 from leto.resp import ErrorReply, Simple
 from leto_sim.lincheck.strings import KeyCommand, Verb
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.final_reads import FinalReader
 from leto_sim.server_level.history import History
 from leto_sim.server_level.redis_client import CONNECTION_LOST
@@ -17,6 +16,7 @@ from leto_sim.server_level.workloads import (
     Workload,
     recorded_key_request,
 )
+from leto_sim.world.result import PropertyViolated
 
 REFUSED = ErrorReply("CLUSTERDOWN no leader")
 

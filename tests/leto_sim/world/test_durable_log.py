@@ -8,8 +8,8 @@ from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import HardState, SnapshotChunk, SnapshotMark
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
-from leto_sim.result import PropertyViolated
 from leto_sim.world.durable_log import DurableState
+from leto_sim.world.result import PropertyViolated
 from tests.support.observed import entry
 
 RECEIVED = EntryId(3, 9)

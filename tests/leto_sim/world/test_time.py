@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto_sim.result import PropertyViolated
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Clock, Processor, Scheduler, detect_stalled_time, format_duration
 
 clocks = st.builds(Clock, st.integers(0, 10**12), st.integers(400_000, 1_600_000))

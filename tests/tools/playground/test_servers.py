@@ -2,7 +2,7 @@
 
 import json
 
-from leto_sim.playground import Playground
+from leto_sim.api.playground import Playground
 
 
 def wait(playground):

@@ -15,7 +15,6 @@ from typing import Final
 import attrs
 
 from leto.resp import ErrorReply, Push, Reply, Request
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.redis_client import (
     ClientRequest,
     RequestSource,
@@ -23,6 +22,7 @@ from leto_sim.server_level.redis_client import (
     strings_in,
 )
 from leto_sim.server_level.reply_checker import RequestOutcome
+from leto_sim.world.result import PropertyViolated
 
 REVOKED_IS_UNREADABLE: Final = "what a user may not read any more, it does not see"
 OLD_LOGIN_REJECTED: Final = "a node that has taken a new password takes no older one"

@@ -13,7 +13,6 @@ import attrs
 
 from leto.kv import KeyValueMachine
 from leto.resp import OK, RESP2, RESP3, ErrorReply, Reply, Request, encode_reply
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.blocking_workers import World
 from leto_sim.server_level.applications.command_fuzzer import (
     BURST_SIZE,
@@ -25,6 +24,7 @@ from leto_sim.server_level.applications.grammar import LIBRARY, CommandSyntax
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.redis_client import ClientRequest
+from leto_sim.world.result import PropertyViolated
 
 USERS_REPLICATED: Final = "every node knows the users"
 ACL_ENFORCED: Final = "a client with rules neither reads nor changes another's keys"

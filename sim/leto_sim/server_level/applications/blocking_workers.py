@@ -14,11 +14,11 @@ from random import Random
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from leto.resp import OK, ErrorReply, Push, Reply, Request
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.transcript_replay import INVALIDATED_IN_TIME
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.redis_client import ClientRequest, request_outcome_of, strings_in
 from leto_sim.server_level.reply_checker import RequestOutcome
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from typing import Final
 import attrs
 
 from leto.resp import Reply, Request
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.redis_client import ClientRequest, RequestSource, strings_in
+from leto_sim.world.result import PropertyViolated
 
 REDELIVERED_ONLY_WHEN_IDLE: Final = (
     "what a group has given to a worker goes to others only once it was idle"

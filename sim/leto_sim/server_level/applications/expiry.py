@@ -14,8 +14,8 @@ import attrs
 
 from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Reply, Request
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.redis_client import ClientRequest, RequestSource
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, format_duration
 
 EXPIRES_IN_TIME: Final = "a key lives for as long as its client has said"

@@ -13,7 +13,6 @@ import attrs
 
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto_sim.lincheck.append import Transaction, Value, find_anomaly
-from leto_sim.result import Evidence, PropertyViolated
 from leto_sim.server_level.redis_client import (
     CONNECTION_LOST,
     ClientRequest,
@@ -22,6 +21,7 @@ from leto_sim.server_level.redis_client import (
     strings_in,
 )
 from leto_sim.server_level.reply_checker import RequestOutcome
+from leto_sim.world.result import Evidence, PropertyViolated
 
 STRICTLY_SERIALIZABLE: Final = "transactions are strictly serializable"
 

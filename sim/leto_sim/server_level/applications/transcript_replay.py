@@ -13,7 +13,6 @@ from typing import Final
 import attrs
 
 from leto.resp import OK, ErrorReply, Push, Reply, Request
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.transcripts import (
     ANY,
     Step,
@@ -29,6 +28,7 @@ from leto_sim.server_level.redis_client import (
     strings_in,
 )
 from leto_sim.server_level.reply_checker import ReplyChecker, RequestOutcome
+from leto_sim.world.result import PropertyViolated
 
 REPLIES_MATCH_REDIS: Final = "clients are answered as redis-server answers them"
 INVALIDATED_IN_TIME: Final = "a client with a cache is told before it shows an old value"

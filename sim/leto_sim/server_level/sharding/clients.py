@@ -9,13 +9,13 @@ from typing import Final
 import attrs
 
 from leto.resp import Reply
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.blocking_workers import POPPED_ONCE, jobs_in
 from leto_sim.server_level.applications.list_append import ListAppendHistory, Steps
 from leto_sim.server_level.history import History
 from leto_sim.server_level.redis_client import ClientRequest, RequestSource, request_outcome_of
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.server_level.workloads import SessionRequests, Workload
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND
 
 SESSION_IDS_UNIQUE: Final = "no two sessions have one number"

@@ -9,7 +9,6 @@ from typing import Final
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.world import Stop
 from leto_sim import faults as f
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.nemesis import ServerNemesis
 from leto_sim.server_level.operator import REMOVED_MESSAGE, ServerOperator, confirms_leave
@@ -18,6 +17,7 @@ from leto_sim.server_level.sharding.cluster import ShardedCluster
 from leto_sim.server_level.sharding.ownership import Shard
 from leto_sim.server_level.sharding.scenario import with_victim
 from leto_sim.server_level.sharding.splits import PhaseFaults, PlannedSplit, SplitPhase
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 SPLIT_REMOVES_NO_NODE: Final = "a division removes no node from the cluster"

@@ -16,9 +16,9 @@ from leto.raft.types import EntryId, Index
 from leto.resp import Request
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.state_machine import format_bytes
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.server_log import stamp_of
+from leto_sim.world.result import PropertyViolated
 
 ONE_OWNER: Final = "each slot has one owner"
 _TAG: Final = pattern(rb"\{[a-z0-9]+\}")  # the hash tag of the keys in a transaction or script

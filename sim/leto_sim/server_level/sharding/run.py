@@ -17,7 +17,6 @@ from leto.kv.sharding.slots import SLOT_COUNT, slot_of
 from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
 from leto_sim.lincheck.strings import KeyCommand, Verb
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.blocking_workers import jobs_in
 from leto_sim.server_level.applications.list_append import ListRequests
 from leto_sim.server_level.disk import DiskTiming
@@ -38,6 +37,7 @@ from leto_sim.server_level.sharding.nemesis import SplitNemesis
 from leto_sim.server_level.sharding.ownership import ONE_OWNER, Shard
 from leto_sim.server_level.workloads import RandomRequests, persistent_keys, recorded_key_request
 from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 EVERY_SLOT_SERVED: Final = "each slot is served after the storm"

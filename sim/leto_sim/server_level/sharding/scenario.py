@@ -15,11 +15,11 @@ from leto.kv.sharding.slots import SLOT_COUNT, slot_of
 from leto.server import WriteMode
 from leto_sim import faults as f
 from leto_sim.nemesis.plan import PlanBounds, draw_fault
-from leto_sim.scenario import evolve_nested
 from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
 from leto_sim.server_level.sharding.splits import PhaseFaults, PlannedSplit, SplitPhase
 from leto_sim.server_level.workloads import Workload, persistent_keys
 from leto_sim.world.randomness import stream
+from leto_sim.world.scenario import evolve_nested
 from leto_sim.world.time import MS
 
 _EVENTS_DIVISOR: Final = 5  # the fault phase has a fifth of the usual number of events

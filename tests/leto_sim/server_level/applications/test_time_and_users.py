@@ -10,10 +10,10 @@ from leto.kv.script_effects import ScriptEffects
 from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, encode_requests
 from leto.steps import run_steps
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.acl_revocation import GuestRequests, Owner
 from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryRequests
 from leto_sim.server_level.server_log import ReferenceKeyValueMachine
+from leto_sim.world.result import PropertyViolated
 
 SCRIPT = (b"EVAL", b"return {ARGV[1], redis.call('INCR', 'n')}", b"0", b"<script.0>")
 

@@ -8,7 +8,6 @@ from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
 from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, RESP2, ErrorReply, Push, decode_reply, encode_reply
-from leto_sim.result import PropertyViolated
 from leto_sim.server_level.applications.transcript_replay import (
     TranscriptReplay,
     TranscriptRequests,
@@ -19,6 +18,7 @@ from leto_sim.server_level.applications.transcripts import (
     parse_transcript,
 )
 from leto_sim.server_level.reply_checker import ReplyChecker
+from leto_sim.world.result import PropertyViolated
 from tests.support.conversations import write
 
 NOW_MS = 1_700_000_000_000

@@ -9,12 +9,12 @@ from leto_sim.checkers import Checkers
 from leto_sim.command_line import main
 from leto_sim.faults import Crash, CutPower, PlannedServerFault, TypeCommand
 from leto_sim.levels import level_named
-from leto_sim.result import PropertyViolated
 from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.sharding.ownership import ONE_OWNER, OwnershipChecker, Shard
 from leto_sim.server_level.sharding.splits import PhaseFaults, PlannedSplit, SplitPhase
 from leto_sim.server_level.workloads import Workload
+from leto_sim.world.result import PropertyViolated
 
 LEVEL = level_named("server")
 CALM = ServerScenario(

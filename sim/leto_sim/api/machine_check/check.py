@@ -1,0 +1,263 @@
+"""`check_machine`, which tests whether a state machine is safe to replicate.
+
+The fast stage applies short lists of commands, generated and shrunk by Hypothesis, without a
+cluster. The slow stage simulates clusters with faults, and compares the nodes' contents after each
+command.
+"""
+
+import warnings
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import chain
+from random import Random
+from typing import TypeAlias
+
+import attrs
+from hypothesis import HealthCheck, find, settings
+from hypothesis import strategies as st
+from hypothesis.errors import Flaky, NoSuchExample
+from hypothesis.strategies import SearchStrategy
+
+from leto.replicated import CommandTable
+from leto_sim.api.machine_check.classes import (
+    AnyFactory,
+    ClassFactory,
+    alternating_versions,
+    as_bytes_factory,
+    as_class_factory,
+    call_strategy,
+)
+from leto_sim.api.machine_check.other_processes import HashSeedProcesses, locate_factory
+from leto_sim.api.machine_check.trial import Factory, Finding, RuleBroken, Trial
+from leto_sim.api.simulation import simulate, simulated
+from leto_sim.reports.text import render
+from leto_sim.runs.invariants import Invariant
+from leto_sim.workloads import CommandWorkload, check_commands
+from leto_sim.world.result import RunResult
+
+SEEDS = range(10)
+COMMANDS_MAX = 20  # per list; a trial takes quadratic time
+_NODES = (3, 5)
+
+Commands: TypeAlias = SearchStrategy[bytes] | Sequence[bytes] | Callable[[Random], bytes]
+"""A source of commands: a sequence, a function that draws one, or a Hypothesis strategy."""
+
+
+class MachineBroken(AssertionError):
+    """Raised if a state machine is not safe to replicate. The message shows how it failed.
+
+    Attributes:
+        finding: The failure, if a list of commands revealed it without a cluster.
+        result: The failed run, if a simulated cluster revealed it.
+    """
+
+    def __init__(
+        self, message: str, *, finding: Finding | None = None, result: RunResult | None = None
+    ) -> None:
+        super().__init__(message)
+        self.finding = finding
+        self.result = result
+
+
+@attrs.frozen(kw_only=True)
+class MachineReport:
+    """A summary of the tests that a state machine has passed.
+
+    Attributes:
+        lists: The number of command lists tried without a cluster.
+        runs: The number of simulated clusters.
+        events: The total number of events in those runs.
+        commits: The total number of entries committed in those runs.
+        skipped: The tests that could not be run, each with the reason.
+    """
+
+    lists: int
+    runs: int
+    events: int
+    commits: int
+    skipped: tuple[str, ...] = ()
+
+
+def check_machine(
+    machine: AnyFactory,
+    commands: Commands | None = None,
+    *,
+    seeds: Iterable[int] = SEEDS,
+    events: int = 2_000,
+    examples: int = 200,
+    invariants: Sequence[Invariant] = (),
+    watches_calls: bool = True,
+    level: str = "node",
+    earlier: ClassFactory | None = None,
+) -> MachineReport:
+    """Test whether your state machine is safe to replicate.
+
+    The same commands must give the same results and the same content: on every instance, after a
+    restore from a snapshot at any point, in processes with other hash seeds, and on every node of a
+    simulated cluster with faults.
+
+    Args:
+        machine: A factory, such as the class. Its objects either have `apply`, `snapshot` and
+            `restore`, or are a `Machine` of `leto_adapters.replicated`.
+        commands: The commands to send: a sequence, a function that draws one from a `Random`, or a
+            Hypothesis strategy. For a `Machine`, the default is generated calls of all its
+            commands.
+        seeds: The seeds to simulate, with one cluster each.
+        events: The number of events in each run's fault phase.
+        examples: The number of command lists to try without a cluster.
+        invariants: Your own properties to check in the clusters.
+        watches_calls: Whether it is an error if `apply` reads a clock or a random source.
+        level: The simulation level: `"node"`, or `"server"` for whole servers.
+        earlier: The previous version of a `Machine`. Both versions are then also tested together,
+            as in a rolling upgrade, with the commands that they share.
+
+    Returns:
+        A summary of what was tested.
+
+    Raises:
+        MachineBroken: The machine failed a test. If no cluster is needed to see the failure, the
+            error has the shortest list of commands that was found.
+        TypeError: A command is not `bytes`, or the machine is not a `Machine` and either `commands`
+            is missing or `earlier` is given.
+    """
+    name, factory = getattr(machine, "__name__", repr(machine)), as_class_factory(machine)
+    if factory is None and (commands is None or earlier is not None):
+        raise TypeError("a machine of bytes names no commands, and has no versions: say commands")
+    if earlier is not None and factory is not None:
+        mixed_name, versions = (
+            f"{name} with its earlier version",
+            partial(alternating_versions, factory, earlier),
+        )
+        calls = call_strategy(earlier, since=CommandTable(earlier()).version)
+        tried, _ = _check_without_cluster(versions, mixed_name, calls, examples, watches=False)
+        call_text = f"{name}, earlier=..."
+        _check_in_clusters(
+            versions(), mixed_name, call_text, _unique_commands(tried), seeds, events, level
+        )
+    if commands is None and factory is not None:
+        commands = call_strategy(factory)
+    assert commands is not None, "else it is of bytes"
+    machine = as_bytes_factory(machine)
+    strategy = _as_strategy(commands)
+    tried, skipped = _check_without_cluster(
+        lambda: machine, name, strategy, examples, watches=watches_calls
+    )
+    # Each snapshot (one per command, plus the first) is restored into a new and a used machine.
+    simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried)
+    if isinstance(commands, SearchStrategy):  # in clusters, reuse the commands already tried
+        simplest = find(commands, lambda _: True, settings=settings(database=None))
+        commands = _unique_commands([[simplest], *tried])
+    call_text = f"{name}, ..."
+    runs = _check_in_clusters(machine, name, call_text, commands, seeds, events, level, invariants)
+    return MachineReport(
+        lists=len(tried),
+        runs=len(runs),
+        events=sum(run.events for run in runs),
+        commits=sum(run.commits for run in runs),
+        skipped=skipped,
+    )
+
+
+def _unique_commands(lists: Iterable[Sequence[bytes]]) -> Sequence[bytes]:
+    return list(dict.fromkeys(chain.from_iterable(lists)))
+
+
+def _check_in_clusters(
+    machine: Factory,
+    name: str,
+    call_text: str,
+    commands: Sequence[bytes] | Callable[[Random], bytes],
+    seeds: Iterable[int],
+    events: int,
+    level: str,
+    invariants: Sequence[Invariant] = (),
+) -> Sequence[RunResult]:
+    """Simulate one cluster per seed, and raise `MachineBroken` at the first violation.
+
+    `call_text` is the start of the argument list in the `check_machine` call that the error
+    suggests.
+    """
+    runs: list[RunResult] = []
+    for seed in seeds:
+        run = simulate(
+            machine,
+            level=level,
+            seed=seed,
+            nodes=_NODES[seed % len(_NODES)],
+            events=events,
+            workload=CommandWorkload(commands=commands),
+            invariants=invariants,
+            compares_every_content=True,
+        )
+        if run.violation is not None:
+            rerun_call = (
+                f"check_machine({call_text}, seeds=[{seed}], events={events}, level={level!r})"
+            )
+            raise MachineBroken(f"{name}, in a cluster\n{render(run, rerun_call)}", result=run)
+        runs.append(run)
+    return runs
+
+
+def _check_without_cluster(
+    new_factory: Callable[[], Factory],
+    name: str,
+    strategy: SearchStrategy[bytes],
+    examples: int,
+    *,
+    watches: bool,
+) -> tuple[Sequence[Sequence[bytes]], tuple[str, ...]]:
+    """Try generated command lists here and under other hash seeds; raise `MachineBroken`.
+
+    If all pass, return the lists that were tried, and the reasons for any skipped tests.
+    """
+    tried: list[Sequence[bytes]] = []
+    findings: list[Finding] = []  # keep all of them, because a failure may be flaky
+    location = locate_factory(new_factory())
+    with HashSeedProcesses(location) as subprocesses:
+
+        def reveals_failure(commands: Sequence[bytes]) -> bool:
+            tried.append(commands)
+            subprocesses.send(tuple(commands))  # they run in parallel with this process
+            try:
+                try:
+                    steps = Trial(new_factory(), commands, watches_calls=watches).run()
+                finally:
+                    responses = subprocesses.receive()
+                if subprocesses.is_ready:
+                    subprocesses.compare(commands, steps, responses)
+            except RuleBroken as broken:
+                findings.append(broken.finding)
+                return True
+            return False
+
+        search_settings = settings(
+            max_examples=examples,
+            database=None,
+            derandomize=True,
+            deadline=None,
+            suppress_health_check=list(HealthCheck),
+        )
+        lists = st.lists(strategy, max_size=COMMANDS_MAX)
+        with suppress(NoSuchExample, Flaky):
+            find(lists, reveals_failure, settings=search_settings)
+    if findings:
+        shortest = min(findings, key=lambda finding: finding.size)
+        raise MachineBroken(shortest.render(name), finding=shortest)
+    if subprocesses.is_ready:
+        return tried, ()
+    if location is None:
+        return tried, (f"other hash seeds: {name} has no name in a module",)
+    reason = f"other processes cannot load {name} (the standard error says why)"
+    warnings.warn(f"{reason}, so this test cannot see what depends on hash seeds", stacklevel=3)
+    return tried, (f"other hash seeds: {reason}",)
+
+
+def _as_strategy(commands: Commands) -> SearchStrategy[bytes]:
+    if isinstance(commands, Sequence):
+        # pyright assumes a strategy that is also a sequence, with unknown items; none exists.
+        check_commands(commands)  # pyright: ignore[reportUnknownArgumentType]
+        return st.sampled_from(commands)  # pyright: ignore[reportUnknownArgumentType]
+    if callable(commands):
+        return st.builds(commands, st.randoms(use_true_random=False))
+    return commands

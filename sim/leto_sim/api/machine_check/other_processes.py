@@ -1,0 +1,169 @@
+"""Repetition of a state machine's commands in subprocesses with other hash seeds.
+
+Behaviour that depends on set order, `hash()` or `id()` looks deterministic within one process. The
+subprocesses import the machine by name, so it must not be defined inside a function.
+"""
+
+import os
+import pickle
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, suppress
+from importlib.util import module_from_spec, spec_from_file_location
+from operator import attrgetter
+from pathlib import Path
+from pkgutil import resolve_name
+from typing import IO, Final, cast
+
+import attrs
+
+from leto_sim.api.machine_check.classes import AnyFactory, as_bytes_factory
+from leto_sim.api.machine_check.trial import (
+    WELL_BEHAVED,
+    Factory,
+    Finding,
+    RuleBroken,
+    Step,
+    Trial,
+    compare_steps,
+)
+
+HASH_SEEDS: Final = (1, 2)
+_SUBPROCESS_ENV_VAR: Final = (
+    "LETO_SIM_ELSEWHERE"  # set in subprocesses, so that they start none of their own
+)
+
+
+@attrs.frozen
+class FactoryLocation:
+    """The module, file and name from which a subprocess can import a machine's factory."""
+
+    module: str
+    file: str
+    name: str
+    needs_django: bool = False  # a module that imports Django models needs `django.setup()` first
+
+    def load(self) -> Factory:
+        """Import the factory by its module's name, or failing that, from its file."""
+        if self.needs_django:
+            resolve_name("django:setup")()
+        try:
+            factory = resolve_name(f"{self.module}:{self.name}")
+        except (ImportError, AttributeError):
+            spec = spec_from_file_location("leto_sim_checked", self.file)
+            assert spec is not None, self.file
+            assert spec.loader is not None, self.file
+            module = sys.modules[spec.name] = module_from_spec(spec)
+            spec.loader.exec_module(module)
+            factory = attrgetter(self.name)(module)
+        return as_bytes_factory(cast("AnyFactory", factory))
+
+
+def locate_factory(machine: Factory) -> FactoryLocation | None:
+    """Return where a subprocess can import the factory, or None if it cannot."""
+    name = getattr(machine, "__qualname__", "<")
+    module = getattr(machine, "__module__", "__main__")
+    file = getattr(sys.modules.get(module), "__file__", None)
+    # Importing a script (`__main__`) would run it again.
+    if "<" in name or module == "__main__" or file is None or _SUBPROCESS_ENV_VAR in os.environ:
+        return None
+    return FactoryLocation(module, str(Path(file).resolve()), name, _is_django_set_up())
+
+
+def _is_django_set_up() -> bool:
+    """Return whether Django is set up here, with settings that a subprocess can also find."""
+    registry = sys.modules.get("django.apps")
+    return registry is not None and registry.apps.ready and "DJANGO_SETTINGS_MODULE" in os.environ
+
+
+class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
+    """One subprocess per hash seed, each of which applies the command lists sent to it."""
+
+    def __init__(self, location: FactoryLocation | None) -> None:
+        self._processes = [] if location is None else [_start_process(seed) for seed in HASH_SEEDS]
+        self.send(location)
+        ready = self.receive()
+        self.is_ready = bool(ready) and None not in ready  # all have loaded the machine
+
+    def __exit__(self, *_: object) -> None:
+        for process in self._processes:
+            process.communicate()
+
+    def send(self, request: object) -> None:
+        """Send a request to every subprocess. Call `receive` before sending another one."""
+        for process in self._processes:
+            assert process.stdin is not None, "it is a pipe"
+            with suppress(BrokenPipeError):
+                pickle.dump(request, process.stdin)
+                process.stdin.flush()
+
+    def receive(self) -> list[object]:
+        """Return each subprocess's response; None for one that has exited."""
+        responses: list[object] = []
+        for process in self._processes:
+            assert process.stdout is not None, "it is a pipe"
+            try:
+                responses.append(pickle.load(process.stdout))  # noqa: S301 - sent by our own subprocess
+            except EOFError:
+                responses.append(None)
+        return responses
+
+    def compare(
+        self, commands: Sequence[bytes], expected: Sequence[Step], responses: Sequence[object]
+    ) -> None:
+        """Raise `RuleBroken` unless every subprocess has reported the `expected` steps."""
+        where = " in a process of another hash seed"
+        for seed, steps in zip(HASH_SEEDS, responses, strict=True):
+            if not isinstance(steps, list):
+                explanation = f"{steps or 'the machine ends'}{where}"
+                raise RuleBroken(
+                    Finding(rule=WELL_BEHAVED, what=explanation, commands=tuple(commands))
+                )
+            hint = f"{where} (does it iterate over a set?)"
+            compare_steps(commands, expected, steps, f"PYTHONHASHSEED={seed}", where=hint)
+
+
+def _start_process(hash_seed: int) -> subprocess.Popen[bytes]:
+    working_directory = str(Path.cwd())
+    return subprocess.Popen(  # noqa: S603 - runs this module with this interpreter
+        [sys.executable, "-m", __name__],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env={
+            **os.environ,
+            "PYTHONHASHSEED": str(hash_seed),
+            "PYTHONPATH": os.pathsep.join(path or working_directory for path in sys.path),
+            _SUBPROCESS_ENV_VAR: "1",
+        },
+    )
+
+
+def serve(requests: IO[bytes], responses: IO[bytes]) -> None:
+    """Run a subprocess's main loop: load the machine, then try each list of commands.
+
+    The first request is a `FactoryLocation`. Each later one is answered with the steps of a new
+    machine, or with an error text.
+    """
+    machine: Factory | None = None
+    while True:
+        try:
+            request = pickle.load(requests)  # noqa: S301 - sent by our parent process
+        except EOFError:
+            return
+        response: object = True
+        if machine is None:
+            machine = request.load()
+        else:
+            try:
+                response = list(Trial(machine, request, watches_calls=False).steps(machine()))
+            except RuleBroken as broken:
+                response = str(broken)
+        pickle.dump(response, responses)
+        responses.flush()
+
+
+if __name__ == "__main__":
+    with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as pipe:
+        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # keep a machine's prints out of the pipe
+        serve(sys.stdin.buffer, pipe)

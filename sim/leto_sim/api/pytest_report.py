@@ -1,0 +1,108 @@
+"""The report of a failed test: its shrunk run on screen, and files with the details.
+
+The scenario is saved, and its path printed, before shrinking starts. So the failure is not lost if
+Ctrl-C, a timeout or a kill interrupts the shrinking.
+"""
+
+import os
+import time
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from pathlib import Path
+
+import attrs
+
+from leto_sim.api.simulated_cluster import SimulatedCluster
+from leto_sim.api.simulation import SimulatedResult
+from leto_sim.levels import level_of
+from leto_sim.pytest_plugin import write_artifact
+from leto_sim.reports.text import render
+from leto_sim.reports.view.document import build_document, render_page
+from leto_sim.scenario_files import SystemNotFound, make_saved_scenario, write_scenario
+from leto_sim.search.shrinking import shrink
+from leto_sim.world.result import SimulationFailed
+
+
+@attrs.define(kw_only=True)
+class FailureReport:
+    """A builder of one failed test's report, which shrinks the run and writes the files."""
+
+    path: Path  # the path of the output files, without a suffix
+    rerun_command: str = ""  # the command that repeats the test
+    # Prints immediately, before shrinking starts.
+    print_now: Callable[[str], object] = lambda _: None
+    attempts_max: int = 100  # for shrinking
+    shrink_s: float = inf
+    ended_by: BaseException | None = None  # the interrupt that ended shrinking, if any
+    notice: str = ""  # the text printed before shrinking
+
+    def describe(self, error: BaseException, cluster: SimulatedCluster | None) -> str | None:
+        """Return the report's text, or None if the failure involves no simulated run."""
+        result = error.result if isinstance(error, SimulationFailed) else None
+        if isinstance(error, SimulationFailed) and isinstance(result, SimulatedResult):
+            return self._describe_scenario(error, result)
+        if cluster is None:
+            return None if result is None else render(result)
+        # A manually controlled cluster cannot be shrunk: only the test can repeat its calls.
+        result = result or cluster.result
+        page = cluster.page(result)
+        view = "" if page is None else f"\n{_format_line('view', self._write(page, '.html'))}"
+        return render(result) + view
+
+    def _describe_scenario(self, error: SimulationFailed, result: SimulatedResult) -> str:
+        """Save and shrink a failed scenario, write its page, and return the report's text."""
+        to_saved = partial(make_saved_scenario, rerun_command=self.rerun_command)
+        violates = error.violation.property_name
+        saved = to_saved(result.scenario, result.parts, violates=violates)
+        file = self._write(write_scenario(saved), ".toml")
+        self.notice = f"VIOLATED: {saved.violates}\n{_format_line('scenario', file)}"
+        limit = f"in {self.attempts_max} attempts at most; Ctrl-C ends that"
+        self.print_now(f"{self.notice}\nIt is made small now, {limit}.")
+        result = _find_earliest_violation(result)
+        assert result.violation is not None, "there is something to keep"
+        level = level_of(result.scenario).with_system(result.parts)
+        deadline = time.monotonic() + self.shrink_s
+        shrunk = shrink(
+            level,
+            result.scenario,
+            result.violation.property_name,
+            result=result,
+            is_over=lambda attempts: attempts >= self.attempts_max or time.monotonic() >= deadline,
+        )
+        self.ended_by = shrunk.ended_by
+        violates = result.violation.property_name
+        saved = to_saved(shrunk.scenario, result.parts, violates=violates)
+        text = write_scenario(saved)
+        self._write(text, ".toml")
+        replay = f"leto-sim replay {file}"
+        shrink_command = "" if shrunk.is_done else f"leto-sim shrink {file} --output {file}"
+        try:
+            saved.find_level()
+        except SystemNotFound:
+            replay = shrink_command = ""
+        run = level.create_run(shrunk.scenario, traced=True)
+        recording, smallest = run.record(), run.run()
+        assert smallest.violation is not None, "the same scenario leads to the same"
+        error.set_message(smallest.violation, f"event {smallest.violation.event} of the run below")
+        page = self._write(render_page(build_document(recording, smallest, run, replay)), ".html")
+        files = f"{_format_line('view', page)}\n{_format_line('scenario', file)}"
+        report = f"{render(smallest, replay, shrink=shrink_command)}\n{files}\n{_format_line('shrunk', shrunk.summary)}"
+        # Append the whole scenario if its file will not be available, as in CI.
+        is_file_available = Path(file).is_file() and "CI" not in os.environ
+        return report if is_file_available else f"{report}\n\n{text}"
+
+    def _write(self, text: str, suffix: str) -> str:
+        return write_artifact(self.path.with_name(self.path.name + suffix), text)
+
+
+def _format_line(title: str, text: str) -> str:
+    return f"{title:<12}{text}"
+
+
+def _find_earliest_violation(result: SimulatedResult) -> SimulatedResult:
+    """Rerun with contents compared after each command, which may reveal an earlier violation."""
+    system = attrs.evolve(result.parts, compares_every_content=True)
+    rerun = level_of(result.scenario).with_system(system).create_run(result.scenario).run()
+    has_violation = rerun.violation is not None
+    return SimulatedResult.of(rerun, result.scenario, system) if has_violation else result

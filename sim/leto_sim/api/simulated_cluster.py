@@ -1,0 +1,393 @@
+"""A simulated cluster under manual control: by a test, a Hypothesis rule or a REPL.
+
+Virtual time advances only inside its methods. All checkers are active throughout, and the call
+during which a property is violated raises `SimulationFailed`.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias, TypeVar, overload
+
+import attrs
+
+from leto.machine import StateMachine
+from leto.raft.types import Micros
+from leto.resp import Reply
+from leto_sim.faults import Fault, ServerFault
+from leto_sim.levels import level_named, level_of
+from leto_sim.nemesis.cluster_view import ClusterView, NodeView
+from leto_sim.reports.view.document import build_document, render_page
+from leto_sim.runs.invariants import Invariant, ScheduledFault
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.workloads import CommandWorkload, Query
+from leto_sim.world.result import PropertyViolated, RunResult, SimulationFailed
+from leto_sim.world.scenario import AnyScenario
+from leto_sim.world.time import MS
+
+DEFAULT_TIMEOUT_US = 10_000 * MS
+_BOOTSTRAP_TIMEOUT_US = 60_000 * MS
+AnswerT = TypeVar("AnswerT")
+MachineT = TypeVar("MachineT", bound=StateMachine)
+MANUAL_WORKLOAD: Final = CommandWorkload(commands=())
+"""A workload that generates no requests, but still numbers the commands that a test sends."""
+
+
+class NotApplied(Exception):
+    """Raised if a request was definitely not executed.
+
+    Attributes:
+        leader: The name of the node to try instead, if known.
+    """
+
+    def __init__(self, what: str, leader: str | None = None) -> None:
+        super().__init__(f"{what}; ask {leader or 'again, no leader is known'}")
+        self.leader = leader
+
+
+class MaybeApplied(Exception):
+    """Raised if a command's outcome is unknown: it may have been applied, or may be later."""
+
+
+Answer: TypeAlias = bytes | NotApplied | MaybeApplied
+
+
+@attrs.define(eq=False)
+class Pending:
+    """A command sent with `SimulatedCluster.submit`, whose outcome may arrive later.
+
+    Attributes:
+        command: The command.
+        is_settled: Whether an outcome has arrived.
+        result: The return value of `apply`, once the receiving node has applied the command.
+        error: `NotApplied` or `MaybeApplied`, if the request failed.
+    """
+
+    command: bytes
+    is_settled: bool = False
+    result: bytes | None = None
+    error: Exception | None = None
+
+    def settle(self, answer: Answer) -> None:
+        """Record the outcome. Calls after the first are ignored."""
+        if self.is_settled:
+            return
+        self.is_settled = True
+        if isinstance(answer, bytes):
+            self.result = answer
+        else:
+            self.error = answer
+
+
+class DidNotHappen(AssertionError):
+    """Raised if an awaited condition does not become true within its timeout."""
+
+
+class SimulatedCluster(ClusterView):
+    """A running simulated cluster that you control: send requests, inject faults, advance time.
+
+    At node level, it starts without a leader. At server level, all servers have already joined. Any
+    method that advances time raises `SimulationFailed` if a property is violated. All timeouts are
+    in microseconds of virtual time.
+
+    Args:
+        machine: A factory of state machines, such as the class. The default is registers at node
+            level, and Leto's key-value store at server level.
+        level: `"node"` runs the machine on the Raft core alone. `"server"` runs it in whole
+            servers, with files, the wire protocol and group commit.
+        nodes: The initial number of nodes.
+        seed: The seed of all random choices.
+        scenario: Settings, network, disks and planned faults; overrides `level`, `nodes` and
+            `seed`. Without it, no faults occur by themselves.
+        invariants: Your own properties, checked in addition to Leto's.
+        faults: Your own faults, injected on their schedules.
+        compares_every_content: Whether to compare the nodes' snapshots after each command.
+        recorded: Whether to record the run for `page`, which doubles the run time.
+    """
+
+    def __init__(
+        self,
+        machine: Callable[[], StateMachine] | None = None,
+        *,
+        level: str = "node",
+        nodes: int = 3,
+        seed: int = 0,
+        scenario: AnyScenario | None = None,
+        invariants: Sequence[Invariant] = (),
+        faults: Sequence[ScheduledFault] = (),
+        compares_every_content: bool = True,
+        recorded: bool = False,
+    ) -> None:
+        selected_level = level_named(level) if scenario is None else level_of(scenario)
+        default_scenario = selected_level.scenario_type(seed=seed, nodes=nodes)
+        system = SystemUnderTest(
+            machine=machine or selected_level.default_system(default_scenario).machine,
+            workload=MANUAL_WORKLOAD,
+            invariants=tuple(invariants),
+            faults=tuple(faults),
+            compares_every_content=compares_every_content,
+        )
+        scenario = selected_level.without_clients(scenario or default_scenario)
+        self._run = selected_level.with_system(system).create_run(scenario, traced=True)
+        self._recording = self._run.record() if recorded else None
+        super().__init__(self._run.view)
+        description = "the founding of a cluster"
+        self.run_until(
+            lambda: not self.is_changing, within_us=_BOOTSTRAP_TIMEOUT_US, what=description
+        )
+
+    @property
+    def scenario(self) -> AnyScenario:
+        """The scenario that the cluster runs."""
+        return self._run.scenario
+
+    @property
+    def result(self) -> RunResult:
+        """The result of the run so far: its counts and its last events."""
+        return self._run.result()
+
+    def page(self, result: RunResult | None = None) -> str | None:
+        """Render the recorded run as an HTML page.
+
+        Args:
+            result: The result to show, such as that of a `SimulationFailed`. The default is the
+                current one.
+
+        Returns:
+            The HTML, or None if the cluster was not created with `recorded=True`.
+        """
+        if self._recording is None:
+            return None
+        return render_page(build_document(self._recording, result or self.result, self._run))
+
+    # --- Time ---------------------------------------------------------------------------
+
+    def run_for(self, for_us: Micros) -> None:
+        """Advance virtual time by `for_us` microseconds."""
+        scheduler = self._run.scheduler
+        until = scheduler.now + for_us
+        scheduler.at(until, lambda: None)
+        while scheduler.now < until:
+            self._call_checked(scheduler.step)
+
+    def run_until(
+        self,
+        condition: Callable[[], object],
+        *,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
+        what: str = "what was waited for",
+    ) -> None:
+        """Advance virtual time until a condition is true.
+
+        Args:
+            condition: A function that is evaluated after every step.
+            within_us: The timeout.
+            what: A description of the condition, for the error message.
+
+        Raises:
+            DidNotHappen: The timeout expired.
+        """
+        deadline = self.now_us + within_us
+        self._run.scheduler.at(deadline + 1, lambda: None)  # an event to end the wait
+        while not condition():
+            if self.now_us > deadline:
+                raise DidNotHappen(f"{what} has not happened within {within_us / 1e6:g} s")
+            self._call_checked(self._run.scheduler.step)
+
+    def wait_for_leader(self, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> NodeView:
+        """Advance time until a leader has committed an entry of its term, and return it.
+
+        Raises:
+            DidNotHappen: There is no such leader after `within_us`.
+        """
+        self.run_until(lambda: self._run.has_ready_leader, within_us=within_us, what="an election")
+        leader = self.leader
+        assert leader is not None, "that was waited for"
+        return leader
+
+    def settle(self, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> None:
+        """Advance time until all running nodes have applied the whole log, and compare them.
+
+        Raises:
+            DidNotHappen: The nodes have not converged after `within_us`.
+            SimulationFailed: Their state machines differ.
+        """
+        description = "agreement of all nodes"
+        self.run_until(lambda: self._run.is_converged, within_us=within_us, what=description)
+        self._call_checked(self._run.compare_contents)
+
+    # --- Clients ------------------------------------------------------------------------
+
+    def submit(self, command: bytes, to: str | None = None) -> Pending:
+        """Propose a command without waiting for its outcome.
+
+        Args:
+            command: The command for the state machine.
+            to: The name of the node to send it to; by default the leader.
+
+        Returns:
+            A handle that receives the outcome as time advances.
+
+        Raises:
+            NotApplied: There is no leader, or the node is not running.
+        """
+        name, pending = self._resolve_target(to), Pending(command)
+        self._call_checked(lambda: self._run.propose(name, command, pending.settle))
+        return pending
+
+    def propose(
+        self, command: bytes, to: str | None = None, *, within_us: Micros = DEFAULT_TIMEOUT_US
+    ) -> bytes:
+        """Propose a command, and advance time until it is applied.
+
+        Args:
+            command: The command for the state machine.
+            to: The name of the node to send it to. By default, wait for a leader and use that.
+            within_us: The timeout, for the leader and for the outcome separately.
+
+        Returns:
+            The return value of the state machine's `apply`.
+
+        Raises:
+            NotApplied: The command was definitely not applied.
+            MaybeApplied: The outcome is unknown.
+            DidNotHappen: No leader was elected in time.
+        """
+        if to is None:
+            self.wait_for_leader(within_us=within_us)
+        pending = self.submit(command, to)
+        self._await_answer(lambda: pending.is_settled, within_us, MaybeApplied)
+        if pending.error is not None:
+            raise pending.error
+        assert pending.result is not None, "what is committed has a result"
+        return pending.result
+
+    @overload
+    def query(
+        self, kind: Query, *, at: str | None = None, within_us: Micros = DEFAULT_TIMEOUT_US
+    ) -> object: ...
+
+    @overload
+    def query(
+        self,
+        kind: type[MachineT],
+        answer: Callable[[MachineT], AnswerT],
+        at: str | None = None,
+        *,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
+    ) -> AnswerT: ...
+
+    def query(
+        self,
+        kind: type[MachineT] | Query,
+        answer: Callable[[MachineT], AnswerT] | None = None,
+        at: str | None = None,
+        *,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
+    ) -> object:
+        """Perform a linearizable read of a node's state machine (§6.4).
+
+        For example: `cluster.query(Bank, lambda bank: bank.total)`.
+
+        Args:
+            kind: The class of the state machine, or a complete `Query`.
+            answer: A function that reads the state machine; required if `kind` is a class.
+            at: The name of the node to read. By default, wait for a leader and use that.
+            within_us: The timeout, for the leader and for the read separately.
+
+        Returns:
+            The return value of the query's function.
+
+        Raises:
+            NotApplied: The node refused the read, or did not answer in time.
+            DidNotHappen: No leader was elected in time.
+        """
+        if not isinstance(kind, Query):
+            if answer is None:
+                raise TypeError(f"what is a {kind.__name__} asked? Say query({kind.__name__}, ...)")
+            kind = Query.of(kind, answer)
+        if at is None:
+            self.wait_for_leader(within_us=within_us)
+        name = self._resolve_target(at)
+        outcomes: list[StateMachine | NotApplied] = []
+        self._call_checked(lambda: self._run.read(name, outcomes.append))
+        self._await_answer(lambda: outcomes, within_us, NotApplied)
+        if isinstance(outcomes[0], NotApplied):
+            raise outcomes[0]
+        return kind.answer(outcomes[0])
+
+    def command(
+        self,
+        *words: str | bytes | int,
+        to: str | None = None,
+        within_us: Micros = DEFAULT_TIMEOUT_US,
+    ) -> Reply:
+        """Send a Redis command, and advance time until its reply arrives (server level only).
+
+        Args:
+            *words: The command's name and arguments, such as `"SET", "a", 1`.
+            to: The name of the node to send it to. By default, try the nodes until one handles it,
+                like a client that knows all their addresses.
+            within_us: The timeout.
+
+        Returns:
+            The reply.
+
+        Raises:
+            NotApplied: The node `to` is not running.
+            MaybeApplied: No reply arrived in time.
+        """
+        name = None if to is None else self._resolve_target(to)
+        replies: list[Reply] = []
+        request = tuple(arg if isinstance(arg, bytes) else str(arg).encode() for arg in words)
+        disconnect = self._run.command(request, name, replies.append)
+        self._await_answer(lambda: replies, within_us, MaybeApplied, disconnect)
+        return replies[0]
+
+    def inject(self, fault: object) -> None:
+        """Inject a built-in fault now. A temporary fault ends by itself as time advances.
+
+        Args:
+            fault: A fault from `leto_sim.faults`.
+
+        Raises:
+            TypeError: The fault does not exist at this cluster's level.
+        """
+        level = self._run.level
+        if not isinstance(fault, ServerFault if level == "server" else Fault):
+            raise TypeError(f'not a fault of level="{level}": {fault!r}')
+        self._call_checked(lambda: self._run.nemesis.inject(fault))
+
+    # --- Helpers ------------------------------------------------------------------------
+
+    def _resolve_target(self, name: str | None) -> str:
+        """Return `name`, or the leader's name if None; raise `NotApplied` if it is unavailable."""
+        if name is None:
+            if self.leader is None:
+                raise NotApplied("there is no leader")
+            return self.leader.name
+        if not self.node(name).is_running:
+            raise NotApplied(f"{name} does not run")
+        return name
+
+    def _await_answer(
+        self,
+        has_answer: Callable[[], object],
+        within_us: Micros,
+        error_class: Callable[[str], Exception],
+        on_timeout: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Advance time until `has_answer()`; on a timeout, call `on_timeout` and raise an error."""
+        try:
+            self.run_until(has_answer, within_us=within_us)
+        except DidNotHappen as timeout:
+            on_timeout()
+            raise error_class(f"no answer within {within_us / 1e6:g} s") from timeout
+
+    def _call_checked(self, function: Callable[[], object]) -> None:
+        """Call `function`, and convert `PropertyViolated` into `SimulationFailed`."""
+        try:
+            function()
+        except PropertyViolated as error:
+            raise SimulationFailed(self._run.result(error)) from error
+
+    # Names from earlier releases.
+    strike = inject

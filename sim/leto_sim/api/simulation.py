@@ -1,0 +1,113 @@
+"""`simulate`, which runs a state machine in a cluster with faults (see `leto_sim.runs.run`)."""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import attrs
+
+from leto.machine import StateMachine
+from leto_sim.checkers.coverage import CoveragePoint
+from leto_sim.levels import level_named, level_of, run_scenario
+from leto_sim.runs.invariants import Invariant, ScheduledFault
+from leto_sim.runs.system_under_test import REGISTERS, SystemUnderTest
+from leto_sim.workloads import Workload
+from leto_sim.world.result import RunResult
+from leto_sim.world.scenario import AnyScenario
+
+EVENTS_MAX = 10_000
+simulated: Final[Counter[str]] = Counter()
+"""Statistics of the runs with users' machines. The pytest plugin resets them after each test."""
+
+
+@attrs.frozen(kw_only=True)
+class SimulatedResult(RunResult):
+    """The result of `simulate`: a `RunResult`, plus the inputs needed to repeat the run.
+
+    Attributes:
+        scenario: The scenario that was run.
+        parts: The state machine, workload, invariants and custom faults.
+    """
+
+    scenario: AnyScenario = attrs.field(repr=False)
+    parts: SystemUnderTest = attrs.field(eq=False, repr=False)
+
+    @classmethod
+    def of(
+        cls, result: RunResult, scenario: AnyScenario, parts: SystemUnderTest
+    ) -> "SimulatedResult":
+        """Combine a run's result with its scenario and system under test."""
+        fields = {field.name: getattr(result, field.name) for field in attrs.fields(RunResult)}
+        return cls(**fields, scenario=scenario, parts=parts)
+
+
+def simulate(
+    machine: Callable[[], StateMachine] | None = None,
+    *,
+    scenario: AnyScenario | None = None,
+    level: str = "node",
+    seed: int = 0,
+    nodes: int = 3,
+    events: int = EVENTS_MAX,
+    workload: Workload | None = None,
+    invariants: Sequence[Invariant] = (),
+    faults: Sequence[ScheduledFault] = (),
+    compares_every_content: bool = False,
+) -> SimulatedResult:
+    """Simulate a cluster with faults, and check every property.
+
+    Args:
+        machine: A factory of state machines, such as the class. Without it and a workload, the run
+            equals `leto-sim run` with the same seed and size.
+        scenario: Settings, network, disks and planned faults; overrides `level`, `seed`, `nodes`
+            and `events`. By default it is generated from those.
+        level: `"node"` runs the machine on the Raft core alone. `"server"` runs it in whole
+            servers, with files, the wire protocol and group commit, and with clients that embed a
+            server.
+        seed: The seed from which the scenario is generated.
+        nodes: The initial number of nodes.
+        events: The number of events after which the fault phase ends.
+        workload: The clients' requests. Required with your own machine.
+        invariants: Your own properties, checked in addition to Leto's.
+        faults: Your own faults, injected in addition to the scenario's.
+        compares_every_content: Whether to compare the nodes' snapshots after each command, instead
+            of only when they take one. This is slow, but misses no divergence.
+
+    Returns:
+        The result. A violation is reported in it, not raised; call `raise_if_violated`.
+
+    Raises:
+        ValueError: `machine` was given without a `workload`.
+        UnknownLevel: There is no level of that name.
+    """
+    if machine is not None and workload is None:
+        raise ValueError("which commands do clients send? Say workload=CommandWorkload(...)")
+    uses_defaults = machine is None and workload is None
+    if scenario is None:
+        selected_level, tests_only_leto = (
+            level_named(level),
+            uses_defaults and not (invariants or faults),
+        )
+        draw = selected_level.scenario_for_seed if tests_only_leto else selected_level.draw
+        scenario = draw(seed, nodes=nodes, events_max=events)
+    default_system = level_of(scenario).default_system(scenario) if uses_defaults else REGISTERS
+    system = SystemUnderTest(
+        machine=machine or default_system.machine,
+        workload=workload or default_system.workload,
+        invariants=tuple(invariants),
+        faults=tuple(faults),
+        compares_every_content=compares_every_content,
+    )
+    result = run_scenario(level_of(scenario).with_system(system), scenario)
+    if machine is not None:
+        restore_points = (CoveragePoint.SNAPSHOT_INSTALLED, CoveragePoint.RESTARTED_FROM_SNAPSHOT)
+        simulated.update(
+            runs=1,
+            events=result.events,
+            elections=result.elections,
+            commits=result.commits,
+            snapshots_restored=sum(
+                result.sometimes.get(point.title, 0) for point in restore_points
+            ),
+        )
+    return SimulatedResult.of(result, scenario, system)

@@ -1,0 +1,1 @@
+"""Reports of a run: its journal (`trace`), `text` for terminals, and the HTML `view`."""

@@ -1,0 +1,318 @@
+"""Text reports of a run: its outcome, its last events, its nodes, and client operations.
+
+A trace has one column per node, with its role and term: `L3` is the leader of term 3, `f3` a
+follower, `n3` a non-voting follower, `c4` a candidate, and `p3` a pre-candidate. `x` is a node that
+is down, and the prefix `z` marks a paused one.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from textwrap import wrap
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+import attrs
+
+from leto.raft.actions import RoleName
+from leto.raft.configuration import Configuration
+from leto.raft.entries import Command, Entry, Payload, SnapshotMark
+from leto.raft.status import FollowerStatus, Status
+from leto.raft.traces import NameOf
+from leto.raft.types import Index, Micros, NodeId, Term
+from leto_sim.workloads import HistoryEntry, Workload
+from leto_sim.world.result import Evidence, RunResult, TraceLine, Violation
+
+if TYPE_CHECKING:
+    from leto_sim.nemesis.operator import MachineState
+    from leto_sim.world.durable_log import LogImage
+
+COLUMNS = 80
+LISTED_ENTRIES_MAX = 20
+_ROWS_MAX = 15  # so that the whole report fits on one screen
+_ROWS_MIN = 4
+_EXPLANATION_LINES_MAX = 5
+_NODE_COLUMNS_MAX = 7
+_PAYLOAD_BYTES_MAX = 32
+
+# A log's terms, run-length encoded: (term, count).
+TermRuns: TypeAlias = tuple[tuple[Term, int], ...]
+
+
+def render(
+    result: RunResult,
+    command: str = "",
+    view: str = "",
+    *,
+    shrink: str = "",
+    columns: int = COLUMNS,
+) -> str:
+    """Format a run's result as a report that fits on one screen.
+
+    Args:
+        result: The result to show.
+        command: The command that replays the run.
+        view: The command that shows the run as a page.
+        shrink: The command that shrinks the run.
+        columns: The width of the report.
+
+    Returns:
+        A summary. After a violation, it also has the explanation, the last events, and those of the
+        commands that were given.
+    """
+    if result.violation is None:
+        return "\n".join(_format_summary(result))
+    # The evidence matters more than the last events, so it takes rows from them.
+    evidence = result.violation.evidence
+    rows = max(_ROWS_MIN, _ROWS_MAX - len(evidence.lines) - len(evidence.events))
+    commands = {"replay": command, "view": view, "shrink": shrink}
+    return "\n".join(
+        [
+            *_format_violation(result.violation, columns),
+            "",
+            *_format_trace(result, rows, columns),
+            "",
+            *_format_summary(result),
+            *(f"{name:<12}{text}" for name, text in commands.items() if text),
+        ]
+    )
+
+
+def render_replay(result: RunResult, *, lines: int, columns: int = COLUMNS) -> str:
+    """Format the last `lines` rows of a run's trace, followed by its violation, if any."""
+    violation_lines = (
+        () if result.violation is None else ("", *_format_violation(result.violation, columns))
+    )
+    return "\n".join([*_format_trace(result, lines, columns), *violation_lines])
+
+
+def _format_summary(result: RunResult) -> Iterable[str]:
+    outcome = "VIOLATED" if result.violation is not None else "every property holds"
+    return (
+        f"seed {result.seed}, {result.level} level: {outcome}",
+        f"events      {result.events} in {result.virtual_time_us / 1e6:.3f} virtual seconds",
+        f"elections   {result.elections}",
+        f"commits     {result.commits}",
+        f"digest      {result.digest}",
+    )
+
+
+def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
+    node_suffix = f", on {violation.node}" if violation.node is not None else ""
+    title = f"VIOLATED: {violation.property_name} (event {violation.event}{node_suffix})"
+    explanation = wrap(
+        violation.explanation, columns - 2, max_lines=_EXPLANATION_LINES_MAX, placeholder=" …"
+    )
+    lines = (*explanation, *violation.evidence.lines)
+    return (title, *(_truncate(f"  {line}", columns) for line in lines))
+
+
+def _format_trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
+    """Yield a table of the violation's related events, then the trace's last `count` rows."""
+    last = result.last_events[-count:]
+    related = () if result.violation is None else result.violation.evidence.events
+    names = [name for name, _ in last[-1].state_labels][:_NODE_COLUMNS_MAX] if last else []
+    width = (
+        max([4, *(len(state) for line in (*related, *last) for _, state in line.state_labels)]) + 1
+    )
+
+    def format_row(line: TraceLine) -> str:
+        states = dict(line.state_labels)
+        cells = "".join(f"{states.get(name, ''):<{width}}" for name in names)
+        return f"{line.event:>6} {line.time_us / 1e3:>9.3f}  {cells}{line.text}"
+
+    rows: list[str] = []
+    for line in last:
+        rows.append(format_row(line))
+        rows += [f"{'':18}{'':{width * len(names)}}. {step}" for step in line.steps]
+    rows = rows[-count:]
+    yield f"{'event':>6}{'ms':>10}  " + "".join(f"{name:<{width}}" for name in names) + "what"
+    yield from (_truncate(text, columns) for text in [*map(format_row, related), *rows])
+
+
+def _truncate(row: str, columns: int) -> str:
+    return row if len(row) <= columns else row[: columns - 1] + "…"
+
+
+def describe_node(machine: "MachineState", name_of: NameOf) -> Sequence[str]:
+    """Describe a node in lines of text: its Raft state if it is running, and its durable state."""
+    hard_state, log = machine.durable_state.hard_state, machine.durable_state.log
+    log_range = f"{log.entries[0].id} to {log.last}" if log.entries else f"nothing after {log.last}"
+    on_disk = [
+        f"on its disk    term {hard_state.current_term}, voted for {_format_node_name(hard_state.voted_for, name_of)}",
+        f"               log {log_range}",
+        f"               snapshot {_format_snapshot(machine.durable_state.snapshot)}",
+    ]
+    if machine.node is None:
+        return ["starting" if machine.is_up else "down", *on_disk]
+    status, memory = machine.node.status, machine.node.memory_log
+    voted_for, leader = (
+        _format_node_name(status.voted_for, name_of),
+        _format_node_name(status.leader, name_of),
+    )
+    return [
+        f"role           {status.role.value}",
+        f"term           {status.current_term}, voted for {voted_for}, leader {leader}",
+        f"commit index   {status.commit_index}",
+        f"last applied   {status.last_applied}",
+        f"durable index  {status.durable_index}, {status.writes_outstanding} writes outstanding",
+        f"snapshot       {_format_snapshot(status.snapshot)}",
+        f"configuration  from {status.configuration_index}: {_format_configuration(status.configuration)}",
+        *(f"  {_format_follower(follower, name_of)}" for follower in status.followers),
+        f"log            after {memory.before_log}, {len(memory.entries)} entries",
+        *(
+            f"  {entry.id!s:<12} {_entry_status(entry, status):<11} {_format_payload(entry.payload)}"
+            for entry in memory.entries[-LISTED_ENTRIES_MAX:]
+        ),
+        *on_disk,
+    ]
+
+
+def describe_stall(machines: Iterable["MachineState"], name_of: NameOf) -> str:
+    """Explain a lack of progress: each leader's replication state, or else all nodes' roles."""
+    nodes = [(machine.name, machine.status) for machine in machines]
+    leaders = [
+        (name, node_status)
+        for name, node_status in nodes
+        if node_status and node_status.role is RoleName.LEADER
+    ]
+    if not leaders:
+        roles = [
+            f"{name} is {'down' if node_status is None else node_status.role.value}"
+            for name, node_status in nodes
+        ]
+        return f"no node leads: {', '.join(roles)}"
+    return "; ".join(
+        f"{name} {_describe_leader_progress(status, name_of)}" for name, status in leaders
+    )
+
+
+def _describe_leader_progress(status: Status, name_of: NameOf) -> str:
+    """Describe a leader's indexes and members, and the followers that lag behind."""
+    last = status.last_log.index
+    indexes = f"stored {status.durable_index}, committed {status.commit_index}"
+    parts = [
+        f"leads term {status.current_term}, and has {indexes} and applied {status.last_applied} of {last}",
+        f"members: {_format_configuration(status.configuration)}",
+    ]
+    if lagging := [
+        _format_follower(follower, name_of)
+        for follower in status.followers
+        if follower.match_index < last
+    ]:
+        parts += (*lagging, f"the leader's snapshot: {_format_snapshot(status.snapshot)}")
+    return "; ".join(parts)
+
+
+def _format_follower(follower: FollowerStatus, name_of: NameOf) -> str:
+    position = f"{name_of(follower.node_id)} {follower.mode.value}, match {follower.match_index}, next {follower.next_index}"
+    return f"{position}, {follower.appends_in_flight} messages and {follower.bytes_in_flight} bytes in flight"
+
+
+def _format_node_name(node_id: NodeId | None, name_of: NameOf) -> str:
+    return "nobody" if node_id is None else name_of(node_id)
+
+
+def _format_snapshot(snapshot: SnapshotMark | None) -> str:
+    if snapshot is None:
+        return "none"
+    return f"{snapshot.last_included}, {snapshot.size_bytes} bytes, log kept after {snapshot.before_log}"
+
+
+def _format_configuration(configuration: Configuration) -> str:
+    members, outgoing = (
+        ", ".join(f"{member.name} {member.role.value}" for member in half)
+        for half in (configuration.members, configuration.outgoing)
+    )
+    return f"{members or 'none'}{'; joint with ' if outgoing else ''}{outgoing}"
+
+
+def _entry_status(entry: Entry, status: Status) -> str:
+    index = entry.id.index
+    if index <= status.last_applied:
+        return "applied"
+    if index <= status.commit_index:
+        return "committed"
+    return "durable" if index <= status.durable_index else "in memory"
+
+
+def _format_payload(payload: Payload) -> str:
+    if isinstance(payload, Command):
+        return f"{len(payload.data)} bytes: {payload.data[:_PAYLOAD_BYTES_MAX]!r}"
+    if isinstance(payload, Configuration):
+        return f"configuration: {_format_configuration(payload)}"
+    return "no-op"
+
+
+class NodeSummary(NamedTuple):
+    """A node's state, for the HTML view. Volatile fields are 0 or empty while it is down."""
+
+    name: str
+    is_up: bool = False
+    is_paused: bool = False
+    role: str = ""  # empty if the node is down or still starting
+    term: Term = 0
+    voted_for: str = ""
+    commit_index: Index = 0
+    last_applied: Index = 0
+    log: tuple[Index, TermRuns] = (0, ())  # the index before the first entry, and the terms
+    on_disk: tuple[Index, TermRuns] = (0, ())  # the same for the durable log
+
+
+def summarize_node(machine: "MachineState", name_of: NameOf) -> NodeSummary:
+    summary = NodeSummary(
+        machine.name,
+        machine.is_up,
+        machine.is_paused,
+        on_disk=_term_runs(machine.durable_state.log),
+    )
+    if machine.node is None:
+        return summary
+    status = machine.node.status
+    return summary._replace(
+        role=status.role.value,
+        term=status.current_term,
+        voted_for="" if status.voted_for is None else name_of(status.voted_for),
+        commit_index=status.commit_index,
+        last_applied=status.last_applied,
+        log=_term_runs(machine.node.memory_log),
+    )
+
+
+def _term_runs(log: "LogImage") -> tuple[Index, TermRuns]:
+    """Return the index before the log's first entry, and its terms, run-length encoded."""
+    terms = groupby(entry.id.term for entry in log.entries)
+    return log.before_log.index, tuple((term, sum(1 for _ in group)) for term, group in terms)
+
+
+def pluralize(count: int, noun: str) -> str:
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+@attrs.frozen(kw_only=True)
+class ClientOperation:
+    """A client's operation, formatted for reports and the HTML view."""
+
+    client: str
+    text: str
+    position: int  # the invocation time in the history's own units
+    invoked_us: Micros
+    request_id: int | None = None  # the id under which the Raft core got it
+    returned_us: Micros | None = None  # None if it was not answered
+    given_up_us: Micros | None = None  # when the client gave up; None if answered or pending
+    result: str | None = None  # the answer, if any
+
+    def is_in_evidence(self, evidence: Evidence) -> bool:
+        return (self.client, self.position, self.text) in evidence.operations
+
+
+def to_client_operation(entry: HistoryEntry, workload: Workload) -> ClientOperation:
+    text, result = workload.describe(entry)
+    return ClientOperation(
+        client=entry.client,
+        text=text,
+        position=entry.invoked,
+        request_id=entry.number,
+        invoked_us=entry.invoked,
+        returned_us=entry.returned,
+        given_up_us=entry.given_up,
+        result=None if entry.returned is None else result,
+    )

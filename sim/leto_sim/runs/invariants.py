@@ -1,0 +1,137 @@
+"""User-defined invariants and faults, and the classes that run them.
+
+Both work on a `ClusterView`. Leto's built-in faults are in `leto_sim.faults`.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+import attrs
+
+from leto.raft.types import Micros
+from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
+
+if TYPE_CHECKING:
+    from leto_sim.nemesis.cluster_view import ClusterView
+    from leto_sim.nemesis.operator import World
+
+
+@attrs.frozen
+class Invariant:
+    """A property of your own that must hold throughout a run.
+
+    It is checked when a node's role, term, commit index, applied index or log changes, and at the
+    end of the run.
+
+    Attributes:
+        name: The name under which a violation is reported.
+        holds: A function of the cluster. It returns True or None if the property holds. Otherwise
+            it returns False or an explanation, or fails an `assert`.
+        every: The minimum number of events between two checks.
+    """
+
+    name: str
+    holds: "Callable[[ClusterView], bool | str | None]"
+    every: int = 1
+
+
+class InvariantChecker:
+    """A checker of the user's invariants, each at its own interval."""
+
+    def __init__(self, invariants: Sequence[Invariant], cluster: "ClusterView") -> None:
+        self._cluster = cluster
+        # For each invariant, the first event at which it is checked again.
+        self._next_check_event = dict.fromkeys(invariants, 0)
+
+    def check_due(self) -> None:
+        """Check the invariants whose interval has elapsed."""
+        events = self._cluster.events
+        for invariant, next_check in self._next_check_event.items():
+            if events >= next_check:
+                self._next_check_event[invariant] = events + invariant.every
+                check_invariant(invariant, self._cluster)
+
+    def check_all(self) -> None:
+        for invariant in self._next_check_event:
+            check_invariant(invariant, self._cluster)
+
+
+def check_invariant(invariant: Invariant, cluster: "ClusterView") -> None:
+    """Evaluate an invariant, and raise `PropertyViolated` if it does not hold."""
+    try:
+        verdict = invariant.holds(cluster)
+    except AssertionError as error:
+        raise PropertyViolated(invariant.name, str(error) or "it does not hold") from error
+    if verdict is False or (isinstance(verdict, str) and verdict):
+        raise PropertyViolated(invariant.name, verdict or "it does not hold")
+
+
+class CustomFault(Protocol):
+    """The protocol for a fault of your own. Traces show it as `str(fault)`."""
+
+    def strike(self, cluster: "ClusterView") -> None:
+        """Inject the fault into `cluster`."""
+
+    def mend(self, cluster: "ClusterView") -> None:
+        """Undo the fault. Called when its duration or the run's fault phase ends."""
+
+
+@attrs.frozen(kw_only=True)
+class ScheduledFault:
+    """A custom fault, and when to inject it.
+
+    Attributes:
+        fault: The fault to inject.
+        for_us: The time after which the fault is undone.
+        at_us: The virtual time of the injection, or None to let the seed choose.
+        times: The number of injections. If `at_us` is given, there is only one.
+    """
+
+    fault: CustomFault
+    for_us: Micros
+    at_us: Micros | None = None
+    times: int = 1
+
+
+class CustomFaultRunner:
+    """A scheduler that injects each of the user's faults on time, and undoes it afterwards."""
+
+    def __init__(
+        self, scheduled_faults: Sequence[ScheduledFault], cluster: "World", view: "ClusterView"
+    ) -> None:
+        self._cluster = cluster
+        self._view = view
+        self._active_faults: list[CustomFault] = []
+        self._is_over = False
+        for fault_index, scheduled in enumerate(scheduled_faults):
+            rng = stream(cluster.scenario.seed, "custom fault", fault_index)
+            random_times = [
+                rng.randrange(cluster.scenario.duration_us) for _ in range(scheduled.times)
+            ]
+            for at_us in random_times if scheduled.at_us is None else [scheduled.at_us]:
+                cluster.scheduler.at(at_us, self._inject, scheduled)
+
+    def heal(self) -> None:
+        """Undo the active faults, and inject no more."""
+        self._is_over = True
+        while self._active_faults:
+            self._active_faults.pop().mend(self._view)
+
+    def _inject(self, scheduled: ScheduledFault) -> None:
+        """Inject a fault and schedule its end, unless the fault phase is over."""
+        if not self._is_over:
+            self._cluster.log_event(str(scheduled.fault))
+            self._active_faults.append(scheduled.fault)
+            scheduled.fault.strike(self._view)
+            self._cluster.scheduler.after(scheduled.for_us, self._heal_fault, scheduled.fault)
+
+    def _heal_fault(self, fault: CustomFault) -> None:
+        if not self._is_over:
+            self._active_faults.remove(fault)
+            self._cluster.log_event(f"mended: {fault}")
+            fault.mend(self._view)
+
+
+# Names from earlier releases.
+Strike = ScheduledFault

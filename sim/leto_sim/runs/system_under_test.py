@@ -1,0 +1,44 @@
+"""The code that a run tests. Together with a scenario, which is data, it defines the run."""
+
+from collections.abc import Callable
+
+import attrs
+
+from leto.machine import StateMachine
+from leto_sim.runs.invariants import Invariant, ScheduledFault
+from leto_sim.workloads import Registers, RegisterWorkload, Workload
+
+
+@attrs.frozen(kw_only=True)
+class SystemUnderTest:
+    """A state machine factory, with its workload, and the user's invariants and faults.
+
+    Each start of a node creates a new state machine.
+    """
+
+    machine: Callable[[], StateMachine] = Registers
+    workload: Workload = attrs.field(factory=RegisterWorkload)
+    invariants: tuple[Invariant, ...] = ()
+    faults: tuple[ScheduledFault, ...] = ()  # in addition to the scenario's plan
+    compares_every_content: bool = False  # compare after each command, not only at snapshots
+
+    @property
+    def has_user_machine(self) -> bool:
+        """True if the state machine is not one of Leto's built-in ones."""
+        return self.machine not in (Registers, keys_and_values, replicated_object)
+
+
+def keys_and_values() -> StateMachine:
+    """Stand in for the server's built-in key-value store. This marker must not be called."""
+    raise NotImplementedError("only whole servers have keys and values")
+
+
+def replicated_object() -> StateMachine:
+    """Stand in for a replicated object that programs call. This marker must not be called."""
+    raise NotImplementedError("only whole servers replicate objects")
+
+
+REGISTERS = SystemUnderTest()
+REPLICATED_OBJECT = SystemUnderTest(machine=replicated_object)
+KEYS_AND_VALUES = SystemUnderTest(machine=keys_and_values)
+"""The standard server: clients speak the Redis protocol, and the scenario defines the workload."""

@@ -1,0 +1,28 @@
+"""The functions that run one seed of each simulation level in a search for a mutant.
+
+A failing seed is not rerun with tracing. The search needs only the name of the violated property,
+and computing a witness can take longer than the search itself.
+"""
+
+from functools import partial
+
+import attrs
+
+from leto_sim.levels import level_named
+from leto_sim.world.result import RunResult
+
+
+def _run(name: str, seed: int, nodes: int, events: int, **overrides: bool) -> RunResult:
+    """Run one seed at a level, with some fields of its scenario overridden."""
+    level = level_named(name)
+    splits = overrides.pop("divides", False)
+    scenario = level.scenario_for_seed(seed, nodes=nodes, events_max=events, splits=splits)
+    return level.create_run(attrs.evolve(scenario, **overrides)).run()
+
+
+run_node_seed = partial(_run, "node")
+run_server_seed = partial(_run, "server")
+run_split_seed = partial(_run, "server", divides=True)
+# Servers that are embedded in programs, and replicate those programs' state.
+run_program_seed = partial(_run, "server", replicates_registers=True, calls_object=False)
+run_object_seed = partial(_run, "server", replicates_registers=True, calls_object=True)

@@ -1,0 +1,204 @@
+"""Shrinking of a failing scenario: fewer events, faults, nodes and clients, and default settings.
+
+The search is greedy and deterministic. It does not use Hypothesis, because the effective steps are
+known, and a smaller scenario often fails only with another seed.
+"""
+
+from collections.abc import Callable, Iterator
+from operator import attrgetter
+from typing import Any, Final, TypeVar
+
+import attrs
+
+from leto.raft.errors import LetoError
+from leto_sim.levels import Level
+from leto_sim.world.result import RunResult
+from leto_sim.world.scenario import AnyScenario
+
+OTHER_SEEDS: Final = tuple(range(1, 13))
+_SIZE_FIELDS: Final = ("seed", "nodes", "events_max", "plan")
+ValueT = TypeVar("ValueT")
+
+
+@attrs.frozen(kw_only=True)
+class ShrinkResult:
+    """The smallest failing scenario that was found, its result, and how the search ended."""
+
+    original: AnyScenario
+    scenario: AnyScenario
+    result: RunResult
+    attempts: int
+    is_done: bool  # true if no step can shrink it further
+    ended_by: BaseException | None = None  # Ctrl-C, or a test's timeout
+
+    @property
+    def summary(self) -> str:
+        """One line with the number of attempts, the reductions, and why the search ended."""
+        sizes = (
+            ("nodes", self.original.nodes, self.scenario.nodes),
+            ("faults", len(self.original.plan), len(self.scenario.plan)),
+            ("events", self.original.events_max, self.scenario.events_max),
+        )
+        reductions = [
+            f"{before:,} to {after:,} {unit}" for unit, before, after in sizes if before != after
+        ]
+        stop_reason = (
+            "nothing makes it smaller" if self.is_done else "more attempts may make it smaller"
+        )
+        if self.ended_by is not None:
+            stop_reason = f"ended by {type(self.ended_by).__name__}: {self.ended_by}"
+        attempts = f"{self.attempts} attempt{'' if self.attempts == 1 else 's'}"
+        return f"{attempts}: {', '.join([*reductions, stop_reason])}"
+
+
+class _BudgetExhausted(Exception): ...
+
+
+def shrink(
+    level: Level[Any],
+    scenario: AnyScenario,
+    property_name: str,
+    *,
+    result: RunResult | None = None,
+    is_over: Callable[[int], bool] = lambda _: False,
+    on_attempt: Callable[[AnyScenario], object] = lambda _: None,
+) -> ShrinkResult:
+    """Search for the smallest scenario that still violates the property.
+
+    `result` is the scenario's result, if already known. `is_over` gets the number of attempts, and
+    returns whether to stop. `on_attempt` gets the smallest scenario so far. On Ctrl-C, return the
+    best one found. Raise `ValueError` if the original scenario does not violate the property.
+    """
+    attempts = 0
+
+    def run_if_violating(candidate: AnyScenario) -> RunResult | None:
+        """Run a candidate, and return its result if it violates the same property."""
+        nonlocal attempts
+        attempts += 1
+        outcome = level.create_run(candidate).run()
+        violates_same_property = (
+            outcome.violation is not None and outcome.violation.property_name == property_name
+        )
+        return outcome if violates_same_property else None
+
+    def find_smaller() -> tuple[AnyScenario, RunResult] | None:
+        """Find a smaller failing scenario: try the same seed first, then `OTHER_SEEDS`."""
+        for seeds in ((best.seed,), OTHER_SEEDS):
+            for candidate in _smaller_candidates(best, best_result):
+                for seed in seeds:
+                    if is_over(attempts):
+                        raise _BudgetExhausted
+                    scenario = attrs.evolve(candidate, seed=seed)
+                    try:
+                        outcome = run_if_violating(scenario)
+                    except Exception:  # noqa: BLE001 - a custom fault may need a removed node
+                        outcome = None
+                    on_attempt(best)
+                    if outcome is not None:
+                        return scenario, outcome
+        return None
+
+    first = result or run_if_violating(scenario)
+    if first is None:
+        raise ValueError(f"this scenario does not violate {property_name!r}")
+    best, best_result, is_done, ended_by = scenario, first, False, None
+    try:
+        while smaller := find_smaller():
+            best, best_result = smaller
+        is_done = True
+    except _BudgetExhausted:
+        pass
+    except BaseException as interrupt:
+        if isinstance(interrupt, Exception):
+            raise
+        ended_by = interrupt
+    return ShrinkResult(
+        original=scenario,
+        scenario=best,
+        result=best_result,
+        attempts=attempts,
+        is_done=is_done,
+        ended_by=ended_by,
+    )
+
+
+def _smaller_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[AnyScenario]:
+    """Yield simpler variants of a scenario, the most promising first."""
+    for step in (
+        _shorter_candidates(scenario, result),
+        _with_fewer_faults(scenario),
+        (_try_evolve(scenario, nodes=nodes) for nodes in range(1, scenario.nodes)),
+        _with_fewer_clients(scenario),
+        _with_default_settings(scenario),
+    ):
+        yield from (candidate for candidate in step if candidate is not None)
+
+
+def _shorter_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[AnyScenario | None]:
+    """Yield variants that end at the violation, and then ones with fewer events."""
+    violation = result.violation
+    assert violation is not None, "only what violates something is made smaller"
+    time_of = attrgetter("at_us")  # each level has its own class of planned faults
+    plan = tuple(fault for fault in scenario.plan if time_of(fault) <= violation.time_us)
+    events_max = min(violation.event, scenario.events_max)
+    if events_max < scenario.events_max or len(plan) < len(scenario.plan):
+        yield _try_evolve(scenario, events_max=events_max, plan=plan)
+    for divisor in (2, 4, 8):
+        if scenario.events_max // divisor:
+            shorter = scenario.events_max - scenario.events_max // divisor
+            yield _try_evolve(scenario, events_max=shorter)
+
+
+def _with_fewer_faults(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
+    """Yield variants without the whole plan, each half, each quarter, ..., each single fault."""
+    plan, size = tuple(scenario.plan), len(scenario.plan)
+    while size:
+        for start in range(0, len(plan), size):
+            yield _try_evolve(scenario, plan=plan[:start] + plan[start + size :])
+        size //= 2
+
+
+def _with_fewer_clients(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
+    for name, part, _ in _fields_with_defaults(scenario):
+        for client_count in range(1, getattr(part, "clients", 1)):
+            yield _try_evolve(scenario, **{name: _try_evolve(part, clients=client_count)})
+
+
+def _with_default_settings(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
+    """Yield variants with defaults restored: everywhere, in one field, in one nested setting.
+
+    The number of clients is kept.
+    """
+    resets: dict[str, object] = {}
+    for name, value, default in _fields_with_defaults(scenario):
+        clients = getattr(value, "clients", None)
+        reset_value = default if clients is None else _try_evolve(default, clients=clients)
+        if name not in _SIZE_FIELDS and value != reset_value:
+            resets[name] = reset_value
+    if resets:
+        yield _try_evolve(scenario, **resets)
+    for name, reset_value in resets.items():
+        yield _try_evolve(scenario, **{name: reset_value})
+        part = getattr(scenario, name)
+        for setting, value, default in _fields_with_defaults(part):
+            if setting != "clients" and value != default:
+                reset_part = _try_evolve(part, **{setting: default})
+                yield None if reset_part is None else _try_evolve(scenario, **{name: reset_part})
+
+
+def _fields_with_defaults(value: object) -> Iterator[tuple[str, object, object]]:
+    """Yield (name, value, default) for each field with a default, if `value` is an attrs object."""
+    cls: type = type(value)
+    for field in attrs.fields(cls) if attrs.has(cls) else ():
+        factory = getattr(field.default, "factory", None)
+        default: object = factory() if callable(factory) else field.default
+        if field.init and default is not attrs.NOTHING:
+            yield field.name, getattr(value, field.name), default
+
+
+def _try_evolve(value: ValueT, **changes: object) -> ValueT | None:
+    """Return a copy with these changes, or None if validation rejects them."""
+    try:
+        return attrs.evolve(value, **changes)  # type: ignore[misc]  # always an attrs object
+    except (LetoError, ValueError):
+        return None

@@ -1,0 +1,477 @@
+"""Workloads: the requests that clients send, and the checks of the resulting history.
+
+`RegisterWorkload` is the default, and `CommandWorkload` drives a user's own state machine. Pacing,
+routing and retries are in `client`, and the amount of load is in `profile`.
+"""
+
+import zlib
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from random import Random
+from typing import Final, Protocol, TypeAlias, TypeVar, cast
+
+import attrs
+
+from leto.machine import StateMachine
+from leto.raft.types import Index
+from leto_sim.lincheck import RegisterDialect
+from leto_sim.lincheck.history import Json, OperationEncoder, write_history
+from leto_sim.lincheck.known_order import InKnownOrder
+from leto_sim.lincheck.model import CommandT, Model, Operation, ResultT, Verdict
+from leto_sim.lincheck.register import Read, Register, RegisterOperation, WriteValue
+from leto_sim.lincheck.search import DEFAULT_STEP_BUDGET, Search, check_history
+from leto_sim.lincheck.witness import Witness, describe_operation, find_witness, timeline
+from leto_sim.workloads.profile import ClientProfile
+from leto_sim.world.result import Evidence, PropertyViolated
+
+LINEARIZABILITY: Final = "linearizability"
+VERDICT: Final = "the linearizability search reaches a verdict"
+EXACTLY_ONCE: Final = "a command of a session is performed exactly once"  # checked by each level
+NUMBER_BYTES = 8
+_DISPLAY_CHARS_MAX = 48
+_ROWS_MAX: Final = 9  # of evidence, so that the whole report fits on one screen
+_OTHER_ORDER_STEPS: Final = 100_000  # search budget if the log's order fails
+_WRITE_BYTES = 8
+_VALUE_RANGE = 1 << 48  # a register's values are below this
+_FINGERPRINT_BYTES = 4
+
+MachineT = TypeVar("MachineT", bound=StateMachine)
+
+
+@attrs.frozen
+class Propose:
+    """A request to replicate a command. Its result is the return value of `apply`.
+
+    Attributes:
+        command: The command for the state machine.
+        key: The object that it acts on, if the history can be checked per key.
+        repeats: Whether the client retries until it gets an answer. The state machine must then
+            apply the command exactly once.
+        first: The number of the first attempt; set by the client.
+    """
+
+    command: bytes
+    key: Hashable = None
+    repeats: bool = False
+    first: int | None = None
+
+    def begun(self, number: int) -> "Propose":
+        """Return this request with the number of its first attempt."""
+        return attrs.evolve(self, first=number)
+
+
+@attrs.frozen
+class Query:
+    """A linearizable read of a node's state machine (§6.4).
+
+    Attributes:
+        answer: A function that returns the result from the state machine, without modifying it.
+        question: A description of the query, for the model that checks the history.
+        key: The object that it reads, if the history can be checked per key.
+    """
+
+    answer: Callable[[StateMachine], object]
+    question: Hashable = None
+    key: Hashable = None
+
+    @classmethod
+    def of(
+        cls,
+        machine: type[MachineT],
+        answer: Callable[[MachineT], object],
+        *,
+        question: Hashable = None,
+        key: Hashable = None,
+    ) -> "Query":
+        """Create a query whose function is typed for one state machine class.
+
+        Args:
+            machine: The class of the state machine.
+            answer: A function that returns the result from an instance of that class.
+            question: A description of the query, for the model that checks the history.
+            key: The object that it reads.
+        """
+
+        def answer_of(instance: StateMachine) -> object:
+            assert isinstance(instance, machine), f"a {machine.__name__} is asked, not {instance!r}"
+            return answer(instance)
+
+        return cls(answer_of, question, key)
+
+
+Request: TypeAlias = Propose | Query
+
+
+@attrs.frozen(kw_only=True)
+class HistoryEntry:
+    """One client request in a history, with its timing and its outcome.
+
+    Attributes:
+        request: The request.
+        number: The number of its last attempt; None if it was never sent to a node.
+        invoked: The virtual time at which the client started it.
+        returned: The time of the answer; None if the outcome is unknown.
+        given_up: The time at which the client stopped waiting; None if answered or pending.
+        result: The answer.
+        client: The client's name.
+        index: The log index of the write, or at which the read was served; None if unknown.
+        position: For a `CommandWorkload`, the command's position among the committed commands, even
+            if it was not answered.
+    """
+
+    request: Request
+    number: int | None
+    invoked: int
+    returned: int | None = None
+    given_up: int | None = None
+    result: object = None
+    client: str = ""
+    index: Index | None = None
+    position: int | None = None
+
+
+class Workload(Protocol):
+    """The protocol of a workload, which generates clients' requests and checks their history."""
+
+    @property
+    def header_bytes(self) -> int:
+        """The number of bytes that `encode` puts before the state machine's command."""
+
+    def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
+        """Return the requests that one client sends next, all at once.
+
+        Args:
+            rng: The client's random generator, the only allowed source of randomness.
+            habits: The scenario's client profile.
+        """
+
+    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
+        """Return the final requests, which one client sends after the cluster has healed."""
+
+    def encode(self, request: Propose, number: int) -> bytes:
+        """Return the log entry's data for one attempt of a proposal.
+
+        Args:
+            request: The proposal.
+            number: The attempt's unique number. Different numbers must give different data, so that
+                the checkers can verify that a refused attempt is never applied.
+        """
+
+    def judge(self, history: Sequence[HistoryEntry]) -> None:
+        """Check the clients' history, and raise `PropertyViolated` if it is incorrect."""
+
+    def write(self, history: Sequence[HistoryEntry]) -> Iterator[str]:
+        """Yield the history as input for `leto-sim lincheck`; by default, yield nothing."""
+        del history
+        return iter(())
+
+    def describe(self, seen: HistoryEntry) -> tuple[str, str]:
+        """Return the request and the result of a history entry as text, for reports."""
+        return describe_operation(_as_operation(seen), RequestEncoder())
+
+
+class Registers(StateMachine):
+    """The default state machine: integer registers.
+
+    Its snapshot includes a running checksum, so two instances that ever applied different commands
+    stay different.
+    """
+
+    def __init__(self) -> None:
+        self._values: dict[int, int] = {}
+        self._fingerprint = 0
+
+    def apply(self, command: bytes) -> bytes:
+        key, value = decode_write(command)
+        self._values[key] = value
+        self._fingerprint = zlib.crc32(command, self._fingerprint)
+        return b""
+
+    def read(self, key: int) -> int | None:
+        return self._values.get(key)
+
+    def snapshot(self) -> bytes:
+        if not self._values:
+            return b""
+        items = [encode_write(key, value) for key, value in sorted(self._values.items())]
+        return self._fingerprint.to_bytes(_FINGERPRINT_BYTES, "big") + b"".join(items)
+
+    def restore(self, content: bytes) -> None:
+        self._fingerprint = int.from_bytes(content[:_FINGERPRINT_BYTES], "big")
+        items = range(_FINGERPRINT_BYTES, len(content), _WRITE_BYTES)
+        self._values = dict(decode_write(content[at : at + _WRITE_BYTES]) for at in items)
+
+
+def encode_write(key: int, value: int) -> bytes:
+    """Pack a register's key and value into a command of 8 bytes."""
+    return (key * _VALUE_RANGE + value).to_bytes(_WRITE_BYTES, "big")
+
+
+def decode_write(command: bytes) -> tuple[int, int]:
+    """Unpack a command into the register's key and value."""
+    return divmod(int.from_bytes(command, "big"), _VALUE_RANGE)
+
+
+@attrs.frozen
+class RegisterWorkload(Workload):
+    """The workload for `Registers`. Each write's value is its attempt number, and so unique."""
+
+    header_bytes = 0
+
+    def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
+        if rng.random() < habits.reads:
+            return (_read_query(rng.randrange(habits.keys)),)
+        burst = rng.randint(1, habits.burst_max)
+        return tuple(Propose(b"", rng.randrange(habits.keys)) for _ in range(burst))
+
+    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
+        return tuple(_read_query(key) for key in range(habits.keys))
+
+    def encode(self, request: Propose, number: int) -> bytes:
+        assert isinstance(request.key, int), request
+        return encode_write(request.key, number)
+
+    def judge(self, history: Sequence[HistoryEntry]) -> None:
+        check_linearizable(_as_operations(history), Register(), RegisterDialect())
+
+    def write(self, history: Sequence[HistoryEntry]) -> Iterator[str]:
+        return write_history(_as_operations(history), RegisterDialect())
+
+    def describe(self, seen: HistoryEntry) -> tuple[str, str]:
+        if isinstance(seen.request, Propose):
+            return f"write {seen.request.key} {seen.number}", "ok"
+        return f"read {seen.request.key}", "nil" if seen.result is None else str(seen.result)
+
+
+def _read_query(key: int) -> Query:
+    return Query.of(Registers, lambda registers: registers.read(key), key=key)
+
+
+def _as_operations(history: Sequence[HistoryEntry]) -> Sequence[RegisterOperation]:
+    """Convert a history to the register model's operations, omitting unsent requests."""
+    return [
+        attrs.evolve(
+            cast("RegisterOperation", _as_operation(entry)),
+            command=Read() if isinstance(entry.request, Query) else WriteValue(entry.number),
+            result=entry.result if isinstance(entry.result, int) else None,
+        )
+        for entry in sent_requests(history)
+    ]
+
+
+@attrs.frozen(kw_only=True)
+class CommandWorkload(Workload):
+    """A workload that sends your commands, and optionally queries, to any state machine.
+
+    Args:
+        commands: The commands to choose from, or a function that draws one from a `Random`.
+        query: A function that draws a `Query`. Clients then send queries as the scenario's fraction
+            of reads; without it they send none.
+        model: A model against which the history must be linearizable. The run also fails if the
+            search exhausts its budget.
+
+    Raises:
+        TypeError: A command is not `bytes`.
+    """
+
+    header_bytes = NUMBER_BYTES
+    commands: Sequence[bytes] | Callable[[Random], bytes]
+    query: Callable[[Random], Query] | None = None
+    model: Model[Request, object] | None = None
+
+    def __attrs_post_init__(self) -> None:
+        if not callable(self.commands):
+            check_commands(self.commands)
+
+    def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
+        if self.query is not None and rng.random() < habits.reads:
+            return (self.query(rng),)
+        burst = rng.randint(1, habits.burst_max)
+        return tuple(Propose(self._draw_command(rng)) for _ in range(burst))
+
+    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
+        del habits
+        return ()
+
+    def encode(self, request: Propose, number: int) -> bytes:
+        return number.to_bytes(NUMBER_BYTES, "big") + request.command
+
+    def judge(self, history: Sequence[HistoryEntry]) -> None:
+        if self.model is None:
+            return
+        by_key: dict[Hashable, list[HistoryEntry]] = {}
+        for entry in sent_requests(history):
+            by_key.setdefault(entry.request.key, []).append(entry)
+        for key_history in by_key.values():
+            _check_commands_and_queries(key_history, self.model)
+
+    def with_positions(
+        self, history: Sequence[HistoryEntry], log: Iterable[bytes]
+    ) -> Sequence[HistoryEntry]:
+        """Return the history with each command's position in `log`, the committed commands."""
+        positions: dict[bytes, int] = {}
+        for position, data in enumerate(log):
+            positions.setdefault(data, position)
+        return [
+            attrs.evolve(entry, position=positions.get(self.encode(entry.request, entry.number)))
+            if isinstance(entry.request, Propose) and entry.number is not None
+            else entry
+            for entry in history
+        ]
+
+    def _draw_command(self, rng: Random) -> bytes:
+        return self.commands(rng) if callable(self.commands) else rng.choice(self.commands)
+
+
+def check_commands(commands: Iterable[object]) -> None:
+    for command in commands:
+        if not isinstance(command, bytes):
+            raise TypeError(f"a command is bytes, such as b'buy', and not {command!r}")
+
+
+def _as_operation(entry: HistoryEntry) -> Operation[Request, object]:
+    return Operation(
+        key=entry.request.key,
+        command=entry.request,
+        invoked=entry.invoked,
+        returned=entry.returned,
+        result=entry.result,
+        client=entry.client,
+    )
+
+
+def sent_requests(history: Sequence[HistoryEntry]) -> Sequence[HistoryEntry]:
+    """Return the history without the requests that were never sent, and so had no effect."""
+    return [entry for entry in history if entry.number is not None]
+
+
+def _check_commands_and_queries(
+    history: Sequence[HistoryEntry], model: Model[Request, object]
+) -> None:
+    """Check that one key's history is linearizable, or raise `PropertyViolated`.
+
+    Try the order of the committed log first, which takes linear time. If that fails, search briefly
+    for another order.
+    """
+    operations = [_as_operation(entry) for entry in history]
+    answered = [entry for entry in history if entry.returned is not None]
+    if any(isinstance(entry.request, Propose) and entry.position is None for entry in answered):
+        check_linearizable(operations, model, RequestEncoder())  # log positions are unknown
+        return
+    positions = [
+        (entry.position, n) for n, entry in enumerate(history) if entry.position is not None
+    ]
+    commands = [operations[index] for _, index in sorted(positions)]
+    reads = [
+        operation
+        for operation in operations
+        if _is_query(operation) and operation.returned is not None
+    ]
+    search = Search(InKnownOrder(model, commands, _is_query), [*commands, *reads])
+    verdict = Verdict.UNKNOWN
+    while verdict is Verdict.UNKNOWN:  # no budget: this search does not backtrack
+        verdict = next(search.turns)
+    if verdict is Verdict.LINEARIZABLE:
+        return
+    if _finds_order(operations, model, RequestEncoder(), _OTHER_ORDER_STEPS):
+        return
+    explanation = (
+        f"the {len(operations)} operations on key {operations[0].key!r} contradict the model in"
+        f" the order of the log, and {_OTHER_ORDER_STEPS} steps of search found no other order"
+    )
+    raise PropertyViolated(
+        LINEARIZABILITY, explanation, evidence=lambda: _where_order_ends(search, commands, reads)
+    )
+
+
+def _is_query(operation: Operation[Request, object]) -> bool:
+    return isinstance(operation.command, Query)
+
+
+def _where_order_ends(
+    search: Search[Request, object],
+    commands: Sequence[Operation[Request, object]],
+    reads: Sequence[Operation[Request, object]],
+) -> Evidence:
+    """Return evidence: the last operations that the log's order explains, and the next ones."""
+    placed = {id(operation) for operation in search.longest_order}
+    next_command = [operation for operation in commands if id(operation) not in placed][:1]
+    unplaced_reads = [operation for operation in reads if id(operation) not in placed]
+    next_read = sorted(unplaced_reads, key=lambda operation: operation.returned or 0)[:1]
+    explained = tuple(search.longest_order[2 - _ROWS_MAX :])
+    rows = (*explained, *next_command, *next_read)
+    witness = Witness(rows, explained, len(search.operations) - len(rows))
+    title = "the last operations that the order of the log explains, and what comes next:"
+    return _as_evidence(title, witness, RequestEncoder())
+
+
+def check_linearizable(
+    operations: Sequence[Operation[CommandT, ResultT]],
+    model: Model[CommandT, ResultT],
+    encoder: OperationEncoder[CommandT, ResultT],
+) -> None:
+    """Raise `PropertyViolated` if the operations are not linearizable, or the search gives up."""
+    if not _finds_order(operations, model, encoder, DEFAULT_STEP_BUDGET):
+        explanation = (
+            f"the search gave up after {DEFAULT_STEP_BUDGET} steps, so {len(operations)} operations"
+            " are not judged; use fewer clients or events, or more keys"
+        )
+        raise PropertyViolated(VERDICT, explanation)
+
+
+def _finds_order(
+    operations: Sequence[Operation[CommandT, ResultT]],
+    model: Model[CommandT, ResultT],
+    encoder: OperationEncoder[CommandT, ResultT],
+    step_budget: int,
+) -> bool:
+    """Return whether an order is found within the budget; raise if there is certainly none."""
+    finding = check_history(operations, model, step_budget)
+    if finding.verdict is not Verdict.ILLEGAL:
+        return finding.verdict is Verdict.LINEARIZABLE
+
+    def evidence() -> Evidence:
+        witness = find_witness(finding.operations, model)
+        title = (
+            f"{len(witness.operations)} of them show it; in front, the longest order that there is:"
+        )
+        return _as_evidence(title, witness, encoder)
+
+    explanation = f"the {len(finding.operations)} operations on key {finding.key!r} have no order"
+    raise PropertyViolated(LINEARIZABILITY, explanation, evidence=evidence)
+
+
+def _as_evidence(
+    title: str, witness: Witness[CommandT, ResultT], encoder: OperationEncoder[CommandT, ResultT]
+) -> Evidence:
+    return Evidence(
+        lines=(title, *timeline(witness, encoder, rows_max=_ROWS_MAX)),
+        operations=tuple(
+            (operation.client, operation.invoked, describe_operation(operation, encoder)[0])
+            for operation in witness.operations
+        ),
+    )
+
+
+class RequestEncoder:
+    """An `OperationEncoder` that displays the requests and results of any state machine."""
+
+    def encode(self, command: Request) -> tuple[str, Sequence[Json]]:
+        if isinstance(command, Propose):
+            return _format_value(command.command), ()
+        return "query" if command.question is None else _format_value(command.question), ()
+
+    def encode_result(self, result: object) -> Json:
+        return _format_value(result)
+
+
+def _format_value(value: object) -> str:
+    """Format a value for a report, truncated; bytes appear as ASCII if printable, else as hex."""
+    if isinstance(value, bytes):
+        text = value.decode("ascii", "replace")
+        value = text if text.isprintable() and text.isascii() else value.hex(" ")
+    text = "nil" if value is None else str(value)
+    return text if len(text) <= _DISPLAY_CHARS_MAX else text[: _DISPLAY_CHARS_MAX - 1] + "…"
+
+
+# Names from earlier releases.
+Seen = HistoryEntry

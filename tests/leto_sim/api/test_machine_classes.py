@@ -1,0 +1,127 @@
+"""Classes with commands, and two versions of them, where machines of bytes are tried."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from leto.replicated import Machine, command
+from leto_sim import MachineBroken, check_machine
+from leto_sim.api.machine_check.other_processes import FactoryLocation
+from leto_sim.api.machine_check.trial import DETERMINISTIC
+from tests.support.machines import Adder
+
+
+class Till(Machine):
+    total: int = 0
+    names: set[str]
+
+    @command
+    def pay(self, name: str, cents: int) -> int:
+        if cents < 0:
+            raise PermissionError(cents)
+        self.names.add(name)
+        self.total += cents
+        return self.total
+
+
+class Till2(Till):
+    limit: int = 5
+
+    @command(since=2)
+    def raise_limit(self, by: int) -> int:
+        self.limit += by
+        return self.limit
+
+
+class Careless(Till2):
+    """Its old command changes what the old program does not have."""
+
+    @command
+    def pay(self, name: str, cents: int) -> int:
+        self.limit += 1
+        return cents
+
+
+class Disordered(Till):
+    @command
+    def first(self, names: list[str]) -> str:
+        return next(iter(set(names)), "")
+
+
+def test_a_class_is_tried_with_calls_of_all_its_commands():
+    report = check_machine(Till2, seeds=[1], events=300, examples=10)
+
+    assert (1, ()) == (report.runs, report.skipped)
+
+
+@pytest.mark.thorough
+def test_what_depends_on_the_process_is_found():
+    with pytest.raises(MachineBroken, match="another hash seed"):
+        check_machine(Disordered, seeds=(), examples=50)
+
+
+@pytest.mark.thorough
+def test_two_versions_are_tried_together():
+    check_machine(Till2, earlier=Till, seeds=[1], events=300, examples=10)
+    with pytest.raises(MachineBroken, match="with its earlier version") as broken:
+        check_machine(Careless, earlier=Till, seeds=(), examples=50)
+
+    assert DETERMINISTIC == broken.value.finding.rule
+    assert 1 == len(broken.value.finding.commands)
+
+
+def test_a_machine_of_bytes_names_no_commands():
+    with pytest.raises(TypeError, match="say commands"):
+        check_machine(Adder)
+    with pytest.raises(TypeError, match="has no versions"):
+        check_machine(Adder, [b"1"], earlier=Till)
+
+
+MODELS = """
+from django.contrib.contenttypes.models import ContentType  # only after django.setup()
+from leto.replicated import Machine, command
+
+class Tags(Machine):
+    @command
+    def first(self) -> str:
+        return "".join(set("abcdefgh"))
+"""
+TEST_OF_MODELS = """
+import django
+django.setup()
+
+from leto_sim import check_machine
+from shop import Tags
+
+check_machine(Tags, seeds=(), examples=3)
+"""
+
+
+@pytest.mark.thorough
+def test_the_other_processes_set_django_up_if_the_test_has(tmp_path):
+    (tmp_path / "settings.py").write_text("INSTALLED_APPS = ['django.contrib.contenttypes']")
+    (tmp_path / "shop.py").write_text(MODELS)
+
+    done = subprocess.run(
+        [sys.executable, "-c", TEST_OF_MODELS],
+        cwd=tmp_path,
+        env=os.environ | {"DJANGO_SETTINGS_MODULE": "settings"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert "another hash seed" in done.stderr
+
+
+@pytest.mark.thorough
+def test_a_class_that_other_processes_cannot_load_is_reported(monkeypatch):
+    nowhere = FactoryLocation(__name__, __file__, "Nowhere")
+    monkeypatch.setattr("leto_sim.api.machine_check.check.locate_factory", lambda _: nowhere)
+
+    with pytest.warns(UserWarning, match="other processes cannot load Till2"):
+        report = check_machine(Till2, seeds=(), examples=1)
+
+    assert "cannot load" in report.skipped[0]

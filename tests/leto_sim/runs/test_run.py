@@ -1,0 +1,123 @@
+"""A run at either level: storm, calm, judgement."""
+
+import attrs
+import pytest
+
+from leto_sim import workloads
+from leto_sim.levels import LEVELS, level_named, run_scenario
+from leto_sim.lincheck import Finding, Verdict, Witness
+from leto_sim.reports.text import render
+from leto_sim.reports.view.document import build_document
+from leto_sim.runs.run import PROGRESS, Run
+from leto_sim.workloads import LINEARIZABILITY
+from leto_sim.world.result import PropertyViolated
+
+EVENTS = 1_000
+APPLICATIONS = ("anything", "queues", "lists", "ruled", "recorded")
+
+
+def scenario_of(level, seed=7, **changes):
+    """Good weather for a busy cluster, without applications: those take most of the time."""
+    drawn = level_named(level).draw(seed, nodes=3, events_max=EVENTS)
+    if level == "server":
+        changes["workload"] = attrs.evolve(drawn.workload, **dict.fromkeys(APPLICATIONS, 0))
+    return attrs.evolve(drawn, plan=(), **changes)
+
+
+def begin(level, *, traced=False):
+    return level_named(level).create_run(scenario_of(level), traced=traced)
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_a_traced_and_recorded_run_is_the_same_run(level):
+    traced = begin(level, traced=True)
+    recording = traced.record()
+
+    result = traced.run()
+
+    assert begin(level).run() == attrs.evolve(result, last_events=())
+    assert None is result.violation
+    assert result.commits > 0
+    assert recording.moments[-1] == result.last_events[-1]
+    assert ["id1", "id2", "id3"] == [change.summary.name for change in recording.changes[:3]]
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monkeypatch):
+    def complain(run):
+        node_id = next(iter(run.operator.machine_states())).node_id
+        raise PropertyViolated("the sun shines", f"not on [{node_id}]")
+
+    monkeypatch.setattr(Run, "_choose_quorum", lambda run, _: complain(run))
+
+    result = run_scenario(level_named(level), scenario_of(level))
+
+    assert ("the sun shines", "not on [id1]") == (
+        result.violation.property_name,
+        result.violation.explanation,
+    )
+    assert result.last_events
+
+
+@pytest.mark.parametrize(
+    "level, told, write",
+    [
+        ("node", "the nodes differ as of entry 2", " proposed #"),
+        ("server", "b'<c1.1>' is lost", "<c1.1>"),
+        ("server", "as of entry 999 id1 holds b'1' in 'o0' of database 0", "o0"),
+    ],
+)
+def test_a_violation_leads_to_the_write_that_it_is_about_however_long_ago(
+    level, told, write, monkeypatch
+):
+    def complain(_run):
+        raise PropertyViolated("the sun shines", told)
+
+    monkeypatch.setattr(Run, "_await_agreement", complain)  # when all is over
+    run = begin(level, traced=True)
+    recording = run.record()
+
+    result = run.run()
+
+    written = result.violation.evidence.events[0]
+    listed = build_document(recording, result, run)
+    assert write in written.text
+    assert written.event < result.last_events[0].event
+    assert f"{written.event:>6}" in render(result)
+    assert (written.event, written.text) in [
+        (listed["events"][moment], text) for moment, text in listed["witness"]["writes"]
+    ]
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_what_clients_saw_in_no_order_leads_to_what_they_asked_for(level, monkeypatch):
+    def find_fault(history, *_):
+        some = [one for one in history if one.returned is not None][:3]
+        return Finding(Verdict.ILLEGAL, some[0].key, tuple(some))
+
+    monkeypatch.setattr(workloads, "check_history", find_fault)
+    monkeypatch.setattr(workloads, "find_witness", lambda some, _: Witness(some, some, 0))
+
+    violation = begin(level, traced=True).run().violation
+
+    times = {seen.time_us for seen in violation.evidence.events}
+    assert LINEARIZABILITY == violation.property_name
+    assert 1 <= len(times) <= 3
+    assert all(time_us < violation.time_us for time_us in times)
+
+
+def test_a_cluster_that_cannot_commit_makes_no_progress(monkeypatch):
+    run = begin("node")
+    heal_all = run.nemesis.heal_all
+
+    def heal_one():
+        heal_all()
+        for host in run.cluster.hosts[1:]:
+            run.cluster.retire(host)
+
+    monkeypatch.setattr(run.nemesis, "heal_all", heal_one)
+
+    violation = run.run().violation
+
+    assert PROGRESS == violation.property_name
+    assert violation.explanation.startswith("nothing is committed within ")
