@@ -33,7 +33,7 @@ from leto.server.addresses import Address
 from leto.server.world import LogLevel, LogLine, Port, Stop
 from leto_adapters.certificates import Tls, TlsUnusable
 from leto_adapters.clock import monotonic_us
-from leto_adapters.commands import COMMANDS
+from leto_adapters.commands import ALIASES, COMMANDS
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import SWITCH_INTERVAL_S
 from leto_adapters.gc_control import collect_garbage_between_turns
@@ -366,6 +366,7 @@ def _format_help() -> str:
 
 def _run_command(name: str, *arguments: str) -> int:
     """Import and run the subcommand `name`, and return its exit code."""
+    name = ALIASES.get(name, name)
     if name not in COMMANDS:
         remedy = f"every flag is written -flag value; there are {', '.join(COMMANDS)}"
         print(f"leto: unexpected argument {name!r}: {remedy}", file=sys.stderr)

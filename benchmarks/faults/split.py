@@ -68,7 +68,7 @@ Request = tuple[str, str, float]
 
 @attrs.frozen(kw_only=True)
 class Round:
-    """One division."""
+    """One split."""
 
     was_killed: bool
     took_s: float
@@ -97,7 +97,7 @@ class Divisions:
             )
             for one in self.rounds
         ]
-        header = (f"{self.keys:,} keys", "leto divide", "writes", "longest request", "errors")
+        header = (f"{self.keys:,} keys", "leto split", "writes", "longest request", "errors")
         errors = sum([Counter(one.errors) for one in self.rounds], Counter())
         return [*table(header, rows), *[f"{times} x {text}" for text, times in errors.items()]]
 
@@ -113,7 +113,7 @@ def six_nodes(scratch: Path, leto: Path | None) -> Generator[tuple[Cluster, Clus
 
 
 def divide(old: Cluster, new: Cluster, *flags: str) -> None:
-    """Run `leto divide` as an operator would."""
+    """Run `leto split` as an operator would."""
     ports = ",".join([str(node.port) for node in old.nodes])
     names = [node.name for node in new.nodes]
     command = [sys.executable, "-m", "leto_adapters.command_line", "divide", *names, "-a", ports]
@@ -126,7 +126,7 @@ def divide(old: Cluster, new: Cluster, *flags: str) -> None:
 
 
 def measure(parent: Path | None, *, rounds: int, keys: int, leto: Path | None) -> Divisions:
-    """Fill one cluster, and divide a copy of it in each round."""
+    """Fill one cluster, and split a copy of it in each round."""
     result = Divisions(keys=keys, rounds=[], violations=[])
     with scratch_directory(parent) as scratch, six_nodes(scratch, leto) as (old, new):
         nodes = [*old.nodes, *new.nodes]
@@ -216,7 +216,7 @@ def _divide_under_load(
             finally:
                 stop.set()
             if killing is not None and not killing.result():
-                raise Failure("the division ended before the leader was killed")
+                raise Failure("the split ended before the leader was killed")
             requests = [request for future in pushing for request in future.result()]
         lines = [line for program in programs for line in _lines_of(program)]
     finally:
@@ -307,7 +307,7 @@ def _in_pipelines(node: Node, commands: Sequence[Sequence[object]]) -> Iterator:
 
 
 def _dumps(leader: Node) -> dict[bytes, bytes]:
-    """The values of a group's keys of every type."""
+    """The values of a shard's keys of every type."""
     with redis.Redis(HOST, leader.port) as client:
         keys = list(client.scan_iter("key:*", count=10_000))
     return dict(zip(keys, _in_pipelines(leader, [["DUMP", key] for key in keys]), strict=True))
@@ -325,16 +325,16 @@ class Writes:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A row for each number of groups."""
+        """A row for each number of shards."""
         rows = [
             (name, f"{per_s:,.0f}", f"{per_s / self.one_group:.2f}")
-            for name, per_s in (("one group", self.one_group), ("two groups", self.two_groups))
+            for name, per_s in (("one shard", self.one_group), ("two shards", self.two_groups))
         ]
-        return table(("50 clients at each leader", "bearable SET/s", "of one group"), rows)
+        return table(("50 clients at each leader", "bearable SET/s", "of one shard"), rows)
 
 
 def measure_writes(parent: Path | None, *, rounds: int, leto: Path | None) -> Writes:
-    """Ask a cluster of three nodes and a cluster of two such groups in turns."""
+    """Ask a cluster of three nodes and a cluster of two such shards in turns."""
     with (
         scratch_directory(parent) as first,
         scratch_directory(parent) as second,
@@ -371,7 +371,7 @@ def main() -> int:
     flags.add_argument("--keys", type=int, default=200_000, metavar="N", help="default: 200000")
     flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program `leto`")
     flags.add_argument(
-        "--writes", action="store_true", help="compare the writes of one and two groups"
+        "--writes", action="store_true", help="compare the writes of one and two shards"
     )
     arguments = flags.parse_args()
     common = {"rounds": arguments.rounds, "leto": arguments.leto}

@@ -22,7 +22,7 @@ import attrs
 
 from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.key_specs import keys_with_access
-from leto.kv.commands.table import Command, command_for, find_command
+from leto.kv.commands.table import FORMER_NAMES, Command, command_for, find_command
 from leto.kv.generic.glob import compile_glob
 from leto.kv.requests.classify import session_inner_request
 from leto.kv.storage.databases import USERS_DB, Databases
@@ -38,6 +38,7 @@ DEFAULT_USER: Final = b"default"
 
 _HASH: Final = re.compile(rb"[0-9a-f]{64}")
 _PATTERN: Final = re.compile(rb"(?:~|%([RWrw]+)~)(.*)", re.DOTALL)
+_COMMAND_RULE: Final = re.compile(rb"((?:^\(?|\s)[+-])([^\s)]+)")  # may be inside a selector
 _SPACE: Final = re.compile(rb"[\s\0]")
 
 _SYNTAX: Final = "Syntax error"
@@ -359,6 +360,19 @@ def hash_passwords_in_rules(rules: Iterable[bytes]) -> tuple[bytes, ...]:
     )
 
 
+def use_former_names_in_rules(rules: Iterable[bytes]) -> tuple[bytes, ...]:
+    """Replace each renamed subcommand in these rules with the name under which it is stored.
+
+    Passwords must already be hashed, because a password can look like a rule.
+    """
+
+    def replace(match: re.Match[bytes]) -> bytes:
+        former_name = FORMER_NAMES.get(match[2].decode("utf-8", "replace").lower())
+        return match[0] if former_name is None else match[1] + former_name.encode()
+
+    return tuple([_COMMAND_RULE.sub(replace, rule) for rule in rules])
+
+
 # Redis commands that Leto does not have. Clients still name them in rules.
 _UNSUPPORTED_COMMANDS: Final = (
     "debug failover migrate pfdebug pfselftest restore-asking shutdown module|load"
@@ -555,7 +569,7 @@ def _with_command(rules: tuple[bytes, ...], rule: bytes) -> tuple[bytes, ...]:
         if command is not None and argument and command.subcommands:
             if name.rpartition("|")[0] in command.subcommands:
                 raise InvalidRule(_FIRST_ARG_UNSUPPORTED)
-            is_known = name in command.subcommands
+            is_known = name in command.subcommands and name not in FORMER_NAMES
         elif argument:
             is_known = is_known and rule[:1] == b"+"
     if not is_known:
@@ -574,7 +588,7 @@ def _with_command(rules: tuple[bytes, ...], rule: bytes) -> tuple[bytes, ...]:
 
 def _is_allowed(rules: tuple[bytes, ...], command: Command) -> bool:
     """Return whether the last rule that matches a command, by name or category, allows it."""
-    name, categories = command.name, categories_of(command)
+    name, categories = FORMER_NAMES.get(command.name, command.name), categories_of(command)
     matching_names = {
         "@all",
         name,

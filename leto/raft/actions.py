@@ -191,10 +191,10 @@ class Refusal(Enum):
     NOTHING_APPLIED = "nothing has been applied yet"
     CONFIGURATION_UNKNOWN = "this node does not know yet who belongs to the cluster"
     FAILED = "this node's disk has failed"
-    SPLIT_PENDING = "the cluster is being divided"
+    SPLIT_PENDING = "the cluster is being split"
 
     # Names from earlier releases.
-    DIVISION_PENDING = "the cluster is being divided"  # noqa: PIE796 - an alias
+    DIVISION_PENDING = "the cluster is being split"  # noqa: PIE796 - an alias
 
 
 @attrs.define

@@ -42,10 +42,10 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
     """
     index = event.index
     if not state.last_applied < index <= state.applying_index:
-        raise EventOutOfOrder(f"divided at {index}, which was not ordered to be applied")
+        raise EventOutOfOrder(f"split at {index}, which was not ordered to be applied")
     old_configuration = state.configurations.as_of(index)
     if state.node_id not in old_configuration.splitting:
-        raise EventOutOfOrder(f"divided at {index}, where this node is not a dividing member")
+        raise EventOutOfOrder(f"split at {index}, where this node is not a splitting member")
     state.applying_index = 0
     state.commit_index = state.last_applied = index
     if state.log.last.index > index:

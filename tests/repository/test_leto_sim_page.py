@@ -1,6 +1,6 @@
 """`docs/reference/leto-sim.md` has every subcommand with its options, in the words of `--help`."""
 
-from argparse import ArgumentParser
+from argparse import SUPPRESS, ArgumentParser
 from collections import Counter
 
 from leto_sim.command_line import COMMANDS, load_command
@@ -16,6 +16,8 @@ def options_of(name):
     for action in parser._actions:
         value = action.metavar or "|".join(action.choices or ())
         assert action.nargs == 0 or value, f"{action.dest} has no metavar"
+        if action.help == SUPPRESS:
+            continue
         yield " ".join(filter(None, (", ".join(action.option_strings), str(value)))), action.help
 
 

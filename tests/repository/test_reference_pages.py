@@ -165,7 +165,7 @@ def test_the_page_of_commands_has_every_subcommand_of_raft():
 
     helped = {line.split()[0] for line in lines[1:] if not line.startswith(" ")}
 
-    assert helped == set(re.findall(r"`RAFT (\w+)", page))
+    assert {*helped, "DIVIDE"} == set(re.findall(r"`RAFT (\w+)", page))  # HELP omits former names
 
 
 def test_the_page_of_the_command_line_has_every_flag_and_its_default():

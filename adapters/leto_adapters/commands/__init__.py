@@ -8,7 +8,7 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 - `check` and `inspect` read the data directory of a stopped node.
 - `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
 - `certs` creates TLS certificates.
-- `divide` splits a shard, and `move` replaces a member.
+- `split` splits a shard, and `move` replaces a member.
 
 They share `subcommand` (flags, error reporting and a blocking client), `shards` (discovery of
 shards and their leaders), `backup_file` (the backup format) and `stored_node` (offline reading).
@@ -21,8 +21,8 @@ COMMANDS: Final[Mapping[str, str]] = {
     "status": "Show the members of a cluster and their problems.",
     "backup": "Write all data of a running cluster to a file.",
     "restore": "Create the data directory for the first node of a new cluster from a backup.",
-    "divide": "Make some members a new group, which owns half of the data.",
-    "move": "Replace a member of a group by a new node.",
+    "split": "Turn some members into a new shard, which owns half of the data.",
+    "move": "Replace a member of a shard by a new node.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",
     "export": "Write all keys of a running cluster to a dump.rdb for redis-server.",
     "check": "Check the data directory of a stopped node, or a backup.",
@@ -30,3 +30,6 @@ COMMANDS: Final[Mapping[str, str]] = {
     "certs": "Create a CA, and certificates for nodes and clients.",
 }
 """The summary of each subcommand, in the order of `leto -h`."""
+
+ALIASES: Final[Mapping[str, str]] = {"divide": "split"}
+"""Names from earlier releases, which still work but are not listed."""

@@ -48,7 +48,7 @@ def main(arguments: Sequence[str]) -> int:
     )
     parser.add_switch(
         "--local",
-        "save only the data of the node at --address, without asking a leader or other groups; recent writes may be missing",
+        "save only the data of the node at --address, without asking a leader or other shards; recent writes may be missing",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
@@ -122,7 +122,7 @@ def _connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
             return subcommand.connect(shard.nodes.values(), credentials)
         raise Failed(f"no node is known for the slots {shard.slots}")
     except Unreachable as unreachable:
-        raise Unreachable(f"the group of the slots {shard.slots}: {unreachable}") from unreachable
+        raise Unreachable(f"the shard of the slots {shard.slots}: {unreachable}") from unreachable
 
 
 def _check_slots(descriptions: Sequence[Description]) -> None:
@@ -136,7 +136,7 @@ def _check_slots(descriptions: Sequence[Description]) -> None:
         for slot in parse_slot_range(str(description.get("slots", ALL_SLOTS)))
     ]
     if sorted(slots) != list(range(SLOT_COUNT)):
-        raise NoLeaderYet("a group is being divided: try again in a moment")
+        raise NoLeaderYet("a shard is being split: try again in a moment")
 
 
 def _connect_to_follower(node: Client, credentials: Credentials) -> Client | None:

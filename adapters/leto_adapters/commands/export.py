@@ -30,8 +30,8 @@ def main(arguments: Sequence[str]) -> int:
     parser = subcommand.Parser("export")
     parser.add_path(
         "file",
-        "file to write; an old file is replaced only when the new one is complete. With several groups, each"
-        " group gets a file with its slots in the name",
+        "file to write; an old file is replaced only when the new one is complete. With several shards, each"
+        " shard gets a file with its slots in the name",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)

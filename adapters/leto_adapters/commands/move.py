@@ -59,7 +59,7 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
     if new_name not in leader.members:
         if any(new_name in shard_leader.members for shard_leader in leaders.find_all()):
             raise Failed(
-                f"{new_name} belongs to another group: LEAVE it, and start it empty with -join {leader.address}"
+                f"{new_name} belongs to another shard: LEAVE it, and start it empty with -join {leader.address}"
             )
         raise RetryLater(
             f"waiting for {new_name}: start it with leto -id {new_name} -join {leader.address}"

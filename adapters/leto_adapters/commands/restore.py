@@ -54,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
         "--slot",
         type=int,
         metavar="N",
-        help="if the backup has several groups: restore the group that owns this slot",
+        help="if the backup has several shards: restore the shard that owns this slot",
     )
     options = parser.parse_args(arguments)
 
@@ -70,8 +70,8 @@ def main(arguments: Sequence[str]) -> int:
         if missing:
             missing_text = " and ".join([format_slot_range(part) for part in missing])
             print(
-                f"This group has the slots {backup.description['slots']}. The slots {missing_text} are missing until"
-                " you send RAFT MEET to this node, with the address of a node of another group"
+                f"This shard has the slots {backup.description['slots']}. The slots {missing_text} are missing until"
+                " you send RAFT MEET to this node, with the address of a node of another shard"
             )
         return 0
 
@@ -89,7 +89,7 @@ def _select_backup(backups: Sequence[Backup], slot: int | None) -> Backup:
     if len(matches) != 1:
         ranges = sorted([_slots_of(backup) for backup in backups], key=lambda slots: slots.start)
         ranges_text = ", ".join([format_slot_range(slots) for slots in ranges])
-        raise Failed(f"{backups[0].path} has the slots {ranges_text}: choose one group with --slot")
+        raise Failed(f"{backups[0].path} has the slots {ranges_text}: choose one shard with --slot")
     return matches[0]
 
 

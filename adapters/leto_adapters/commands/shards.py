@@ -1,6 +1,6 @@
 """Discovery of a cluster's shards from INFO, and admin commands to a shard's leader.
 
-`leto status`, `leto backup`, `leto divide` and `leto move` use this module. A cluster that has
+`leto status`, `leto backup`, `leto split` and `leto move` use this module. A cluster that has
 never split has one shard.
 """
 
@@ -137,7 +137,7 @@ class LeaderFinder:
         if matches:
             return max(matches, key=lambda leader: leader.first_slot)
         if not leaders or len(leaders) < int(leaders[0].info.get("groups", 1)):
-            raise RetryLater(f"waiting for a leader in the group of {name}")
+            raise RetryLater(f"waiting for a leader in the shard of {name}")
         names = ", ".join(sorted([member for leader in leaders for member in leader.members]))
         raise NoSuchMember(f"no node is named '{name}': the members are {names}")
 

@@ -31,6 +31,9 @@ MEMBER_TIMEOUT_S: Final = 3.0
 PARALLEL_REQUESTS_MAX: Final = 16
 LAG_MAX: Final = 1_000  # log entries; about half a second, as members are not queried at once
 
+# INFO and `--json` keep the name that earlier releases gave to this role.
+_ROLE_LABELS: Final = {"dividing": "splitting"}
+
 
 @attrs.define(kw_only=True)
 class Member:
@@ -376,7 +379,7 @@ def _member_row(member: Member, shard: Report) -> Sequence[object]:
     free_bytes = _int_field(member, "disk_free_bytes")
     return (
         member.name,
-        member.role or ("down" if member.address else None),
+        _ROLE_LABELS.get(member.role, member.role) or ("down" if member.address else None),
         member.address,
         member.link,
         _lag(member, shard.last_index),

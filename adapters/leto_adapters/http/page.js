@@ -78,7 +78,8 @@ function showMembers(members) {
     item.className = member.is_linked ? "" : "down";
     item.append(element("b", member.name));
     if (member.leads) item.append(element("span", "leads", "leads"));
-    item.append(element("span", `${member.role} ${member.address}`, "where"));
+    const role = member.role === "dividing" ? "splitting" : member.role;
+    item.append(element("span", `${role} ${member.address}`, "where"));
     const far = !member.is_linked ? "no link"
       : member.behind === null ? "" : member.behind ? `${number.format(member.behind)} behind` : "up to date";
     item.append(element("span", far, "far"));
@@ -86,19 +87,19 @@ function showMembers(members) {
   }));
 }
 
-function showGroups(groups) {
-  byId("groups").hidden = !groups.length;
-  byId("groups").querySelector("ul").replaceChildren(...groups.map((group) => {
+function showShards(shards) {
+  byId("shards").hidden = !shards.length;
+  byId("shards").querySelector("ul").replaceChildren(...shards.map((shard) => {
     const item = document.createElement("li");
-    const trouble = { missing: "no node is known", silent: "does not answer" }[group.state]
-      || (group.leader ? "" : "no leader");
+    const trouble = { missing: "no node is known", silent: "does not answer" }[shard.state]
+      || (shard.leader ? "" : "no leader");
     item.className = trouble ? "down" : "";
-    item.append(element("b", `slots ${group.slots}`));
-    if (group.state === "own") item.append(element("span", "this group", "leads"));
-    const names = group.nodes.split(";").map((node) => node.split("@")[0]).sort();
-    const leads = group.leader ? `; ${group.leader} leads at ${group.leader_address}` : "";
+    item.append(element("b", `slots ${shard.slots}`));
+    if (shard.state === "own") item.append(element("span", "this shard", "leads"));
+    const names = shard.nodes.split(";").map((node) => node.split("@")[0]).sort();
+    const leads = shard.leader ? `; ${shard.leader} leads at ${shard.leader_address}` : "";
     item.append(element("span", names.join(", ") + leads, "where"));
-    item.append(element("span", trouble || `${number.format(group.keys)} keys`, "far"));
+    item.append(element("span", trouble || `${number.format(shard.keys)} keys`, "far"));
     return item;
   }));
 }
@@ -129,7 +130,7 @@ async function look() {
     showFacts(said);
     draw("requests", said.history.requests_per_s, 0);
     draw("commits", said.history.commit_ms, 1);
-    showGroups(said.groups);
+    showShards(said.groups);
     showMembers(said.members);
     showElections(said.elections);
   } catch {

@@ -69,7 +69,7 @@ class Target:
         if subcommand.parse_info(self._client.execute("INFO", "groups")).get("groups", "1") != "1":
             self._client.close()
             raise Failed(
-                "the cluster has several groups: import into one group, and divide it then"
+                "the cluster has several shards: import into one shard, and split it afterwards"
             )
         self._last_command_number = 0  # the session's last sequence number
         self._expiry_paused_at = -_EXPIRY_PAUSE_INTERVAL_S

@@ -67,6 +67,13 @@ if TYPE_CHECKING:
 REDIS_VERSION: Final = "7.4.0"
 """The Redis version that Leto reports and imitates. Clients choose their commands by it."""
 
+FORMER_NAMES: Final = {"raft|split": "raft|divide"}
+"""The former name of each renamed subcommand.
+
+Both names are declared, but HELP lists only the current one. ACL rules are stored with the former
+name, which older nodes know too, and apply to both.
+"""
+
 _ACCESS_FLAGS: Final = frozenset(["RO", "RW", "OW", "RM", "access", "update", "insert", "delete"])
 _FLAGS_EXCLUDED_FROM_HELP: Final = frozenset(["admin", "pubsub", "readonly", "write"])
 _NAME: Final = re.compile(r"([A-Z_]+(?: [A-Z-]+(?![^ ]))?) ?(.*)")
@@ -344,11 +351,21 @@ def help_or_error(request: Request) -> Reply:
         return errors.wrong_arity(subcommand.name)
     lines = [f"{command.name.upper()} <subcommand> [<arg> ...]. Subcommands are:"]
     for name, entry in sorted(command.subcommands.items()):
+        if name in FORMER_NAMES.values():
+            continue
         lines += (
             f"{name.partition('|')[2].upper()} {entry.syntax}".rstrip(),
             f"    {entry.summary}.",
         )
     return tuple([Simple(line) for line in lines])
+
+
+def with_former_name(request: Request) -> Request:
+    """Return a request in the form that older nodes understand, if its subcommand was renamed."""
+    name = b"|".join(request[:2]).decode("utf-8", "replace").lower()
+    if name not in FORMER_NAMES:
+        return request
+    return (*FORMER_NAMES[name].upper().encode().split(b"|"), *request[2:])
 
 
 def find_command(name: bytes) -> Command | None:

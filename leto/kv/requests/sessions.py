@@ -47,7 +47,7 @@ command("SESSION", "write; 0.1.0", "Perform commands exactly once")
 command(
     "SESSION REGISTER [FOR key-name]",
     "denyoom; 0.1.0",
-    "Open a session and return its id; with FOR, in the group that owns the key",
+    "Open a session and return its id; with FOR, in the shard that owns the key",
 )
 command(
     "SESSION PERFORM session number waiting-from command [arg ...]",

@@ -182,7 +182,7 @@ def _decode_shard(fields: object) -> Shard:
                 nodes=tuple([_decode_node(node) for node in nodes]),
                 initial_nodes=tuple([_decode_node(node) for node in initial_nodes]),
             )
-    raise ValueError("this is not a group")
+    raise ValueError("this is not a shard")
 
 
 def _decode_node(fields: object) -> ShardNode:

@@ -536,7 +536,7 @@ class Keyspace:
     def remove_hidden(self, buckets: range) -> None:
         """Delete the keys that belong to other shards from the buckets with these indexes."""
         is_own_key = self.key_filter
-        assert is_own_key is not None, "there are keys of other groups"
+        assert is_own_key is not None, "there are keys of other shards"
         for bucket_index in buckets if self._key_count else ():
             for key in [key for key in self._bucket_at(bucket_index).values if not is_own_key(key)]:
                 self.remove(key)

@@ -9,6 +9,7 @@ from typing import Final
 
 import attrs
 
+from leto.kv.commands.table import with_former_name
 from leto.raft.types import NodeId
 from leto.resp import (
     RESP3,
@@ -69,7 +70,7 @@ class LeaderCommands:
             and self._admission.forwards_writes
             and node.links.peer_versions.supports_forwarding(leader)
         ):
-            self.send_to_leader(request, on_reply)
+            self.send_to_leader(with_former_name(request), on_reply)  # the leader may be older
         elif node is not None and rejection is errors.NO_LEADER:
             on_reply(ErrorReply(rejection.message + node.membership.describe_unlinked_members()))
         else:

@@ -26,7 +26,8 @@ command(
 command(
     "RAFT PRIORITY name priority",
     "0.1.0",
-    "Prefer members with a higher priority as leaders; a member with 0 never leads",
+    "Prefer members with a higher priority as leaders. A member does not campaign once it knows that"
+    " its priority 0 is committed; a leader keeps leading until RAFT TRANSFER",
 )
 command(
     "RAFT ROLE name (VOTER | LEARNER)",
@@ -54,16 +55,17 @@ command(
     "Compare the data of all nodes, and name the first keys that differ",
 )
 command(
-    "RAFT DIVIDE (CANCEL | first-slot name ...)",
+    "RAFT SPLIT (CANCEL | first-slot name ...)",
     "0.3.0",
-    "Make these learners a group of their own, which owns the slots from this one on; `leto divide` uses"
-    " this command. CANCEL takes the slots back if all these nodes are lost before their group has begun",
+    "Turn these learners into a new shard, which owns the slots from this one on; `leto split` does"
+    " this for you. CANCEL takes the slots back if all these nodes are lost before the shard starts",
 )
-command("RAFT WEIGH", "0.3.0", "Find the slot that divides the data of this group into two halves")
+command("RAFT DIVIDE (CANCEL | first-slot name ...)", "0.3.0", "Run RAFT SPLIT, by its former name")
+command("RAFT WEIGH", "0.3.0", "Find the slot that splits the data of this shard into two halves")
 command(
     "RAFT MEET address",
     "0.3.0",
-    "Let this group, which was restored from a backup, take its place among the groups at this address",
+    "Add this shard, which was restored from a backup, to the cluster at this address",
 )
 command(
     "RAFT FOUND WITHOUT address ...",
@@ -107,7 +109,7 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
             return _parse_role(name, text)
         case b"LEASE", [text]:
             return _parse_lease(text)
-        case b"DIVIDE" | b"MEET" | b"WEIGH", _:
+        case b"SPLIT" | b"DIVIDE" | b"MEET" | b"WEIGH", _:
             return AdminCommand(lambda node, on_reply: node.serve_shard_command(request, on_reply))
         case b"UPGRADE", []:
             return AdminCommand(lambda node, on_reply: node.upgrade(on_reply))
@@ -231,7 +233,7 @@ def _force_recovery(node: LocalMember, lost_names: list[str], on_reply: ReplyCal
         # has taken.
         on_reply(
             ErrorReply(
-                f"ERR {unreachable_names[0]} may have moved to a new group, and does not answer; nothing was changed."
+                f"ERR {unreachable_names[0]} may have moved to a new shard, and does not answer; nothing was changed."
                 " Start that node; if it is lost too, add its name"
             )
         )
@@ -256,7 +258,7 @@ _RECOVERY_REFUSAL_TEXTS: Final = {
         "this node is itself among the lost, or was removed: send the command to a survivor"
     ),
     Refusal.SPLIT_PENDING: (
-        "this node is about to move to a new group, so it cannot continue the old one; nothing was changed."
+        "this node is about to move to a new shard, so it cannot continue the old one; nothing was changed."
         " Send the command to a survivor that stays"
     ),
     Refusal.SURVIVOR_SILENT: (

@@ -402,7 +402,7 @@ class Links(LinkOwner):
     def _continue_handshake(self, link: Link, message: PeerMessage) -> None:
         """Feed a message to the link's handshake, and accept or reject the peer when it ends."""
         if link.handshake is None:
-            self.drop(link, "this node is moving to a new group")
+            self.drop(link, "this node is moving to a new shard")
             return
         try:
             self._enqueue(link, encode(link.handshake.send(message)))
@@ -432,7 +432,7 @@ class Links(LinkOwner):
             if self._is_split_from(link, our_hello, peer_hello):
                 if peer_hello.node_id in self._configuration.splitting:
                     self._moved_at[peer_hello.node_id] = self.turn.now
-                self.drop(link, f"{peer_hello.name} belongs to another group")
+                self.drop(link, f"{peer_hello.name} belongs to another shard")
                 return
             self._detect_cluster_mismatch(link, peer_hello)
             self._reject(

@@ -33,7 +33,7 @@ ReplyCallback: TypeAlias = Callable[[Reply], None]
 _READ: Final = b"READ"
 _WRITE: Final = b"WRITE"
 _UNLIMITED_BYTES: Final = 1 << 62
-_SHARD_UNKNOWN: Final = ErrorReply("CLUSTERDOWN the key has moved to a new group, not applied")
+_SHARD_UNKNOWN: Final = ErrorReply("CLUSTERDOWN the key has moved to a new shard, not applied")
 
 
 class LeaderProxy:

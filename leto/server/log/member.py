@@ -83,7 +83,7 @@ def _reject_consistency_check(on_reply: Callable[[Reply], None]) -> None:
 
 def _reject_shard_command(_request: Request, on_reply: Callable[[Reply], None]) -> None:
     """Reply with an error: this is the default handler, for nodes that cannot be sharded."""
-    on_reply(ErrorReply("ERR only a cluster with keys can be divided, not the nodes of a program"))
+    on_reply(ErrorReply("ERR only a cluster with keys can be split, not the nodes of a program"))
 
 
 class LocalMember(LinkListener):
@@ -276,8 +276,8 @@ class LocalMember(LinkListener):
 
         Call this while the entry that splits the shard is being applied.
         """
-        self._turn.info("moving to a new group", group=f"{cluster_id:016x}")
-        self.links.close("this node moves to a new group")
+        self._turn.info("moving to a new shard", shard=f"{cluster_id:016x}")
+        self.links.close("this node moves to a new shard")
         entry = encode_entry(self._log.machine.stamp_ms, [encode_request(first_request)])
         self._next_cluster_id = cluster_id
         self.raft_driver.split(cluster_id, entry.joined())

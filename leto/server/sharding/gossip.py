@@ -100,7 +100,7 @@ class RemoteShard:
     def close(self) -> None:
         """Stop gossiping with this shard, which is no longer in the shard map."""
         self._is_request_pending = False
-        self._disconnect("the group has been replaced")
+        self._disconnect("the shard has been replaced")
         self._timer.set(None)
 
     # --- internals ---
@@ -266,7 +266,7 @@ class ShardGossip:
     def build_report(self) -> GossipReport:
         """Build this node's report about its shard, as the response to another shard's gossip."""
         cluster_view = self._cluster_view
-        assert cluster_view is not None, "only a node that serves a group reports"
+        assert cluster_view is not None, "only a node that serves a shard reports"
         identity, members = cluster_view.identity, cluster_view.raft.configuration.members
         up_ids = [member.node_id for member in members if cluster_view.links.is_up(member.node_id)]
         alive_ids = [

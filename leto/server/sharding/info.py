@@ -129,7 +129,7 @@ class ShardInfo:
             yield (
                 "group_replaced",
                 (
-                    f"a restored group has replaced the group of {self._status.settings.name}, which owns no"
+                    f"a restored shard has replaced the shard of {self._status.settings.name}, which owns no"
                     " slots any more: stop its nodes"
                 ),
             )
@@ -141,15 +141,15 @@ class ShardInfo:
         """Return the warning text for a split that waits for the named nodes, with a remedy."""
         name_list = " and ".join(names)
         problem = (
-            f"the division waits for {name_list}, and the log grows until then: start {name_list}."
+            f"the split waits for {name_list}, and the log grows until then: start {name_list}."
         )
         if self._machine.stored_shard_map.pending_split_slot is None:
             return (
-                f"{problem} If {names[0]} is lost for good, send LEAVE {names[0]} to the new group"
+                f"{problem} If {names[0]} is lost for good, send LEAVE {names[0]} to the new shard"
             )
         return (
-            f"{problem} The slots of the new group are not served until a majority of its nodes runs. Only if"
-            " all of them are lost for good: RAFT DIVIDE CANCEL"
+            f"{problem} The slots of the new shard are not served until a majority of its nodes runs. Only if"
+            " all of them are lost for good: RAFT SPLIT CANCEL"
         )
 
     def _shard_warnings(self, shard: Shard, slots_text: str) -> Iterator[tuple[str, str]]:
@@ -159,21 +159,21 @@ class ShardInfo:
             yield (
                 f"slots_missing_{first_slot}",
                 (
-                    f"no node is known for the slots {slots_text}: restore the backup of that group, then send RAFT"
+                    f"no node is known for the slots {slots_text}: restore the backup of that shard, then send RAFT"
                     " MEET with the address of one of its nodes"
                 ),
             )
         elif remote.is_silent:
             yield (
                 f"group_silent_{first_slot}",
-                f"the group of the slots {slots_text} does not answer ({remote.last_error}): start its nodes",
+                f"the shard of the slots {slots_text} does not answer ({remote.last_error}): start its nodes",
             )
         elif differences := self._differing_shared_state(remote):
             yield (
                 f"group_differs_{first_slot}",
                 (
                     f"the {' and '.join(differences)} of the slots {slots_text} differ from those of the slots"
-                    f" {format_slot_range(self.own_slots)}: send ACL SETUSER, FUNCTION LOAD and CONFIG SET to each group"
+                    f" {format_slot_range(self.own_slots)}: send ACL SETUSER, FUNCTION LOAD and CONFIG SET to each shard"
                 ),
             )
 

@@ -1,6 +1,6 @@
 """The shard manager, which wires the sharding parts together and serves their commands.
 
-Operators send RAFT DIVIDE, RAFT WEIGH and RAFT MEET, which the leader executes. Nodes of other
+Operators send RAFT SPLIT, RAFT WEIGH and RAFT MEET, which the leader executes. Nodes of other
 shards send:
 
 - `RAFT GROUP id`, to verify the shard when they open a connection;
@@ -48,9 +48,9 @@ from leto.server.sharding.split_point import find_split_point
 from leto.steps import Steps
 from leto.wire import ClusterId
 
-_WRONG_SHARD: Final = ErrorReply("CLUSTERDOWN this node does not serve that group")
+_WRONG_SHARD: Final = ErrorReply("CLUSTERDOWN this node does not serve that shard")
 _NO_ADDRESSES: Final = ErrorReply(
-    "BUSY the group at that address is still starting: try again; nothing was changed"
+    "BUSY the shard at that address is still starting: try again; nothing was changed"
 )
 _MEET_TIMEOUT_US: Final = 2_000_000
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
@@ -163,7 +163,7 @@ class ShardManager:
         if shard_map is not None and shard_map.own_slots != self._own_slots:
             self._own_slots = shard_map.own_slots
             self._host.turn.info(
-                "slots of this group",
+                "slots of this shard",
                 first=shard_map.own_slots.start,
                 last=shard_map.own_slots.stop - 1,
             )
@@ -215,7 +215,7 @@ class ShardManager:
         if rows is not None and args[0] != b"%x" % ANY_SHARD:
             self.gossip.merge_rows(rows)
         if self.gossip.shard_map is None:
-            connection.reply(ErrorReply("ERR the cluster of this node has not divided"))
+            connection.reply(ErrorReply("ERR the cluster of this node has only one shard"))
         else:
             connection.reply(self.gossip.build_report().as_reply())
 
@@ -273,7 +273,7 @@ class ShardManager:
     # --- commands from operators, on the leader ---
 
     def _execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
-        """Execute RAFT WEIGH, MEET or DIVIDE on the leader, and pass the reply to `on_reply`."""
+        """Execute RAFT WEIGH, MEET or SPLIT on the leader, and pass the reply to `on_reply`."""
         split, subcommand, args = self._split, request[1].upper(), request[2:]
         assert split is not None, "the node has booted"
         first_slot = parse_integer(args[0]) if args else None
@@ -285,14 +285,14 @@ class ShardManager:
             )
         elif subcommand == b"MEET" and len(args) == 1:
             self._meet(split, decode_arg(args[0]), on_reply)
-        elif subcommand != b"DIVIDE" or not args:
+        elif subcommand not in {b"SPLIT", b"DIVIDE"} or not args:
             on_reply(help_or_error(request))
         elif [arg.upper() for arg in args] == [b"CANCEL"]:
             split.cancel(on_reply)
         elif first_slot is None or len(args) == 1:
             on_reply(
                 admin_error(
-                    "name the first slot and the nodes of the new group: RAFT DIVIDE 8192 b1 b2 b3"
+                    "name the first slot and the nodes of the new shard: RAFT SPLIT 8192 b1 b2 b3"
                 )
             )
         else:
@@ -335,7 +335,7 @@ class ShardManager:
         shard_map, rejection = split.shard_map, split.check_can_write_shard_map()
         own_shard = shard_map.own_shard
         if own_shard is None or rejection is not None:
-            on_reply(rejection or admin_error("a restored group has replaced this one"))
+            on_reply(rejection or admin_error("a restored shard has replaced this one"))
             return
         reported_map = ShardMap(report.rows, 0)
         if not any(shard.nodes for shard in reported_map.shards):
@@ -346,7 +346,7 @@ class ShardManager:
             if existing.shard_id in report.alive_shard_ids:
                 on_reply(
                     admin_error(
-                        f"the group of slot {own_shard.first_slot} is alive there: stop its nodes first"
+                        f"the shard of slot {own_shard.first_slot} is alive there: stop its nodes first"
                     )
                 )
                 return

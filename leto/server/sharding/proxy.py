@@ -121,7 +121,7 @@ def _build_proxy_request(
 
 def _encode_unreachable_error(request: _ProxyRequest, node: ShardNode, reason: str) -> bytes:
     """Encode the error for a request that was not executed because its shard is unreachable."""
-    text = f"CLUSTERDOWN the group of slot {request.slot} does not answer, not applied"
+    text = f"CLUSTERDOWN the shard of slot {request.slot} does not answer, not applied"
     return encode_reply(ErrorReply(f"{text} ({node.name}: {reason})"), request.protocol)
 
 

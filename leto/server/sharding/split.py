@@ -72,7 +72,7 @@ _BUCKETS_PER_SWEEP_MAX: Final = 2_048
 
 @attrs.define
 class _SplitRequest:
-    """An operator's RAFT DIVIDE, which is kept until its split entry is applied."""
+    """An operator's RAFT SPLIT, which is kept until its split entry is applied."""
 
     first_slot: int
     names: list[str]
@@ -197,7 +197,7 @@ class ShardSplitter:
     # --- operator commands ---
 
     def start(self, first_slot: int, names: list[str], on_reply: ReplyCallback) -> None:
-        """Start RAFT DIVIDE, which moves the slots from `first_slot` on to the named learners.
+        """Start RAFT SPLIT, which moves the slots from `first_slot` on to the named learners.
 
         The command is idempotent: if that split has already happened, the reply is OK.
         """
@@ -228,10 +228,10 @@ class ShardSplitter:
             or self._is_membership_change_pending
             or self._raft.configuration.splitting
         ):
-            return ErrorReply("BUSY another division has not ended; nothing was changed")
+            return ErrorReply("BUSY another split has not ended; nothing was changed")
         if self._machine.stored_shard_map.swept_bucket_count is not None:
             return ErrorReply(
-                "BUSY the keys of the last division are still being deleted; nothing was changed"
+                "BUSY the keys of the last split are still being deleted; nothing was changed"
             )
         return self.check_can_write_shard_map()
 
@@ -247,17 +247,17 @@ class ShardSplitter:
         lagging = cluster_view.members_below(SHARDING_LEVEL)
         if lagging and machine.command_level < SHARDING_LEVEL:
             return admin_error(
-                f"not all members know divisions: upgrade or start {', '.join(lagging)}"
+                f"not all members support splitting: upgrade or start {', '.join(lagging)}"
             )
         if cluster_view.target_level(machine, machine.command_level) < SHARDING_LEVEL:
-            return errors.needs_raft_upgrade("raft divide")
+            return errors.needs_raft_upgrade("raft split")
         default_user = machine.users[b"default"]
         needs_no_login = (
             default_user is not None and default_user.allows_anonymous and default_user.allows_all
         )
         if not (needs_no_login or self._host.cluster_secret.is_set):
             return admin_error(
-                f"groups ask each other at their client ports, which need a login: {SECRET_REMEDY}"
+                f"shards connect to each other's client ports, which need a login: {SECRET_REMEDY}"
             )
         return None
 
@@ -269,7 +269,7 @@ class ShardSplitter:
         slots, raft = self.shard_map.own_slots, self._raft
         if not slots.start < first_slot < slots.stop:
             return admin_error(
-                f"this group has the slots {slots.start} to {slots.stop - 1}, and keeps its first one:"
+                f"this shard has the slots {slots.start} to {slots.stop - 1}, and keeps its first one:"
                 f" it cannot give away the slots from {first_slot} on"
             )
         for name in names:
@@ -292,11 +292,11 @@ class ShardSplitter:
         return None
 
     def cancel(self, on_reply: ReplyCallback) -> None:
-        """Serve RAFT DIVIDE CANCEL: take the slots back from a new shard that is entirely lost."""
+        """Serve RAFT SPLIT CANCEL: take the slots back from a new shard that is entirely lost."""
         shard_map, split_slot = self.shard_map, self._machine.stored_shard_map.pending_split_slot
         row = None if split_slot is None else shard_map.row_at(split_slot)
         if row is None or self._has_new_shard_started or self._pending_writes:
-            on_reply(admin_error("no division waits for its new group"))
+            on_reply(admin_error("no split waits for its new shard"))
             return
         links = self._member.links
         alive_names = [
@@ -306,11 +306,11 @@ class ShardSplitter:
             on_reply(
                 admin_error(
                     f"{alive_names[0]} is alive. If the other new nodes are lost for good, wait until it has moved to"
-                    " the new group, and send RAFT RECOVER LOST with their names to it"
+                    " the new shard, and send RAFT RECOVER LOST with their names to it"
                 )
             )
             return
-        self._host.turn.error("RAFT DIVIDE CANCEL: the new group is said to be lost for good")
+        self._host.turn.error("RAFT SPLIT CANCEL: the new shard is declared permanently lost")
         cancelled_row = attrs.evolve(
             row, shard_id=NO_SHARD, created_at_ms=row.created_at_ms + 1, nodes=()
         )
@@ -411,7 +411,7 @@ class ShardSplitter:
         self._moved_node_ids.clear()
         last_slot = shard_map.own_slots.stop - 1
         self._host.turn.info(
-            "dividing", slots=f"{request.first_slot}-{last_slot}", to=",".join(request.names)
+            "splitting", slots=f"{request.first_slot}-{last_slot}", to=",".join(request.names)
         )
         command = changes.split_command(
             shard_map.own_shard_id, request.first_slot, (*shard_map.rows, new_shard)
@@ -419,7 +419,7 @@ class ShardSplitter:
         self.propose(command, self._finish_request)
 
     def _finish_request(self, reply: Reply) -> None:
-        """Send the reply to the operator's pending RAFT DIVIDE, if there is one."""
+        """Send the reply to the operator's pending RAFT SPLIT, if there is one."""
         request, self._request = self._request, None
         if request is not None:
             request.on_reply(reply)
@@ -443,7 +443,7 @@ class ShardSplitter:
             elif self._is_overdue(row) and self._may_remove_splitting_member(node_id):
                 name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
                 self._host.turn.warn(
-                    "giving up a node that has not moved to its new group", node=name
+                    "giving up a node that has not moved to its new shard", node=name
                 )
                 member_changes.append(RemoveMember(node_id))
             elif node_id not in self._probes:

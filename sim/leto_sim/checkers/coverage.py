@@ -38,13 +38,13 @@ class CoveragePoint(Enum):
     CORE_ALONE_HEALED = "a quorum must go on while everything else stays broken", _BOTH_LEVELS
     QUORUM_GIVEN_UP = "survivors of a lost quorum go on, on an operator's word", _BOTH_LEVELS
     FORCING_REFUSED = "an operator's word is refused, for a quorum may be alive", _BOTH_LEVELS
-    NODE_MOVED = "the write in which a node changes groups is durable", _SPLIT_RUNS
+    NODE_MOVED = "the write in which a node changes shards is durable", _SPLIT_RUNS
     MOVE_INTERRUPTED = "a node dies before that write is durable", _SPLIT_RUNS
-    LOG_CUT_BY_A_MOVE = "that write drops entries of the old group", _SPLIT_RUNS
-    MOVED_LATE = "a node moves to a group that has a leader already", _SPLIT_RUNS
-    DIVISION_UNDONE = "dividing members become learners again", _SPLIT_RUNS
+    LOG_CUT_BY_A_MOVE = "that write drops entries of the old shard", _SPLIT_RUNS
+    MOVED_LATE = "a node moves to a shard that has a leader already", _SPLIT_RUNS
+    DIVISION_UNDONE = "splitting members become learners again", _SPLIT_RUNS
     WRITE_OVERTAKEN = "a write enters the log, and its slot has moved by then", _SPLIT_RUNS
-    JOINED_NEW_GROUP = "an empty node joins a group that a division has made", _SPLIT_RUNS
+    JOINED_NEW_GROUP = "an empty node joins a shard that a split has made", _SPLIT_RUNS
 
     def __init__(self, description: str, levels: tuple[str, ...]) -> None:
         self.description = description

@@ -3,7 +3,7 @@
 import os
 import shutil
 import sys
-from argparse import ArgumentParser, ArgumentTypeError, Namespace
+from argparse import SUPPRESS, ArgumentParser, ArgumentTypeError, Namespace
 from concurrent.futures import Executor
 from contextlib import suppress
 from functools import partial
@@ -35,7 +35,7 @@ _PROGRESS_DELAY_SECONDS: Final = 2.0  # shorter work shows no progress bar
 
 
 def add_size_flags(parser: ArgumentParser) -> None:
-    """Add `--level`, `--nodes`, `--events` and `--divide`."""
+    """Add `--level`, `--nodes`, `--events` and `--split`."""
     parser.add_argument(
         "--level",
         choices=sorted(LEVELS),
@@ -50,17 +50,18 @@ def add_size_flags(parser: ArgumentParser) -> None:
     )
     add_count_flag(parser, "--events", "end the faults after this many events", DEFAULT_EVENTS)
     parser.add_argument(
-        "--divide",
+        "--split",
         action="store_true",
-        help="with --level server: further nodes join, and the cluster divides into groups",
+        help="with --level server: further nodes join, and the cluster splits into shards",
     )
+    parser.add_argument("--divide", action="store_true", dest="split", help=SUPPRESS)  # an alias
 
 
 def selected_level(arguments: Namespace) -> Level[Any]:
-    """Return the simulation level that the flags select, and check that it supports `--divide`."""
+    """Return the simulation level that the flags select, and check that it supports `--split`."""
     level = level_named(arguments.level or DEFAULT_LEVEL)
-    if arguments.divide and level.draw_with_splits is None:
-        raise CommandLineError("--divide needs --level server")
+    if arguments.split and level.draw_with_splits is None:
+        raise CommandLineError("--split needs --level server")
     return level
 
 
@@ -112,7 +113,7 @@ def add_scenario_flags(parser: ArgumentParser) -> None:
     parser.add_argument("scenario", metavar="SEED|FILE", help="a seed, or a scenario file")
     add_size_flags(parser)
     # So that `selected_scenario` sees if they were given.
-    parser.set_defaults(level=None, events=None, divide=None)
+    parser.set_defaults(level=None, events=None, split=None)
 
 
 def parse_positive(text: str, most: int | None = None) -> int:
@@ -149,10 +150,10 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
             int(arguments.scenario),
             nodes=arguments.nodes,
             events_max=arguments.events or DEFAULT_EVENTS,
-            splits=bool(arguments.divide),
+            splits=bool(arguments.split),
         )
         return SavedScenario(level=level.name, scenario=scenario), level
-    for flag in ("level", "nodes", "events", "divide"):
+    for flag in ("level", "nodes", "events", "split"):
         if getattr(arguments, flag) is not None:
             raise CommandLineError(
                 f"--{flag} is for a seed; {arguments.scenario} says so itself: change it there"
@@ -177,8 +178,8 @@ def format_command_line(name: str, scenario: int | str, options: Namespace) -> s
         return f"leto-sim {name} {scenario}"
     level, events = options.level or DEFAULT_LEVEL, options.events or DEFAULT_EVENTS
     nodes_flag = "" if options.nodes is None else f" --nodes {options.nodes}"
-    divide_flag = " --divide" if options.divide else ""
-    return f"leto-sim {name} {scenario} --level {level}{nodes_flag} --events {events}{divide_flag}"
+    split_flag = " --split" if options.split else ""
+    return f"leto-sim {name} {scenario} --level {level}{nodes_flag} --events {events}{split_flag}"
 
 
 def describe_success(saved: SavedScenario) -> str:

@@ -64,7 +64,7 @@ def run(arguments: Namespace) -> int:
         last_seed=arguments.seeds[1],
         nodes=arguments.nodes,
         events_max=arguments.events,
-        divides=arguments.divide,
+        divides=arguments.split,
     )
     for flag, file in (("--json", arguments.json), ("--state", arguments.state)):
         if file not in (None, "-"):

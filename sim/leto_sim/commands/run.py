@@ -25,7 +25,7 @@ def run(arguments: Namespace) -> int:
     level = shared.selected_level(arguments)
     shared.check_writable("--history", arguments.history)
     scenario = level.scenario_for_seed(
-        arguments.seed, nodes=arguments.nodes, events_max=arguments.events, splits=arguments.divide
+        arguments.seed, nodes=arguments.nodes, events_max=arguments.events, splits=arguments.split
     )
     simulation = level.create_run(scenario)
     result = shared.run_with_progress(simulation, arguments.events)

@@ -40,7 +40,7 @@ class Campaign:
     last_seed: int
     nodes: int | None = None  # None: each seed chooses its cluster size
     events_max: int = 10_000
-    divides: bool = False  # whether every run splits a shard
+    divides: bool = False  # whether to split a shard; state files use this name
 
 
 @attrs.frozen(kw_only=True)
@@ -53,13 +53,13 @@ class SeedFailure:
     seed: int
     nodes: int
     events_max: int
-    divides: bool = False
+    divides: bool = False  # whether to split a shard; state files use this name
     traceback: str = ""  # set if the run ended with an exception
 
     def command_line(self, name: str) -> str:
         """Return the command line that runs subcommand `name`, such as `replay`, on this seed."""
         flags = f"--level {self.level} --nodes {self.nodes} --events {self.events_max}"
-        return f"leto-sim {name} {self.seed} {flags}{' --divide' if self.divides else ''}"
+        return f"leto-sim {name} {self.seed} {flags}{' --split' if self.divides else ''}"
 
 
 @attrs.frozen(kw_only=True)

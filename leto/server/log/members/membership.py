@@ -321,7 +321,7 @@ class Membership:
         ):
             return None
         return ErrorReply(
-            f"BUSY the cluster is being divided, and waits for {', '.join(names)}; nothing was changed"
+            f"BUSY the cluster is being split, and waits for {', '.join(names)}; nothing was changed"
         )
 
     def _refusal_reply(self, refused: Refused) -> Reply:

@@ -15,14 +15,14 @@ from leto_sim.world.result import RunResult
 def _run(name: str, seed: int, nodes: int, events: int, **overrides: bool) -> RunResult:
     """Run one seed at a level, with some fields of its scenario overridden."""
     level = level_named(name)
-    splits = overrides.pop("divides", False)
+    splits = overrides.pop("splits", False)
     scenario = level.scenario_for_seed(seed, nodes=nodes, events_max=events, splits=splits)
     return level.create_run(attrs.evolve(scenario, **overrides)).run()
 
 
 run_node_seed = partial(_run, "node")
 run_server_seed = partial(_run, "server")
-run_split_seed = partial(_run, "server", divides=True)
+run_split_seed = partial(_run, "server", splits=True)
 # Servers that are embedded in programs, and replicate those programs' state.
 run_program_seed = partial(_run, "server", replicates_registers=True, calls_object=False)
 run_object_seed = partial(_run, "server", replicates_registers=True, calls_object=True)

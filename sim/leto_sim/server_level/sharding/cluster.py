@@ -28,10 +28,8 @@ from leto_sim.server_level.sharding.ownership import OwnershipChecker, Shard
 from leto_sim.server_level.sharding.splits import SplitPhase
 from leto_sim.server_level.user_machine import UserMachine
 
-COMMON_LOG: Final = (
-    "a new group continues the log from the dividing entry, with the dividing members"
-)
-SHARDS_SHARE_CLUSTER: Final = "no node takes another group for another cluster"
+COMMON_LOG: Final = "a new shard continues the log from the split entry, with the splitting members"
+SHARDS_SHARE_CLUSTER: Final = "no node takes another shard for another cluster"
 _FIRST_ENTRIES: Final = 2  # a new shard's log starts with a configuration and a command
 
 
@@ -53,7 +51,7 @@ class ShardedCluster(ServerCluster):
 
     @cached_property
     def first_shard(self) -> Shard:
-        return Shard("the first group", self.checker_set)
+        return Shard("the first shard", self.checker_set)
 
     @property
     def shards(self) -> Sequence[Shard]:
@@ -170,7 +168,7 @@ class _ShardIncarnation(ServerIncarnation):
         first_entries = write.entries[-_FIRST_ENTRIES:]
         shard = cluster.new_shards.get(cluster_id)
         if shard is None:
-            name, inherited = f"the group of {self.name}", {**old_shard.inherited, old_shard: index}
+            name, inherited = f"the shard of {self.name}", {**old_shard.inherited, old_shard: index}
             shard = Shard(
                 name,
                 old_shard.checker_set.fork_for_split(index),

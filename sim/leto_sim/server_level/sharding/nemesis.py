@@ -20,7 +20,7 @@ from leto_sim.server_level.sharding.splits import PhaseFaults, PlannedSplit, Spl
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
-SPLIT_REMOVES_NO_NODE: Final = "a division removes no node from the cluster"
+SPLIT_REMOVES_NO_NODE: Final = "a split removes no node from the cluster"
 _NO_REDIRECTS: Final = ClientBehaviour(follows=False, retry_us=30 * MS)
 _RETRY_US: Final = 30 * MS
 _REQUEST_TIMEOUT_US: Final = 700 * MS

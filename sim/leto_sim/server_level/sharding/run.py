@@ -41,7 +41,7 @@ from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 EVERY_SLOT_SERVED: Final = "each slot is served after the storm"
-NO_FOREIGN_KEYS: Final = "a group keeps no keys of other groups"
+NO_FOREIGN_KEYS: Final = "a shard keeps no keys of other shards"
 _FINAL_CLIENT_BEHAVIOUR: Final = ClientBehaviour(
     think_us=MS, leave_chance=0.0, hurry_chance=0.0, follows=False
 )
@@ -143,9 +143,9 @@ class SplitRun(ServerLevelRun):
         self.view.heal_links()
         self.nemesis.heal_all()
         self._stop_clients()
-        self.run_until(lambda: not self.nemesis.pending_splits, "RAFT DIVIDE is not answered OK")
+        self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT is not answered OK")
         self.run_until(self._are_clients_answered, "clients are not answered")
-        self.run_until(lambda: self.is_converged, "the division does not end")
+        self.run_until(lambda: self.is_converged, "the split does not end")
 
     @property
     def is_converged(self) -> bool:
@@ -298,7 +298,7 @@ class SplitRun(ServerLevelRun):
 
 def _store_of(incarnation: ServerIncarnation) -> KeyValueMachine:
     store = incarnation.server.status.machine
-    assert isinstance(store, KeyValueMachine), "only keys and values are divided"
+    assert isinstance(store, KeyValueMachine), "only keys and values are split"
     return store
 
 

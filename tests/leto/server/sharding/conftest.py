@@ -1,4 +1,4 @@
-"""Clusters that are about to divide, and clusters that have divided."""
+"""Clusters that are about to split, and clusters that have split."""
 
 import attrs
 import pytest
@@ -44,15 +44,15 @@ class Cluster:
     def order(self):
         """Send the order, and let no time pass."""
         operator = self.world.client(self.leader)
-        operator.send("RAFT DIVIDE 8192 id4 id5 id6")
+        operator.send("RAFT SPLIT 8192 id4 id5 id6")
         return operator
 
     def divide(self):
-        assert OK == self.execute(self.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+        assert OK == self.execute(self.leader, "RAFT SPLIT 8192 id4 id5 id6")
         self.settle()
 
     def settle(self):
-        """Wait until the division has ended in both groups."""
+        """Wait until the split has ended in both shards."""
 
         def has_ended(machine):
             info = self.info(machine)

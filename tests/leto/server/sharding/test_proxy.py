@@ -128,7 +128,7 @@ def test_an_element_that_was_taken_for_a_client_that_left_reaches_the_new_group(
     follower.holds_disk = True  # its attempt is committed without it, and so is the division
     world.run(30)
     client.disconnect()
-    assert OK == undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
     world.run(50)
     assert 0 == undivided.execute(undivided.new_leader, "LLEN d")
 
@@ -142,7 +142,7 @@ def test_requests_that_are_under_way_at_the_division_are_passed_on(undivided, wo
     follower = next(machine for machine in undivided.old if machine is not undivided.leader)
     clients = [world.client(follower) for _ in range(4)]
     follower.holds_disk = True  # so that it does not apply the division yet
-    assert OK == undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
 
     clients[0].send("INCR d", "INCR c", "GET d", "INCR d")
     clients[1].send("GET a", "GET b")
@@ -184,7 +184,7 @@ def test_a_write_for_a_group_that_is_down_is_certainly_not_applied(divided, clie
     refusal = client.execute("SET a 1")
 
     assert refusal.message.startswith(
-        "CLUSTERDOWN the group of slot 15495 does not answer, not applied"
+        "CLUSTERDOWN the shard of slot 15495 does not answer, not applied"
     )
     assert b"stays" == client.execute("GET b")
 
@@ -262,7 +262,7 @@ def test_a_waiting_client_is_passed_on_if_the_news_comes_before_the_entry(with_l
     waiting = world.client(slow)
     waiting.send("BLPOP d 0")
     slow.holds_disk = True
-    assert OK == cluster.execute(leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    assert OK == cluster.execute(leader, "RAFT SPLIT 8192 id4 id5 id6")
     world.run(100)
     table = leader.node.status.machine.shard_map
 

@@ -1,4 +1,4 @@
-"""What clients of Redis Cluster see during and after a division."""
+"""What clients of Redis Cluster see during and after a split."""
 
 import pytest
 
@@ -174,7 +174,7 @@ def test_a_warning_names_a_group_that_does_not_answer(divided, world):
 
     world.run(12_000)
 
-    assert "the group of the slots 8192-16383 does not answer" in divided.warnings(divided.leader)
+    assert "the shard of the slots 8192-16383 does not answer" in divided.warnings(divided.leader)
     assert b"stays" == divided.execute(divided.leader, "GET b")
 
 

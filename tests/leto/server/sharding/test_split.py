@@ -1,4 +1,4 @@
-"""The leader divides its group, whichever node fails meanwhile."""
+"""The leader splits its shard, whichever node fails meanwhile."""
 
 import attrs
 import pytest
@@ -12,7 +12,7 @@ from leto.server.sharding import split
 from leto.server.sharding.gossip import ShardGossip
 from leto.server.world import BytesReceived, Port
 
-ORDER = "RAFT DIVIDE 8192 id4 id5 id6"
+ORDER = "RAFT SPLIT 8192 id4 id5 id6"
 OLD_VOTERS = dict.fromkeys(["id1", "id2", "id3"], "voter")
 NEW_VOTERS = dict.fromkeys(["id4", "id5", "id6"], "voter")
 LEARNERS = dict.fromkeys(NEW_VOTERS, "learner")
@@ -35,7 +35,7 @@ def is_marked(machine):
 
 
 def order_without(cluster, away, order=ORDER):
-    """Divide while these new nodes die after they have got their role, and before they get the entry."""
+    """Split while these new nodes die after they have got their role, and before they get the entry."""
     leader = cluster.leader
     raft = leader.raft
 
@@ -122,7 +122,7 @@ def test_nodes_may_die_at_any_moment_and_the_order_may_be_repeated(
         machine.start()
     world.run(3_000)
     world.run_until(
-        lambda: undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6") == OK
+        lambda: undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6") == OK
     )
     undivided.settle()
 
@@ -152,12 +152,12 @@ def test_the_members_stay_as_they_are_until_all_new_nodes_have_moved(undivided):
     for order in ("RAFT ROLE id5 VOTER", "RAFT ROLE id5 LEARNER", "LEAVE id5", "LEAVE id2"):
         refusal = undivided.execute(undivided.leader, order)
         assert refusal.message.startswith(
-            "BUSY the cluster is being divided, and waits for id4, id5, id6"
+            "BUSY the cluster is being split, and waits for id4, id5, id6"
         )
-    assert undivided.execute(undivided.leader, "RAFT DIVIDE 4096 id5").message.startswith(
+    assert undivided.execute(undivided.leader, "RAFT SPLIT 4096 id5").message.startswith(
         "BUSY another"
     )
-    assert "RAFT DIVIDE CANCEL" in undivided.warnings(undivided.leader)
+    assert "RAFT SPLIT CANCEL" in undivided.warnings(undivided.leader)
 
 
 def test_a_client_that_was_held_back_is_answered_as_soon_as_any_other(with_learners, world):
@@ -215,12 +215,12 @@ def test_an_earlier_division_is_no_reason_to_sweep_before_the_new_group_serves(d
         assert OK == divided.execute(first, f"RAFT ROLE id{number} LEARNER")
     assert OK == divided.execute(first, "RAFT TRANSFER")
     world.run(500)
-    order_without(divided, world.machines[-2:], "RAFT DIVIDE 3000 id7 id8")
+    order_without(divided, world.machines[-2:], "RAFT SPLIT 3000 id7 id8")
 
     assert OK == divided.execute(divided.leader, f"RAFT TRANSFER {first.name}")
     world.run(2_000)
 
-    assert OK == divided.execute(first, "RAFT DIVIDE CANCEL")
+    assert OK == divided.execute(first, "RAFT SPLIT CANCEL")
     assert b"stays" == divided.execute(first, "GET b")
 
 
@@ -233,7 +233,7 @@ def test_a_node_may_found_the_next_group_before_its_first_group_has_seen_it_move
     world.step_until(lambda: late.consensus and has_moved(late, undivided))
     for machine in old:
         machine.kill()
-    world.run_until(lambda: undivided.execute(leader, "RAFT DIVIDE 12288 id6") == OK)
+    world.run_until(lambda: undivided.execute(leader, "RAFT SPLIT 12288 id6") == OK)
     world.run(1_000)
 
     for machine in old:
@@ -249,7 +249,7 @@ def test_a_node_that_moves_does_not_take_its_old_groups_for_other_clusters(divid
     assert OK == divided.execute(divided.new_leader, f"RAFT ROLE {founder.name} LEARNER")
 
     operator = world.client(divided.new_leader)
-    operator.end.other.receive(f"RAFT DIVIDE 12288 {founder.name}\r\n".encode())
+    operator.end.other.receive(f"RAFT SPLIT 12288 {founder.name}\r\n".encode())
     world.step_until(lambda: len(founder.raft.configuration.members) == 1)
 
     assert not founder.consensus.own_membership.is_of_other_cluster(before)
@@ -276,7 +276,7 @@ def test_a_node_whose_move_waits_for_its_disk_is_not_dialled_without_a_pause(und
 
     world.run(1_000)
 
-    assert slow.messages("moving to a new group")
+    assert slow.messages("moving to a new shard")
     assert "link up" not in [log.event for log in leader.logs[before:]]
 
 
@@ -286,7 +286,7 @@ def test_a_leader_that_has_just_become_a_learner_is_not_divided_off(undivided, w
     first.end.other.receive(f"RAFT ROLE {leader.name} LEARNER\r\n".encode())
     world.step_until(lambda: not leader.raft.configuration.named(leader.name).is_voter)
 
-    leader.handle(BytesReceived(second.connection, f"RAFT DIVIDE 8192 {leader.name}\r\n".encode()))
+    leader.handle(BytesReceived(second.connection, f"RAFT SPLIT 8192 {leader.name}\r\n".encode()))
     world.run(100)
 
     assert "still leads" in second.received()[0].message
@@ -301,7 +301,7 @@ def test_a_node_that_was_away_gets_the_entry_and_not_a_snapshot(with_learners, w
     for number in range(100):
         assert OK == client.execute(f"SET b {number}")
     assert OK == cluster.execute(cluster.new_leader, "SET a later")
-    assert ErrorReply("ERR the cluster is being divided") == client.execute("SNAPSHOT")
+    assert ErrorReply("ERR the cluster is being split") == client.execute("SNAPSHOT")
 
     late.start()
     cluster.settle()
@@ -337,7 +337,7 @@ def test_an_operator_takes_the_slots_back_if_all_new_nodes_are_lost(undivided, w
     order_without(undivided, undivided.new)
     assert undivided.execute(undivided.leader, "GET a").message.startswith("MOVED")
 
-    assert OK == undivided.execute(undivided.leader, "RAFT DIVIDE CANCEL")
+    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT CANCEL")
     world.run(1_000)
 
     assert (b"moves", b"stays") == tuple(
@@ -351,7 +351,7 @@ def test_a_new_node_that_has_moved_alone_continues_the_new_group_on_order(undivi
     survivor = undivided.new[0]
     order_without(undivided, undivided.new[1:])
     world.run(3_000)
-    assert "id4 is alive" in undivided.execute(undivided.leader, "RAFT DIVIDE CANCEL").message
+    assert "id4 is alive" in undivided.execute(undivided.leader, "RAFT SPLIT CANCEL").message
 
     assert OK == undivided.execute(survivor, "RAFT RECOVER LOST id5 id6")
     world.run(2_000)
@@ -361,7 +361,7 @@ def test_a_new_node_that_has_moved_alone_continues_the_new_group_on_order(undivi
 
 
 def test_a_division_cannot_be_cancelled_once_the_new_group_serves(divided):
-    assert "no division waits" in divided.execute(divided.leader, "RAFT DIVIDE CANCEL").message
+    assert "no split waits" in divided.execute(divided.leader, "RAFT SPLIT CANCEL").message
 
 
 def test_the_new_nodes_hear_of_the_commit_after_the_old_group_is_recovered(undivided, world):
@@ -372,7 +372,7 @@ def test_the_new_nodes_hear_of_the_commit_after_the_old_group_is_recovered(undiv
         machine.kill()
     recover = "RAFT RECOVER LOST " + " ".join(machine.name for machine in lost)
     world.run(2_000)
-    assert "may have moved to a new group" in undivided.execute(survivor, recover).message
+    assert "may have moved to a new shard" in undivided.execute(survivor, recover).message
     for machine in undivided.new:
         machine.start()
     world.run(3_000)
@@ -428,7 +428,7 @@ def test_each_group_divides_again(divided, world):
     world.run_until(lambda: "id7" in divided.new_leader.members)
     assert OK == divided.execute(divided.new_leader, "RAFT ROLE id7 LEARNER")
 
-    assert OK == divided.execute(divided.new_leader, "RAFT DIVIDE 12288 id7")
+    assert OK == divided.execute(divided.new_leader, "RAFT SPLIT 12288 id7")
     world.run(3_000)
 
     assert b"moves" == divided.execute(learner, "GET a")
@@ -444,7 +444,7 @@ def test_a_founder_may_found_the_next_group_too(divided, world):
     assert OK == divided.execute(divided.new_leader, f"RAFT ROLE {founder.name} LEARNER")
     divided.new.remove(founder)
 
-    assert OK == divided.execute(divided.new_leader, f"RAFT DIVIDE 12288 {founder.name}")
+    assert OK == divided.execute(divided.new_leader, f"RAFT SPLIT 12288 {founder.name}")
     world.run(3_000)
     founder.kill()
     founder.start()
@@ -457,14 +457,14 @@ def test_a_founder_may_found_the_next_group_too(divided, world):
 @pytest.mark.parametrize(
     "order, reason",
     [
-        ("RAFT DIVIDE 8192 id4 id9", "no such member 'id9'"),
-        ("RAFT DIVIDE 8192 id4 id4", "'id4' is named twice"),
-        ("RAFT DIVIDE 8192 id4 id2", "id2 is not a learner: send RAFT ROLE id2 LEARNER"),
-        ("RAFT DIVIDE 0 id4", "this group has the slots 0 to 16383, and keeps its first one"),
-        ("RAFT DIVIDE 16384 id4", "cannot give away the slots from 16384 on"),
-        ("RAFT DIVIDE id4 id5", "name the first slot and the nodes"),
-        ("RAFT DIVIDE 8192", "name the first slot and the nodes"),
-        ("RAFT DIVIDE", "wrong number of arguments"),
+        ("RAFT SPLIT 8192 id4 id9", "no such member 'id9'"),
+        ("RAFT SPLIT 8192 id4 id4", "'id4' is named twice"),
+        ("RAFT SPLIT 8192 id4 id2", "id2 is not a learner: send RAFT ROLE id2 LEARNER"),
+        ("RAFT SPLIT 0 id4", "this shard has the slots 0 to 16383, and keeps its first one"),
+        ("RAFT SPLIT 16384 id4", "cannot give away the slots from 16384 on"),
+        ("RAFT SPLIT id4 id5", "name the first slot and the nodes"),
+        ("RAFT SPLIT 8192", "name the first slot and the nodes"),
+        ("RAFT SPLIT", "wrong number of arguments"),
     ],
 )
 def test_a_wrong_order_changes_nothing(undivided, order, reason):
@@ -475,7 +475,7 @@ def test_a_wrong_order_changes_nothing(undivided, order, reason):
 def test_a_learner_that_is_away_is_named(undivided):
     undivided.new[1].kill()
 
-    refusal = undivided.execute(undivided.leader, "RAFT DIVIDE 8192 id4 id5 id6")
+    refusal = undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
 
     assert ErrorReply("BUSY id5 has no link to the leader; nothing was changed") == refusal
 
@@ -490,8 +490,8 @@ def test_members_that_do_not_know_divisions_are_named(with_learners, world, monk
 
     monkeypatch.setattr(NodeIdentity, "build_hello", say_hello)
     cluster = with_learners()
-    refusal = cluster.execute(cluster.leader, "RAFT DIVIDE 8192 id4 id5 id6").message
-    assert "not all members know divisions: upgrade or start" in refusal
+    refusal = cluster.execute(cluster.leader, "RAFT SPLIT 8192 id4 id5 id6").message
+    assert "not all members support splitting: upgrade or start" in refusal
     assert older == {name for name in (*OLD_VOTERS, *LEARNERS) if name in refusal}
 
     older.clear()
@@ -500,8 +500,8 @@ def test_members_that_do_not_know_divisions_are_named(with_learners, world, monk
         machine.start()
     world.run(3_000)
 
-    assert errors.needs_raft_upgrade("raft divide") == cluster.execute(
-        cluster.leader, "RAFT DIVIDE 8192 id4"
+    assert errors.needs_raft_upgrade("raft split") == cluster.execute(
+        cluster.leader, "RAFT SPLIT 8192 id4"
     )
     assert OK == cluster.execute(cluster.leader, "RAFT UPGRADE")
     cluster.divide()
@@ -512,7 +512,7 @@ def test_groups_with_passwords_need_a_secret(undivided, world):
     assert OK == operator.execute("CONFIG SET requirepass x")
     assert OK == operator.execute("AUTH x")
 
-    assert "the same -secret" in operator.execute("RAFT DIVIDE 8192 id4 id5 id6").message
+    assert "the same -secret" in operator.execute("RAFT SPLIT 8192 id4 id5 id6").message
 
 
 def test_the_weighed_slot_halves_the_bytes(undivided, world):
@@ -531,7 +531,7 @@ def test_the_weighed_slot_halves_the_bytes(undivided, world):
 
 @pytest.mark.plain
 def test_a_group_does_not_meet_a_group_that_has_no_addresses_yet(divided, monkeypatch):
-    """A restored group writes its addresses some milliseconds after its first election."""
+    """A restored shard writes its addresses some milliseconds after its first election."""
     whole = ShardGossip.build_report
 
     def as_just_restored(neighbours):
@@ -545,4 +545,4 @@ def test_a_group_does_not_meet_a_group_that_has_no_addresses_yet(divided, monkey
     answer = divided.execute(divided.leader, f"RAFT MEET 127.0.0.1:{port}")
 
     assert isinstance(answer, ErrorReply)
-    assert answer.message.startswith("BUSY the group at that address is still starting")
+    assert answer.message.startswith("BUSY the shard at that address is still starting")

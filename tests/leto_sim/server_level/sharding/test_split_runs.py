@@ -1,4 +1,4 @@
-"""Runs in which the cluster divides. `tests/mutants` shows that their checks find bugs."""
+"""Runs in which the cluster splits. `tests/mutants` shows that their checks find bugs."""
 
 import attrs
 import pytest
@@ -41,7 +41,7 @@ def test_a_node_loses_its_power_during_the_write_in_which_it_changes_groups():
     assert (1, 3) == (seen["move interrupted"], seen["node moved"])
 
 
-def test_a_node_moves_twice_when_its_new_group_divides():
+def test_a_node_moves_twice_when_its_new_shard_splits():
     result = run_with(PlannedSplit(nodes=(0, 1)), PlannedSplit(first_slot=12_000, nodes=(1,)))
 
     assert 3 == result.sometimes["node moved"]
@@ -57,7 +57,7 @@ def test_a_node_that_is_given_up_comes_back_empty_and_joins_the_new_group():
         PlannedSplit(cues=(sleeps, PhaseFaults(moment=SplitPhase.SWEEPING, faults=(leave,))))
     )
 
-    assert (2, 1) == (result.sometimes["node moved"], result.sometimes["joined new group"])
+    assert (2, 1) == (result.sometimes["node moved"], result.sometimes["joined new shard"])
 
 
 @pytest.mark.parametrize("index, is_common", [(10, True), (11, False)])
@@ -93,10 +93,10 @@ def test_a_scenario_file_keeps_the_divisions():
         assert scenario == read_scenario(text).scenario
 
 
-def test_the_command_line_divides_only_whole_servers(capsys):
-    replay = ["replay", "1", "--nodes", "1", "--events", "1000", "--divide"]
+def test_the_command_line_splits_only_at_server_level(capsys):
+    replay = ["replay", "1", "--nodes", "1", "--events", "1000"]
 
-    assert 0 == main([*replay, "--level", "server", "--node", "id2"])
+    assert 0 == main([*replay, "--split", "--level", "server", "--node", "id2"])
     assert "id2" in capsys.readouterr().out
-    assert 2 == main(replay)
-    assert "--divide needs --level server" in capsys.readouterr().err
+    assert 2 == main([*replay, "--divide"])  # the former name of the flag
+    assert "--split needs --level server" in capsys.readouterr().err

@@ -1,8 +1,9 @@
-"""`leto divide`: split a shard, so that some members form a new shard with half of the data.
+"""`leto split`: split a shard, so that some members form a new shard with half of the data.
 
 After checking the preconditions, the command sends `RAFT ROLE name LEARNER` for each node, then
-`RAFT WEIGH` to find the split point, then `RAFT DIVIDE`. It inspects the cluster before each step
-and stores no state, so running it again resumes an interrupted split.
+`RAFT WEIGH` to find the split point, then `RAFT DIVIDE`: the earlier name of `RAFT SPLIT`, which
+nodes of all releases with shards know. It inspects the cluster before each step and stores no
+state, so running it again resumes an interrupted split.
 """
 
 import sys
@@ -33,18 +34,18 @@ _CROSSSLOT_FIELD_PREFIX: Final = "crossslot_"
 
 def main(arguments: Sequence[str]) -> int:
     """Split a shard; return 0 once both shards serve and have deleted each other's keys."""
-    parser = subcommand.Parser("divide")
+    parser = subcommand.Parser("split")
     parser.add_argument(
-        "names", nargs="+", metavar="NAME", help="the members that become the new group"
+        "names", nargs="+", metavar="NAME", help="the members that become the new shard"
     )
     parser.add_argument(
         "--slot",
         type=int,
         metavar="N",
-        help="the first slot of the new group (default: the slot that halves the data)",
+        help="the first slot of the new shard (default: the slot that halves the data)",
     )
     parser.add_switch(
-        "--anyway", "divide although applications use commands with keys of several slots"
+        "--anyway", "split although applications use commands with keys of several slots"
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
@@ -59,7 +60,7 @@ def main(arguments: Sequence[str]) -> int:
         )
         return 0
 
-    return subcommand.run("divide", split)
+    return subcommand.run("split", split)
 
 
 @attrs.define
@@ -90,7 +91,7 @@ class _Split:
             self._check_finished(leader)
             return
         if any(set(shard.nodes) == set(self.names) for shard in parse_other_shards(leader.info)):
-            raise RetryLater("waiting until the new group has a leader")
+            raise RetryLater("waiting until the new shard has a leader")
         self._check_preconditions(leader)
         for name in self.names:
             if leader.members[name]["role"] not in {"learner", "dividing"}:
@@ -98,24 +99,24 @@ class _Split:
         if self.first_slot is None:
             self.first_slot = self._find_split_point(leader)
         leader.execute("RAFT", "DIVIDE", self.first_slot, *self.names)
-        raise RetryLater("waiting until the new group has a leader")
+        raise RetryLater("waiting until the new shard has a leader")
 
     def _check_preconditions(self, leader: Leader) -> None:
         """Raise `Failed` if the shard cannot split, or if clients rely on cross-slot commands."""
         if "slots" not in leader.info:
             raise Failed(
-                f"{leader.info['name']} cannot divide: it needs Leto 0.3 or newer, and keys"
+                f"{leader.info['name']} cannot split: it needs Leto 0.3 or newer, and keys"
             )
         non_members = [name for name in self.names if name not in leader.members]
         if non_members:
             raise Failed(
-                f"{non_members[0]} is not in the group of {self.names[0]}: start it with -join {leader.address}"
+                f"{non_members[0]} is not in the shard of {self.names[0]}: start it with -join {leader.address}"
             )
         remaining_roles = [
             fields["role"] for name, fields in leader.members.items() if name not in self.names
         ]
         if "voter" not in remaining_roles:
-            raise Failed("no voter would stay: name only the nodes of the new group")
+            raise Failed("no voter would stay: name only the nodes of the new shard")
         if self.is_checked:
             return
         infos = list(self._fetch_member_infos(leader))
@@ -123,7 +124,7 @@ class _Split:
         if crossslot_commands:
             raise Failed(
                 f"applications have used keys of several slots in one command in the last day: {crossslot_commands}."
-                " After a division, these commands get CROSSSLOT. Give their keys a common {hash tag}, or"
+                " After a split, these commands get CROSSSLOT. Give their keys a common {hash tag}, or"
                 " repeat with --anyway"
             )
         self.is_checked = True
@@ -166,14 +167,14 @@ class _Split:
             leader for leader in leaders if leader.slots.endswith(f"-{new_leader.first_slot - 1}")
         ]
         if not old_leaders:
-            raise RetryLater("waiting for a leader in the old group")
+            raise RetryLater("waiting for a leader in the old shard")
         both_leaders = (old_leaders[0], new_leader)
         percent = min([int(leader.info["swept_percent"]) for leader in both_leaders])
         if percent < 100:  # noqa: PLR2004 - 100 % means done
-            raise RetryLater(f"both groups serve, and delete the keys of the other: {percent} %")
+            raise RetryLater(f"both shards serve, and delete each other's keys: {percent} %")
         if pending_nodes := old_leaders[0].info["division_waits_for"]:
             raise RetryLater(
-                f"both groups serve; waiting until these nodes have moved: {pending_nodes}"
+                f"both shards serve; waiting until these nodes have moved: {pending_nodes}"
             )
         for leader in both_leaders:
             names = ", ".join(sorted(leader.members))

@@ -1,4 +1,4 @@
-"""`leto divide`, `leto move`, and the other commands at a cluster with two groups."""
+"""`leto split`, `leto move`, and the other commands at a cluster with two shards."""
 
 import asyncio
 import json
@@ -7,8 +7,9 @@ import subprocess
 import pytest
 import redis
 
+from leto_adapters import command_line
 from leto_adapters.client import connect
-from leto_adapters.commands import backup, check, divide, export, move, restore, status
+from leto_adapters.commands import backup, check, export, move, restore, split, status
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import start
 
@@ -33,15 +34,15 @@ SOME = dict(list(KEYS.items())[::20])
 
 
 @pytest.fixture(scope="module")
-def groups(new_node):
-    """A group of one node each. The order is refused at first, and repeated when it has succeeded."""
+def shards(new_node):
+    """A shard of one node each. The order is refused at first, and repeated when it has succeeded."""
     old = new_node("a1", *FORWARD)
     start(old)
     new = joined(new_node, "b1", old)
     redis.Redis(port=old.port).mset(KEYS)
     order = ["b1", "-a", str(old.port)]
-    assert 1 == divide.main(order)
-    assert [0, 0] == [divide.main([*order, "--anyway"]), divide.main(order)]
+    assert 1 == split.main(order)
+    assert [0, 0] == [split.main([*order, "--anyway"]), split.main(order)]
     return old, new
 
 
@@ -50,16 +51,16 @@ def test_a_division_is_refused_with_the_commands_that_it_would_break(cluster_of_
     redis.Redis(port=cluster_of_three[2].port).mget("a", "b")
 
     orders = (["id3"], ["id7"], ["id1", "id2", "id3"])
-    assert [1, 1, 1] == [divide.main([*names, "-a", port]) for names in orders]
+    assert [1, 1, 1] == [split.main([*names, "-a", port]) for names in orders]
 
     crossing, stranger, nobody = capsys.readouterr().err.splitlines()
     assert "keys of several slots in one command in the last day: MGET (1)" in crossing
-    assert "leto divide: no node is named 'id7': the members are id1, id2, id3" == stranger
+    assert "leto split: no node is named 'id7': the members are id1, id2, id3" == stranger
     assert "no voter would stay" in nobody
 
 
-def test_every_kind_of_client_finds_all_keys(groups):
-    old, new = groups
+def test_every_kind_of_client_finds_all_keys(shards):
+    old, new = shards
     plain = redis.Redis(port=old.port)
     typed = subprocess.run(
         ["redis-cli", "--cluster", "check", f"127.0.0.1:{new.port}"],
@@ -74,16 +75,16 @@ def test_every_kind_of_client_finds_all_keys(groups):
     assert "All nodes agree about slots configuration" in typed.stdout
 
 
-def test_the_client_of_leto_opens_a_session_in_each_group(groups):
+def test_the_client_of_leto_opens_a_session_in_each_shard(shards):
     async def count_and_lock():
-        async with connect(f"127.0.0.1:{groups[0].port}") as cluster, cluster.lock("{a}") as token:
+        async with connect(f"127.0.0.1:{shards[0].port}") as cluster, cluster.lock("{a}") as token:
             return token, [await cluster.counter(name).add() for name in "abcdabcd"]
 
     assert (1, [1, 1, 1, 1, 2, 2, 2, 2]) == asyncio.run(count_and_lock())
 
 
-def test_status_has_a_line_for_each_group(groups, capsys):
-    old, new = groups
+def test_status_has_a_line_for_each_shard(shards, capsys):
+    old, new = shards
     assert 0 == status.main([str(new.port)])
     table = capsys.readouterr().out.splitlines()
     assert 0 == status.main([str(old.port), "--json"])
@@ -95,22 +96,22 @@ def test_status_has_a_line_for_each_group(groups, capsys):
     assert "a1" == told["leader"]
 
 
-def test_each_group_is_exported_to_a_file_of_its_own(groups, tmp_path):
-    assert 0 == export.main([str(tmp_path / "dump.rdb"), "-a", str(groups[0].port)])
+def test_each_shard_is_exported_to_a_file_of_its_own(shards, tmp_path):
+    assert 0 == export.main([str(tmp_path / "dump.rdb"), "-a", str(shards[0].port)])
 
     dumps = [path.read_bytes() for path in tmp_path.glob("dump.*-*.rdb")]
     assert [False, True] == sorted(b"key1999" in dump for dump in dumps)
 
 
 def test_restored_groups_serve_together_only_after_they_have_met(
-    groups, new_node, tmp_path, capsys
+    shards, new_node, tmp_path, capsys
 ):
-    old, _ = groups
+    old, _ = shards
     file = str(tmp_path / "backup")
     assert 0 == backup.main([file, "-a", str(old.port)])
     assert 0 == check.main([file])
     assert 1 == restore.main([file, "-raftdir", str(tmp_path / "any"), "-id", "any"])
-    assert "choose one group with --slot" in capsys.readouterr().err
+    assert "choose one shard with --slot" in capsys.readouterr().err
     nodes = []
     for name, slot in (("c1", "0"), ("d1", "16383")):
         assert 0 == restore.main(
@@ -132,11 +133,11 @@ def test_restored_groups_serve_together_only_after_they_have_met(
 
     assert wait_until(lambda: len(upper.execute("CLUSTER", "SLOTS")) == 2, timeout_s=60)
     assert SOME == values_at(upper)
-    assert {node.port for node in groups} == {row[2][1] for row in old.execute("CLUSTER", "SLOTS")}
+    assert {node.port for node in shards} == {row[2][1] for row in old.execute("CLUSTER", "SLOTS")}
 
 
-def test_a_group_moves_to_another_node(groups, new_node, capsys):
-    old, new = groups
+def test_a_shard_moves_to_another_node(shards, new_node, capsys):
+    old, new = shards
     joined(new_node, "b2", new)
     order = ["b1", "b2", "-a", str(old.port)]
 
@@ -146,3 +147,10 @@ def test_a_group_moves_to_another_node(groups, new_node, capsys):
     assert wait_until(lambda: new.exit_code is not None, timeout_s=60)
     assert wait_until(lambda: status.main([str(old.port)]) == 0, timeout_s=60)
     assert SOME == values_at(old)
+
+
+def test_leto_divide_is_an_alias_of_leto_split(capsys):
+    with pytest.raises(SystemExit):
+        command_line.main(["divide", "-h"])
+
+    assert capsys.readouterr().out.startswith("usage: leto split")
