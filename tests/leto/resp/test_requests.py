@@ -4,12 +4,12 @@ from unittest import mock
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from native.fast_path import take_plain as take_plain_compiled
 
 from leto.resp.fast_path import take_plain
 from leto.resp.inline import split_inline
 from leto.resp.integers import parse_integer
 from leto.resp.requests import RequestLimits, RequestParser, encode_request, encode_requests
+from tools.native.fast_path import take_plain as take_plain_compiled
 
 SMALL = RequestLimits(
     arguments_max=100, bulk_bytes_max=2_000, inline_bytes_max=60, request_bytes_max=20_000

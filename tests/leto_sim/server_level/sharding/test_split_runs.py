@@ -57,7 +57,7 @@ def test_a_node_that_is_given_up_comes_back_empty_and_joins_the_new_group():
         PlannedSplit(cues=(sleeps, PhaseFaults(moment=SplitPhase.SWEEPING, faults=(leave,))))
     )
 
-    assert (2, 1) == (result.sometimes["node moved"], result.sometimes["joined new shard"])
+    assert (2, 1) == (result.sometimes["node moved"], result.sometimes["joined new group"])
 
 
 @pytest.mark.parametrize("index, is_common", [(10, True), (11, False)])
