@@ -12,8 +12,8 @@ The modules, in reading order:
     - Protocol rules: `dispatch`, `role_changes`, `log_updates`, `election`, `replication`,
       `commitment`, `snapshots`, `snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`,
       `reads`, `leases`, `forced_recovery`, `split`, `fail_stop`.
-    - Interface: `boot` builds the initial state, `node` is the entry point, and `status` is a
-      read-only view.
+    - Interface: `boot` builds the initial state, `node` is the entry point, `status` is a
+      read-only view, and `observation` lets a simulator watch every node.
 """
 
 from leto.raft.config import Config

@@ -56,6 +56,7 @@ from leto.raft.events import (
     WriteFailed,
     Written,
 )
+from leto.raft.observation import HOOK
 from leto.raft.role_changes import become_follower
 from leto.raft.roles import Candidate, Follower, Leader, Role
 from leto.raft.status import Status
@@ -111,6 +112,7 @@ class Node:
         self._needs_replication = True  # there may be something to send to followers
         self._is_follow_up_deferred = False  # the follow-up for earlier events is still pending
         self._announced_role = (RoleName.FOLLOWER, self._state.current_term, self._state.leader)
+        self._observer = HOOK.observe(self.status, config, restored)
 
     @property
     def status(self) -> Status:
@@ -184,11 +186,15 @@ class Node:
                 not is_last and state.role is role and _can_defer_follow_up(role, event_type)
             )
             if self._is_follow_up_deferred:
+                if self._observer is not None:
+                    self._observer(event, None)
                 return ()
             self._run_follow_up(role)
             if state.write_queue.next_write is not None:
                 write = state.write_queue.issue(state.log.last.index, now)
         actions, state.actions = state.actions, []
+        if self._observer is not None:
+            self._observer(event, actions if write is None else [write, *actions])
         # Start the write first, because the disk is usually the slowest step.
         return actions if write is None else [write, *actions]
 
