@@ -151,6 +151,9 @@ class StreamNetwork(Links[str]):
     def listen(self, sockets: Sockets, port: world.Port, address: str) -> None:
         self._listeners[address] = (sockets, port)
 
+    def unlisten(self, address: str) -> None:
+        self._listeners.pop(address, None)
+
     def dial(self, sockets: Sockets, dial: world.DialId, address: str) -> None:
         """Start connecting to `address`. The result is delivered to `sockets` as a fact."""
         self._dial_count += 1
@@ -250,13 +253,13 @@ class StreamNetwork(Links[str]):
             *self._pipes.get((host_a, host_b), ()),
             *self._pipes.get((host_b, host_a), ()),
         ]:
-            delay = self._delay_us((host_a, host_b))
+            delay = self.draw_delay_us((host_a, host_b))
             self._scheduler.after(
                 delay, self._close_and_notify, pipe.target, "connection reset by the network"
             )
         self.on_reset(host_a, host_b)
 
-    def _is_blocked(self, link: Link) -> bool:
+    def is_blocked(self, link: Link) -> bool:
         return link in self._cuts or link[0] in self._powered_off or link[1] in self._powered_off
 
     def _rng_for(self, link: Link) -> _LinkRng:
@@ -264,7 +267,7 @@ class StreamNetwork(Links[str]):
             self._link_rngs[link] = _LinkRng(self._seed, link)
         return self._link_rngs[link]
 
-    def _delay_us(self, link: Link) -> Micros:
+    def draw_delay_us(self, link: Link) -> Micros:
         delay_us, late_us = self._rng_for(link).draw_delays(self.conditions)
         return self.delayed_us(link, delay_us) + late_us
 
@@ -273,12 +276,12 @@ class StreamNetwork(Links[str]):
         for link, pipes in list(self._pipes.items()):
             if matches(link):
                 for pipe in pipes:
-                    delay = self._delay_us(pipe.link)
+                    delay = self.draw_delay_us(pipe.link)
                     self._scheduler.after(delay, self._deliver_waiting, pipe)
 
     def _deliver_waiting(self, pipe: Pipe) -> None:
         for _ in range(len(pipe.waiting)):
-            if self._is_blocked(pipe.link):
+            if self.is_blocked(pipe.link):
                 return
             self._deliver(pipe, pipe.waiting.popleft())
 
@@ -288,7 +291,7 @@ class StreamNetwork(Links[str]):
         self, dial: _Dial, link: Link, on_arrival: Callable[[_Dial], None]
     ) -> None:
         """Send a handshake packet and call `on_arrival`, or fail the dial if that is too slow."""
-        delay = self._delay_us(link)
+        delay = self.draw_delay_us(link)
         if delay < DIAL_TIMEOUT_US:
             self._scheduler.after(delay, on_arrival, dial)
         else:
@@ -296,7 +299,7 @@ class StreamNetwork(Links[str]):
 
     def _on_dial_arrived(self, dial: _Dial) -> None:
         """Accept or refuse a connection attempt that has reached the target host."""
-        if self._is_blocked(dial.forward_link):
+        if self.is_blocked(dial.forward_link):
             self._scheduler.after(self.conditions.unreachable_us, self._fail_dial, dial)
             return
         if dial.sockets.is_closed:
@@ -310,7 +313,7 @@ class StreamNetwork(Links[str]):
             ConnectionEnd(dial.sockets, is_announced=False, is_paused=True),
         )
         now = self._scheduler.now
-        accept_arrives_at = now + self._delay_us(dial.return_link)
+        accept_arrives_at = now + self.draw_delay_us(dial.return_link)
         dialled.outgoing = accepted.incoming = Pipe(dialled, accepted, dial.forward_link, now)
         accepted.outgoing = dialled.incoming = Pipe(
             accepted, dialled, dial.return_link, accept_arrives_at
@@ -330,7 +333,7 @@ class StreamNetwork(Links[str]):
         """Complete a dial whose acceptance has arrived, unless the connection broke meanwhile."""
         if end.is_gone:  # it was reset, or its process has ended
             self._fail_dial(dial, "connection reset")
-        elif self._is_blocked(end.incoming.link):
+        elif self.is_blocked(end.incoming.link):
             self._discard_end(end)
             self._scheduler.after(self.conditions.unreachable_us, self._fail_dial, dial)
         else:
@@ -341,7 +344,7 @@ class StreamNetwork(Links[str]):
             self._read(end)
 
     def _on_refusal_arrived(self, dial: _Dial) -> None:
-        if self._is_blocked(dial.return_link):
+        if self.is_blocked(dial.return_link):
             self._scheduler.after(self.conditions.unreachable_us, self._fail_dial, dial)
         else:
             self._fail_dial(dial, _REFUSED)
@@ -381,7 +384,7 @@ class StreamNetwork(Links[str]):
     def _send(self, pipe: Pipe, chunk: bytes) -> None:
         """Schedule a chunk's arrival after a random delay, but not before earlier chunks."""
         pipe.in_flight += len(chunk)
-        arrival = self._scheduler.now + self._delay_us(pipe.link)
+        arrival = self._scheduler.now + self.draw_delay_us(pipe.link)
         pipe.last_arrival = arrival = max(arrival, pipe.last_arrival)
         self._scheduler.at(arrival, self._on_chunk_arrived, pipe, chunk)
 
@@ -389,7 +392,7 @@ class StreamNetwork(Links[str]):
         """Deliver a chunk, or keep it for retransmission if the link is blocked."""
         if pipe.is_broken:
             return
-        if not (pipe.waiting or self._is_blocked(pipe.link)):
+        if not (pipe.waiting or self.is_blocked(pipe.link)):
             self._deliver(pipe, chunk)
         elif pipe.is_source_dead:
             pipe.is_broken = True
@@ -402,7 +405,7 @@ class StreamNetwork(Links[str]):
         if not target.is_gone:
             target.unread.append(chunk)
             self._read(target)
-        elif self._is_blocked(target.outgoing.link):
+        elif self.is_blocked(target.outgoing.link):
             pipe.waiting.append(chunk)  # the reset would be lost, so retransmit later
         else:
             self._reset_peer(target)
@@ -436,11 +439,11 @@ class StreamNetwork(Links[str]):
     def _reset_peer(self, end: ConnectionEnd) -> None:
         """Send a reset to the other end. It may overtake data that is in flight."""
         self._drop_unsent(end.outgoing)
-        delay = self._delay_us(end.outgoing.link)
+        delay = self.draw_delay_us(end.outgoing.link)
         self._scheduler.after(delay, self._on_reset_arrived, end)
 
     def _on_reset_arrived(self, sender: ConnectionEnd) -> None:
-        if not self._is_blocked(sender.outgoing.link):
+        if not self.is_blocked(sender.outgoing.link):
             self._close_and_notify(sender.peer, "connection reset by peer")
 
     def _close_locally(self, end: ConnectionEnd) -> None:
