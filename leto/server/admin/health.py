@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from leto.levels import COMMAND_LEVEL
 from leto.server.admin.status import ServerStatus
 from leto.server.host.turn import Turn
+from leto.server.log.cluster_view import ClusterView
 
 if TYPE_CHECKING:
     from leto.raft.types import Micros
@@ -73,33 +74,49 @@ def _node_warnings(server: ServerStatus) -> dict[str, str]:
 
 
 def _cluster_warnings(server: ServerStatus) -> dict[str, str]:
-    """Return the warnings about the cluster, by identifier.
-
-    They cover an unfinished upgrade, diverged data, too few reachable voters, a missing `-join`
-    flag, and lagging followers.
-    """
-    warnings: dict[str, str] = {}
-    cluster_view, spare_voters, name = (
-        server.cluster_view,
-        spare_voter_count(server),
-        server.settings.name,
-    )
+    """Return the warnings about the cluster, by identifier."""
+    cluster_view = server.cluster_view
     if cluster_view is None:
-        return warnings
-    if is_half_upgraded(server) and not cluster_view.members_below(COMMAND_LEVEL):
-        warnings["half_upgraded"] = (
+        return {}
+    return {
+        **_upgrade_warning(server, cluster_view),
+        **_divergence_warning(server),
+        **_quorum_warning(server, cluster_view),
+        **_join_warning(server, cluster_view),
+        **_lag_warnings(cluster_view),
+    }
+
+
+def _upgrade_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
+    """Warn if all nodes run the new release, but RAFT UPGRADE has not been sent."""
+    if not is_half_upgraded(server) or cluster_view.members_below(COMMAND_LEVEL):
+        return {}
+    return {
+        "half_upgraded": (
             "all nodes run the new release, but the cluster still writes the log for the previous one:"
             " send RAFT UPGRADE to use all new features. After that, no node can go back"
         )
-    raft, links, own_id = cluster_view.raft, cluster_view.links, cluster_view.identity.node_id
+    }
+
+
+def _divergence_warning(server: ServerStatus) -> dict[str, str]:
+    """Warn if the last consistency check has found nodes with different data."""
     check_result = server.last_check_result
-    if check_result is not None and check_result.diverged_nodes:
-        remedy = (
-            "it copies the data of the others"
-            if check_result.has_majority
-            else "find out which one is wrong, remove it with LEAVE, and start it with an empty data directory"
-        )
-        warnings["nodes_differ"] = f"{check_result}; {remedy}"
+    if check_result is None or not check_result.diverged_nodes:
+        return {}
+    remedy = (
+        "it copies the data of the others"
+        if check_result.has_majority
+        else "find out which one is wrong, remove it with LEAVE, and start it with an empty data directory"
+    )
+    return {"nodes_differ": f"{check_result}; {remedy}"}
+
+
+def _quorum_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
+    """Warn if this node reaches no majority of the voters, or none to spare."""
+    warnings: dict[str, str] = {}
+    spare_voters, name = spare_voter_count(server), server.settings.name
+    raft, links, own_id = cluster_view.raft, cluster_view.links, cluster_view.identity.node_id
     other_voters = [m for m in raft.configuration.members if m.is_voter and m.node_id != own_id]
     unreachable_names = [member.name for member in other_voters if not links.is_up(member.node_id)]
     if spare_voters is not None and spare_voters < 0:
@@ -119,18 +136,29 @@ def _cluster_warnings(server: ServerStatus) -> dict[str, str]:
             else "add a node to the cluster"
         )
         warnings["survives_no_loss"] = f"the loss of one more node stops all writes: {remedy}"
-    peers = [member.node_id for member in raft.configuration.members if member.node_id != own_id]
-    if peers and server.settings.join is None and server.store is not None:
-        addresses = [
-            cluster_view.links.client_addresses.public_address(node_id) for node_id in peers
-        ]
-        join_addresses = ",".join(
-            filter(None, (str(cluster_view.identity.client_address), *addresses))
-        )
-        warnings["has_no_join"] = (
-            f"{name} runs without -join: if it loses its disk, it will start a new, empty cluster."
+    return warnings
+
+
+def _join_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
+    """Warn if this node has peers, but would start a new cluster after losing its disk."""
+    members, own_id = cluster_view.raft.configuration.members, cluster_view.identity.node_id
+    peers = [member.node_id for member in members if member.node_id != own_id]
+    if not peers or server.settings.join is not None or server.store is None:
+        return {}
+    addresses = [cluster_view.links.client_addresses.public_address(node_id) for node_id in peers]
+    join_addresses = ",".join(filter(None, (str(cluster_view.identity.client_address), *addresses)))
+    return {
+        "has_no_join": (
+            f"{server.settings.name} runs without -join: if it loses its disk, it will start a new, empty cluster."
             f" Write -join {join_addresses} into its settings; the next start will use it"
         )
+    }
+
+
+def _lag_warnings(cluster_view: ClusterView) -> dict[str, str]:
+    """Warn about each reachable follower that is far behind this leader."""
+    warnings: dict[str, str] = {}
+    raft, links = cluster_view.raft, cluster_view.links
     for follower in raft.followers:
         member = raft.configuration.member(follower.node_id)
         lag = raft.commit_index - follower.match_index
