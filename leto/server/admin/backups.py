@@ -159,7 +159,7 @@ class BackupCommands:
             if connection.backup is not backup:
                 connection.close_after_replies()  # the client has disconnected, or stopped reading
                 return
-            if connection.unsent_bytes <= limits.output_soft_bytes:
+            if connection.replies.unsent_bytes <= limits.output_soft_bytes:
                 backup.requested_at = turn.now
                 chunk = next(backup.chunks, None)
                 connection.push(eof_marker if chunk is None else chunk)

@@ -1,12 +1,12 @@
 """Client connections: parsing requests, sending replies, and per-connection commands.
 
 Reading order:
-- `connections` parses requests and sends replies in order, and `connection_state` defines the state
-  that a connection keeps. `client_modes` adapts "not leader" errors to the kind of client, and
+- `connections` parses requests and sends replies. Its parts are `connection_state`, `reply_queue`
+  and `backpressure`. `client_modes` adapts "not leader" errors to the kind of client, and
   `reply_filter` implements CLIENT REPLY.
 - `client_table` owns all connections, and `dispatch` maps each command to its handler.
 - `connection_commands` serves PING, HELLO, SELECT and similar commands. `client_command` serves
   CLIENT, using `client_info` and `client_filters`. `pubsub` handles subscriptions, and `auth`
-  handles authentication and permissions.
+  handles authentication and permissions. `acl_recheck` checks pending requests after a change.
 - `statistics` and `command_stats` keep the counters for INFO.
 """

@@ -35,6 +35,7 @@ from leto.server.clients.client_info import format_client_info
 from leto.server.clients.connection_state import (
     CheckedRequest,
     ClientIdentity,
+    ClientState,
     Guard,
     SubscriptionKind,
 )
@@ -151,7 +152,7 @@ class AccessControl:
         )
         self._set_identity(connection, DEFAULT_USER, None, is_authenticated=is_authenticated)
 
-    def needs_auth(self, connection: ClientConnection) -> bool:
+    def needs_auth(self, connection: ClientState) -> bool:
         """Return whether the client must authenticate before it can run commands."""
         return connection.guard is _guard_unauthenticated
 
@@ -208,7 +209,7 @@ class AccessControl:
         )
         self._update_guard(connection)
 
-    def _is_blocked_by_protected_mode(self, connection: ClientConnection) -> bool:
+    def _is_blocked_by_protected_mode(self, connection: ClientState) -> bool:
         """Return whether protected mode is on and the client is not on this machine."""
         address = parse_address(connection.remote_address)
         return self._is_protected and (address is None or not address.is_loopback)
@@ -350,7 +351,7 @@ class AccessControl:
 
 
 def recheck_permissions(
-    connection: ClientConnection, commands: Sequence[tuple[Command, Request]]
+    connection: ClientState, commands: Sequence[tuple[Command, Request]]
 ) -> Sequence[CheckedRequest]:
     """Check a transaction's commands again, because the ACL may have changed since MULTI.
 
@@ -382,7 +383,7 @@ def _is_raft_prove(request: Request) -> bool:
 
 
 def _may_stay_connected(
-    connection: ClientConnection, identity: ClientIdentity, user: User, stamp_ms: int | None
+    connection: ClientState, identity: ClientIdentity, user: User, stamp_ms: int | None
 ) -> bool:
     """Return whether a connection may stay open after its user has changed to `user`.
 

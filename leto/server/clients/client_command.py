@@ -189,5 +189,5 @@ def _set_reply_mode(connection: ClientConnection, mode: bytes) -> Reply:
     """Serve CLIENT REPLY ON, OFF or SKIP."""
     if mode.upper() not in list(ReplyMode):
         return errors.SYNTAX
-    connection.set_reply_mode(ReplyMode(mode.upper()))
+    connection.replies.set_mode(ReplyMode(mode.upper()))
     return OK

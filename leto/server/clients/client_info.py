@@ -4,7 +4,7 @@ from typing import Final
 
 from leto.kv import find_command
 from leto.resp import Request, encode_request
-from leto.server.clients.connection_state import SubscriptionKind
+from leto.server.clients.connection_state import ClientState, SubscriptionKind
 from leto.server.clients.connections import ClientConnection
 
 UNKNOWN_COMMAND_NAME: Final = "NULL"  # as in Redis
@@ -36,8 +36,8 @@ def format_client_info(connection: ClientConnection, request: Request = ()) -> b
         "watch": len(connection.watched_keys),
         "qbuf": request_bytes,
         **dict.fromkeys(["qbuf-free", "argv-mem", "multi-mem", "rbs", "rbp", "obl", "oll"], 0),
-        "omem": connection.unsent_bytes,
-        "tot-mem": request_bytes + connection.unsent_bytes,
+        "omem": connection.replies.unsent_bytes,
+        "tot-mem": request_bytes + connection.replies.unsent_bytes,
         "events": "r",
         "cmd": full_command_name(connection.last_command),
         "user": connection.identity.name.decode("utf-8", "replace"),
@@ -49,7 +49,7 @@ def format_client_info(connection: ClientConnection, request: Request = ()) -> b
     return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
 
 
-def format_client_flags(connection: ClientConnection) -> str:
+def format_client_flags(connection: ClientState) -> str:
     """Return the connection's flag letters as in Redis, or "N" if no flag is set."""
     tracking = connection.tracking
     flags = [

@@ -101,12 +101,12 @@ class ClientTable(ConnectionOwner):
     @property
     def largest_output_bytes(self) -> int:
         """The size of the largest output buffer of any client."""
-        return max([client.unsent_bytes for client in self.connected.values()], default=0)
+        return max([client.replies.unsent_bytes for client in self.connected.values()], default=0)
 
     @property
     def has_partial_reply(self) -> bool:
         """True if a large reply to some client has been sent only in part."""
-        return any(client.has_partial_reply for client in self.connected.values())
+        return any(client.replies.partly_sent is not None for client in self.connected.values())
 
     def accept(self, fact: ConnectionAccepted) -> Endpoint:
         """Create the connection for a new client; reject it if `maxclients` is reached."""

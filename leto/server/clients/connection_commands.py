@@ -185,7 +185,7 @@ def reset(connection: ClientConnection, clients: ClientTable) -> Reply:
     connection.client_name = b""
     connection.db_index = 0
     connection.reads_locally = False
-    connection.set_reply_mode(ReplyMode.ON)
+    connection.replies.set_mode(ReplyMode.ON)
     connection.reset_transaction()
     clients.unsubscribe(connection)
     return Simple("RESET")

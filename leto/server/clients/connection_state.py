@@ -1,17 +1,23 @@
 """The state that a client connection keeps between commands.
 
-This module only defines the data. Each docstring names the module that updates it.
+This module only defines the data. Each docstring or comment names the module that updates it.
 """
 
 import enum
 from collections.abc import Callable, Iterator
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import attrs
 
 from leto.kv import Command
 from leto.raft.types import Micros
-from leto.resp import ErrorReply, Request
+from leto.resp import RESP2, ErrorReply, Protocol, Request
+from leto.server.clients.client_modes import ClientMode
+from leto.server.world import ConnectionAccepted
+
+if TYPE_CHECKING:
+    from leto.server.host.secret import Challenge
+    from leto.server.log.pending import PendingBlocked
 
 CheckedRequest: TypeAlias = tuple[Command | ErrorReply, Request]
 """A command, or the error that rejects it, with the request, which a check may have rewritten."""
@@ -82,3 +88,68 @@ class TrackingState:
         """
         has_override, self.has_caching_override = self.has_caching_override, False
         return not self.is_broadcast and self.is_opt_in == has_override
+
+
+class Closing(enum.IntEnum):
+    """How far a connection is on the way to being closed. It only ever moves to a later stage.
+
+    `NO` is false. In every other stage, new input is ignored.
+    """
+
+    NO = 0
+    DRAINING = 1  # the node closes once it has served the requests that have arrived
+    INPUT_ENDED = 2  # the client has half-closed, but still reads the replies to its requests
+    AFTER_REPLY = 3  # no more requests are served; the node closes after the last pending reply
+
+
+class ClientState:
+    """Everything that commands can read or change about a client.
+
+    `ClientConnection` adds the input and output. A function that sends nothing takes this class.
+    """
+
+    identity: ClientIdentity  # `AccessControl` sets this and the guard
+
+    def __init__(self, accepted: ConnectionAccepted) -> None:
+        self.id = accepted.connection
+        self.local_address = accepted.local
+        self.remote_address = accepted.remote
+        self.closing = Closing.NO  # see `connections`
+        self.guard: Guard | None = None  # checks each request of a restricted connection
+        # Whether a read barrier has made the ACL current, so that a denial is final; see `routing`.
+        self.has_passed_barrier = True
+        self.barrier_request: Request | None = None  # the request to retry after a read barrier
+        # Set while another node is authenticating; see `leto.server.host.secret`.
+        self.challenge: Challenge | None = None
+        self.protocol: Protocol = RESP2
+        self.client_name = b""
+        self.library_info: dict[str, bytes] = {}  # CLIENT SETINFO: lib-name, lib-ver
+        self.db_index = 0
+        self.reads_locally = False
+        self.is_ahead_of_node = False  # the leader has served this client: local data may be stale
+        self.client_mode = ClientMode.PLAIN
+        self.transaction: TransactionQueue | None = None  # set between MULTI and EXEC
+        self.watched_keys: dict[tuple[int, bytes], bytes] = {}  # WATCH tokens, by database and key
+        self.ticket: bytes | None = None  # the ticket of a forwarded EXEC; see `routing`
+        self.blocked: PendingBlocked | None = None  # the blocking or proxied command in progress
+        self.subscriptions: dict[SubscriptionKind, dict[bytes, None]] = {}  # see `pubsub`
+        self.is_monitoring = False  # see `interceptors`
+        # Set while the client is receiving a backup; see `leto.server.admin.backups`.
+        self.backup: BackupStream | None = None
+        self.tracking: TrackingState | None = None  # CLIENT TRACKING; see `tracking`
+        self.last_command: Request = ()  # the first two arguments of the last request
+
+    @property
+    def can_use_fast_path(self) -> bool:
+        """True if no guard, transaction or subscription requires per-request checks."""
+        return self.guard is None and self.transaction is None and not self.subscriptions
+
+    @property
+    def close_after_reply(self) -> bool:
+        """True if no more requests are served, because the connection is closing or closed."""
+        return self.closing is Closing.AFTER_REPLY
+
+    def reset_transaction(self) -> None:
+        """Discard the queued commands and the watched keys."""
+        self.transaction = None
+        self.watched_keys = {}

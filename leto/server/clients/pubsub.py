@@ -17,7 +17,7 @@ from leto.kv import Kind as CommandKind
 from leto.kv.errors import PATTERN_TOO_LONG
 from leto.kv.generic.glob import PATTERN_BYTES_MAX, compile_glob, filter_by_glob
 from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_reply
-from leto.server.clients.connection_state import SubscriptionKind
+from leto.server.clients.connection_state import ClientState, SubscriptionKind
 from leto.server.clients.connections import ClientConnection, CommandHandler
 
 _FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the (un)subscribe commands
@@ -72,9 +72,7 @@ class PubSub:
             self.handlers[f"{kind.value}unsubscribe"] = partial(self._unsubscribe, kind)
 
     @staticmethod
-    def check_subscribed_command(
-        connection: ClientConnection, command: Command
-    ) -> ErrorReply | None:
+    def check_subscribed_command(connection: ClientState, command: Command) -> ErrorReply | None:
         """Return an error if a subscribed client may not run this command, and otherwise None.
 
         Only RESP2 is restricted, because there a message cannot be distinguished from a reply.
@@ -191,7 +189,7 @@ def _send_confirmation(
     connection.reply_unfiltered(encode_reply(message, connection.protocol))
 
 
-def _subscription_count(connection: ClientConnection, kind: SubscriptionKind) -> int:
+def _subscription_count(connection: ClientState, kind: SubscriptionKind) -> int:
     """Return the count for a confirmation. Shard channels are counted separately, as in Redis."""
     kinds = (
         (SubscriptionKind.SHARD,)

@@ -258,7 +258,7 @@ def test_of_large_requests_that_end_together_one_is_taken_in_each_turn(world):
 
     orders = machine.server.handle_all(ends, world.now_us, world.unix_ms)
     connected = machine.node.status.clients.connected
-    taken = [connected[client.connection].pending_count for client in clients]
+    taken = [connected[client.connection].replies.command_count for client in clients]
     for order in orders:
         machine._perform(order)
     world.run(10)

@@ -1,0 +1,35 @@
+"""The second permission check, for requests that were still pending when the ACL changed."""
+
+from leto.kv import command_for, unwrap_envelope
+from leto.resp import ErrorReply, Request
+from leto.server.clients.connection_state import ClientState, Guard
+from leto.server.log import errors
+from leto.server.log.pending import PendingRead, PendingReply
+
+
+def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | None:
+    """Return the denial of any of the pending requests, or None if all are still allowed."""
+    if client.guard is None:
+        return errors.USERS_CHANGED if client.close_after_reply else None
+    if pending.transform is not None:
+        # A transaction or an ACL change is not rechecked; the client can retry it.
+        return errors.USERS_CHANGED
+    for request in pending.requests:
+        denial = _check_request(client.guard, request)
+        if denial is not None:
+            return denial
+    return None
+
+
+def check_read(client: ClientState, pending: PendingRead, request: Request) -> ErrorReply | None:
+    """Return the denial of one request of a pending read, or None if it is still allowed."""
+    if client.guard is None or pending.transform is not None:
+        return check_pending(client, pending)
+    return _check_request(client.guard, request)
+
+
+def _check_request(guard: Guard, request: Request) -> ErrorReply | None:
+    """Run a request through the guard, and return the error if it is denied."""
+    inner_request = unwrap_envelope(request)
+    command, _ = guard(command_for(inner_request), inner_request)
+    return command if isinstance(command, ErrorReply) else None
