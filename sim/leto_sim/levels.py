@@ -1,17 +1,21 @@
 """The simulation levels: `node` simulates the Raft core, and `server` whole servers.
 
+The random walks are levels too, but only `leto-sim` and scenario files accept their names.
+
 Levels are imported lazily and separately, so that each one works even if the other's code cannot be
 imported.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
-from typing import Any, Final, Generic, TypeVar, cast
+from pkgutil import resolve_name
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import attrs
 
 from leto_sim.runs.run import Run
 from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.walks.walk import Walk, WalkLevel
 from leto_sim.world.result import RunResult
 from leto_sim.world.scenario import AnyScenario
 
@@ -20,6 +24,11 @@ LEVELS: Final[Mapping[str, str]] = {
     "server": "leto_sim.server_level.level",
 }
 """The module that defines `LEVEL`, for each level name."""
+
+WALKS: Final[Mapping[str, str]] = {
+    "raft-walk": "leto_sim.walks.raft.walk:RaftWalk",
+}
+"""The class of each random walk, by its level name. See `leto_sim.walks`."""
 
 _SPLITTING_SEEDS: Final = range(1_009, 1 << 64, 10)  # tests and mutants rely on lower seeds
 
@@ -60,6 +69,10 @@ class Level(Generic[ScenarioT]):
     system: SystemUnderTest | None = None
     draw_with_splits: Callable[..., ScenarioT] | None = None
 
+    @property
+    def can_split(self) -> bool:
+        return self.draw_with_splits is not None
+
     def scenario_for_seed(
         self, seed: int, *, nodes: int | None, events_max: int, splits: bool = False
     ) -> ScenarioT:
@@ -81,6 +94,15 @@ class Level(Generic[ScenarioT]):
         return attrs.evolve(self, system=system)
 
 
+AnyLevel: TypeAlias = Level[Any] | WalkLevel
+AnyRun: TypeAlias = Run | Walk
+
+
+def any_level_named(name: str) -> AnyLevel:
+    """Return the walk or the level called `name`. May raise `UnknownLevel`."""
+    return WalkLevel(resolve_name(WALKS[name])) if name in WALKS else level_named(name)
+
+
 def level_named(name: str) -> Level[Any]:
     """Return the level called `name`, importing it if necessary.
 
@@ -100,14 +122,14 @@ def level_of(scenario: AnyScenario) -> Level[Any]:
     raise TypeError(f"not a scenario: {scenario!r}; draw_scenario(seed) draws one")
 
 
-def run_scenario(level: Level[Any], scenario: AnyScenario) -> RunResult:
+def run_scenario(level: AnyLevel, scenario: AnyScenario) -> RunResult:
     """Run a scenario. If it violates a property, rerun it with tracing to get its last events."""
     result = level.create_run(scenario).run()
     return result if result.violation is None else level.create_run(scenario, traced=True).run()
 
 
 def run_seed(
-    level: Level[Any], seed: int, *, nodes: int | None, events_max: int, splits: bool = False
+    level: AnyLevel, seed: int, *, nodes: int | None, events_max: int, splits: bool = False
 ) -> RunResult:
     """Draw the scenario of a seed, and run it with `run_scenario`."""
     scenario = level.scenario_for_seed(seed, nodes=nodes, events_max=events_max, splits=splits)

@@ -21,9 +21,11 @@ import attrs
 import tomli_w
 
 from leto.raft.errors import LetoError
-from leto_sim.levels import LEVELS, Level, level_named, level_of
+from leto_sim.levels import LEVELS, WALKS, AnyLevel, any_level_named, level_of
 from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.walks.scenario import WalkScenario
+from leto_sim.walks.walk import InvalidWalk, WalkLevel
 from leto_sim.workloads import CommandWorkload
 from leto_sim.world.scenario import AnyScenario
 
@@ -186,9 +188,9 @@ class SavedScenario:
     violates: str | None = None  # the property whose violation it reproduces
     made_with: SystemSpec | None = None  # None for Leto's built-in machine and clients
 
-    def find_level(self) -> Level[Any]:
+    def find_level(self) -> AnyLevel:
         """Return the scenario's level with its system loaded. May raise `SystemNotFound`."""
-        level = level_named(self.level)
+        level = any_level_named(self.level)
         if self.made_with is None:
             return level
         self.made_with.check_reproducible(self.violates)
@@ -264,18 +266,31 @@ def _parse_scenario(text: str) -> SavedScenario:
     if table.get("format") != FORMAT:
         raise InvalidScenarioFile(f"format: must be {FORMAT}, not {table.get('format')!r}")
     level, violates = table.get("level"), table.get("violates")
-    if not isinstance(level, str) or level not in LEVELS:
-        raise InvalidScenarioFile(f"level: must be one of {', '.join(LEVELS)}, not {level!r}")
+    names = [*LEVELS, *WALKS]
+    if not isinstance(level, str) or level not in names:
+        raise InvalidScenarioFile(f"level: must be one of {', '.join(names)}, not {level!r}")
     if not isinstance(table.get("scenario"), dict):
         raise InvalidScenarioFile("scenario: must be a table that begins with [scenario]")
     if not (violates is None or isinstance(violates, str)):
         raise InvalidScenarioFile(f"violates: must be a property's name, not {violates!r}")
     return SavedScenario(
         level=level,
-        scenario=_parse_section("scenario", table, level_named(level).scenario_type),
+        scenario=_parse_scenario_of(any_level_named(level), table),
         violates=violates,
         made_with=_parse_section("made_with", table, SystemSpec) if "made_with" in table else None,
     )
+
+
+def _parse_scenario_of(level: AnyLevel, table: _Table) -> AnyScenario:
+    """Parse the `[scenario]` table, and check the names of a walk's actions and limits."""
+    if not isinstance(level, WalkLevel):
+        return cast("AnyScenario", _parse_section("scenario", table, level.scenario_type))
+    scenario = _parse_section("scenario", table, WalkScenario)
+    try:
+        level.check_names(scenario)
+    except InvalidWalk as error:
+        raise InvalidScenarioFile(f"scenario: {error}") from error
+    return scenario
 
 
 def _parse_section(key: str, table: _Table, cls: type[ValueT]) -> ValueT:

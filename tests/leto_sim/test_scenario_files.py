@@ -154,7 +154,7 @@ def test_a_machine_that_is_gone_is_named(name):
         ("x", "not TOML: "),
         ("form = 1", "form: no such key; there are format, level, violates, made_with, scenario"),
         ("format = 2", "format: must be 1, not 2"),
-        ("format = 1", "level: must be one of node, server, not None"),
+        ("format = 1", "level: must be one of node, server, raft-walk"),
         ('format = 1\nlevel = "node"', "scenario: must be a table that begins with [scenario]"),
         ("violates = 3\n" + HEAD, "violates: must be a property's name, not 3"),
         (HEAD, "scenario.seed: seed is missing"),

@@ -10,14 +10,13 @@ from functools import partial
 from pathlib import Path
 from pkgutil import resolve_name
 from threading import Event, Thread
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from tqdm import tqdm
 
 from leto_sim.commands import CommandLineError
-from leto_sim.levels import LEVELS, Level, level_named
+from leto_sim.levels import LEVELS, WALKS, AnyLevel, AnyRun, any_level_named
 from leto_sim.reports.text import COLUMNS
-from leto_sim.runs.run import Run
 from leto_sim.scenario_files import (
     InvalidScenarioFile,
     SavedScenario,
@@ -38,9 +37,11 @@ def add_size_flags(parser: ArgumentParser) -> None:
     """Add `--level`, `--nodes`, `--events` and `--split`."""
     parser.add_argument(
         "--level",
-        choices=sorted(LEVELS),
+        choices=[*LEVELS, *WALKS],
+        metavar="LEVEL",
         default=DEFAULT_LEVEL,
-        help=f"node: simulate the consensus core; server: whole servers (default {DEFAULT_LEVEL})",
+        help=f"node: simulate the consensus core; server: whole servers; {', '.join(WALKS)}: a"
+        f" short random walk over one layer (default {DEFAULT_LEVEL})",
     )
     parser.add_argument(
         "--nodes",
@@ -57,10 +58,10 @@ def add_size_flags(parser: ArgumentParser) -> None:
     parser.add_argument("--divide", action="store_true", dest="split", help=SUPPRESS)  # an alias
 
 
-def selected_level(arguments: Namespace) -> Level[Any]:
+def selected_level(arguments: Namespace) -> AnyLevel:
     """Return the simulation level that the flags select, and check that it supports `--split`."""
-    level = level_named(arguments.level or DEFAULT_LEVEL)
-    if arguments.split and level.draw_with_splits is None:
+    level = any_level_named(arguments.level or DEFAULT_LEVEL)
+    if arguments.split and not level.can_split:
         raise CommandLineError("--split needs --level server")
     return level
 
@@ -142,7 +143,7 @@ def parse_duration(text: str) -> float:
     raise ArgumentTypeError(f"must be a time such as 90s, 10m or 1h, not {text!r}")
 
 
-def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
+def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
     """Return the scenario and level of the seed or scenario file named on the command line."""
     if _is_seed(arguments.scenario):
         level = selected_level(arguments)
@@ -256,7 +257,7 @@ def progress_bar(total: int, unit: str, *, done: int = 0, delay: float = 0) -> "
     )
 
 
-def run_with_progress(run: Run, events_max: int) -> RunResult:
+def run_with_progress(run: AnyRun, events_max: int) -> RunResult:
     """Execute a run, and show its event count in a progress bar if it takes long."""
     is_over = Event()
 

@@ -66,9 +66,10 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     def _schedule_plan(self, plan: Iterable[f.PlannedFault | f.PlannedServerFault]) -> None:
         """Schedule each fault of the plan for its planned time."""
         for planned in plan:
-            self.after(planned.at_us, self._log_and_inject, planned.fault)
+            self.after(planned.at_us, self.log_and_inject, planned.fault)
 
-    def _log_and_inject(self, fault: attrs.AttrsInstance) -> None:
+    def log_and_inject(self, fault: attrs.AttrsInstance) -> None:
+        """Record a fault in the journal, and inject it."""
         self.cluster.log_event(str(fault), lambda: f.describe_fault(fault))
         self.inject(fault)
 

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from leto.raft.actions import RoleName
+from leto.raft.actions import Action, RoleName
 from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.raft.entries import SnapshotMark
-from leto.raft.events import PeerGone
+from leto.raft.events import Event, PeerGone
 from leto.raft.messages import Message
 from leto.raft.types import NodeId, RequestId
 from leto_sim.checkers import Checkers
@@ -25,7 +25,7 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 _LEADER = RoleName.LEADER  # an alias, to avoid an enum lookup on a hot path
 _NODE_ID_BITS = 64
@@ -81,6 +81,8 @@ class Cluster:
         self.disk_speed = scenario.disk
         self.on_elected: Callable[[Process], None] = lambda _: None
         self.on_start_refused: Callable[[Host], None] = lambda _: None
+        # The last event that any node has handled, with the node and the actions that it returned.
+        self.last_turn: tuple[Process, Event, Sequence[Action]] | None = None
         self._hosts_by_id: dict[NodeId, Host] = {}
         self.muted_nodes: set[NodeId] = set()  # all messages from these nodes are dropped
         self.traps: dict[NodeId, Trap] = {}

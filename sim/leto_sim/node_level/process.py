@@ -200,6 +200,7 @@ class Process:
         except Exception as error:
             message = describe_exception(error)
             raise PropertyViolated(CORE_ASSERTIONS_HOLD, message, node=self.name) from error
+        self._world.last_turn = self, event, actions
         if actions:
             handlers = self._action_handlers
             for action in actions:

@@ -5,13 +5,12 @@ known, and a smaller scenario often fails only with another seed.
 """
 
 from collections.abc import Callable, Iterator
-from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import attrs
 
 from leto.raft.errors import LetoError
-from leto_sim.levels import Level
+from leto_sim.levels import AnyLevel
 from leto_sim.world.result import RunResult
 from leto_sim.world.scenario import AnyScenario
 
@@ -55,7 +54,7 @@ class _BudgetExhausted(Exception): ...
 
 
 def shrink(
-    level: Level[Any],
+    level: AnyLevel,
     scenario: AnyScenario,
     property_name: str,
     *,
@@ -130,6 +129,7 @@ def _smaller_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[An
         (_try_evolve(scenario, nodes=nodes) for nodes in range(1, scenario.nodes)),
         _with_fewer_clients(scenario),
         _with_default_settings(scenario),
+        _with_fewer_limits(scenario),
     ):
         yield from (candidate for candidate in step if candidate is not None)
 
@@ -138,8 +138,8 @@ def _shorter_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[An
     """Yield variants that end at the violation, and then ones with fewer events."""
     violation = result.violation
     assert violation is not None, "only what violates something is made smaller"
-    time_of = attrgetter("at_us")  # each level has its own class of planned faults
-    plan = tuple(fault for fault in scenario.plan if time_of(fault) <= violation.time_us)
+    # Each level has its own class of planned faults, and the steps of a walk have no time.
+    plan = tuple(item for item in scenario.plan if getattr(item, "at_us", 0) <= violation.time_us)
     events_max = min(violation.event, scenario.events_max)
     if events_max < scenario.events_max or len(plan) < len(scenario.plan):
         yield _try_evolve(scenario, events_max=events_max, plan=plan)
@@ -156,6 +156,13 @@ def _with_fewer_faults(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
         for start in range(0, len(plan), size):
             yield _try_evolve(scenario, plan=plan[:start] + plan[start + size :])
         size //= 2
+
+
+def _with_fewer_limits(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
+    """Yield variants of a walk in which one limit has its default."""
+    limits = getattr(scenario, "limits", ())
+    for index in range(len(limits) if isinstance(limits, tuple) else 0):
+        yield _try_evolve(scenario, limits=limits[:index] + limits[index + 1 :])
 
 
 def _with_fewer_clients(scenario: AnyScenario) -> Iterator[AnyScenario | None]:

@@ -24,12 +24,11 @@ import json
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.resources import files
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from leto_sim.lincheck.history import Json
 from leto_sim.reports.text import ClientOperation
 from leto_sim.reports.view.recording import Recording
-from leto_sim.runs.run import Run
 from leto_sim.world.result import Evidence, RunResult
 
 _WORLD_COLUMN: Final = -1
@@ -37,8 +36,16 @@ _CLIENT_COLUMN: Final = -2
 _WORLD_EVENT_PREFIX: Final = "*"  # starts the trace lines of `Journal.log_event`
 
 
+class ShownRun(Protocol):
+    """The parts of a run or a walk that the page shows."""
+
+    def operations(self) -> Iterator[ClientOperation]: ...
+
+    def describe_machines(self) -> Iterator[str]: ...
+
+
 def build_document(
-    recording: Recording, result: RunResult, current_run: Run, command: str = ""
+    recording: Recording, result: RunResult, current_run: ShownRun, command: str = ""
 ) -> Mapping[str, Json]:
     """Build the JSON document for a recorded run. `command` is the command that replays it."""
     moments = recording.moments

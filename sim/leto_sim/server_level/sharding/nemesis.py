@@ -141,7 +141,7 @@ class SplitNemesis(ServerNemesis):
                 fault = planned.fault
                 if phase_faults.hits_that_node and hasattr(fault, "victim"):
                     fault = with_victim(fault, self.machines.index(machine))
-                self.after(planned.at_us, self._log_and_inject, fault)
+                self.after(planned.at_us, self.log_and_inject, fault)
 
     # --- Removed nodes ---
 

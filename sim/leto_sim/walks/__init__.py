@@ -1,0 +1,12 @@
+"""Random walks: many short runs of one layer of Leto, with tiny limits and a reckless operator.
+
+A walk is a list of steps, drawn from a seed. Each seed enables only some kinds of action, so that
+those meet often (swarm testing). A few general rules judge every step.
+
+- `scenario`: a walk's input, which can be saved, replayed and shrunk.
+- `walk`: the base class of all walks, and its adapter for `leto-sim`.
+- `limits`: how a walk shrinks the thresholds that are constants of Leto's modules.
+- `raft`: the walk over Raft cores.
+
+To add a walk, subclass `walk.Walk`, and list the class in `leto_sim.levels.WALKS`.
+"""

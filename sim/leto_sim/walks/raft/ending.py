@@ -1,0 +1,109 @@
+"""The end of a walk over Raft cores: whatever state the steps have left, the cluster must recover.
+
+First a bare quorum may have to commit a write while the other nodes stay faulty. Then everything is
+healed: a write must be committed, every request answered, and all members must converge.
+"""
+
+from collections.abc import Callable
+from random import Random
+from typing import Final
+
+from leto.raft.actions import Committed, Outcome, RoleName
+from leto.raft.events import CommandsProposed, Proposal, ReadRequested
+from leto_sim.checkers.liveness import has_converged
+from leto_sim.checkers.memory import IdleMemoryCheck, make_idle_check
+from leto_sim.node_level.process import OutcomeListener, Process, ignore_outcome
+from leto_sim.node_level.run import NodeLevelRun
+from leto_sim.workloads import Propose
+from leto_sim.world.randomness import stream
+
+_CALLS_BEFORE_TIMEOUT: Final = 400  # most waits are shorter, and need not watch the progress
+
+
+class WalkedCluster(NodeLevelRun):
+    """A node-level run without clients, whose fault phase is replaced by a walk's steps."""
+
+    def propose_drawn(
+        self, process: Process, rng: Random, listener: OutcomeListener, *, may_grow: bool = True
+    ) -> None:
+        """Propose a batch of the workload's commands, and pass each outcome to `listener`."""
+        cluster, workload = self.cluster, self.system.workload
+        proposals = tuple(
+            Proposal(request_id := cluster.new_request_id(), workload.encode(request, request_id))
+            for request in workload.draw(rng, cluster.scenario.habits)
+            if isinstance(request, Propose)
+        )
+        listeners = dict.fromkeys([proposal.request_id for proposal in proposals], listener)
+        if proposals:
+            process.request(CommandsProposed(proposals, may_grow), listeners)
+
+    def wait_until(self, is_reached: Callable[[], bool], failure_text: str) -> None:
+        """Like `run_until`, but stop exactly at the event that reaches the condition."""
+        for _ in range(_CALLS_BEFORE_TIMEOUT):
+            if is_reached():
+                return
+            self.scheduler.step()
+        self.run_until(is_reached, failure_text)
+
+    def finish(self, *, watches: bool) -> None:
+        """Heal the cluster and check that it recovers. If `watches`, check that it stays healthy."""
+        rng, cluster = stream(self.scenario.seed, "ending"), self.cluster
+        self.operator.lose_quorum(())
+        if not self.operator.is_recovering and (quorum := self._choose_quorum(rng)):
+            self._healed_quorum = quorum
+            self.nemesis.heal_quorum(quorum, rng)
+            self._demand_write(rng)
+            self._healed_quorum = ()
+        self.nemesis.heal_all()
+        self.wait_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
+        self._demand_write(rng)
+        self.wait_until(self._are_clients_answered, "requests are not answered")
+        self.wait_until(
+            lambda: has_converged(cluster.leader, cluster.live_processes),
+            "the members do not converge",
+        )
+        for process in self._members():
+            index, content = process.machine_runner.index, process.machine.snapshot()
+            cluster.checker_set.safety.check_content(process, index, content)
+        self._invariants.check_all()
+        if watches:
+            self._check_liveness()
+            self._check_idle_memory()
+
+    def _demand_write(self, rng: Random) -> None:
+        """Keep making requests to each node that leads, until one of these writes is acknowledged."""
+        cluster, due_at, also_reads = self.cluster, 0, rng.randrange(2)
+        outcomes: list[Outcome | None] = []
+
+        def is_committed() -> bool:
+            nonlocal due_at
+            if self.scheduler.now >= due_at and cluster.leader is not None:
+                due_at = self.scheduler.now + cluster.scenario.config.heartbeat_interval_us
+                for process in cluster.running:
+                    if process.status.role is RoleName.LEADER:
+                        self.propose_drawn(process, rng, outcomes.append)
+                        if also_reads:
+                            read_id = cluster.new_request_id()
+                            process.request(ReadRequested(read_id), {read_id: ignore_outcome})
+            is_done = Committed in map(type, outcomes)
+            outcomes.clear()
+            return is_done
+
+        self.wait_until(is_committed, "no write is committed")
+
+    def _members(self) -> list[Process]:
+        """Return the running nodes that belong to the leader's configuration."""
+        leader = self.cluster.leader
+        return [
+            process
+            for process in self.cluster.running
+            if leader is not None and leader.status.configuration.member(process.node_id)
+        ]
+
+    def _make_idle_check(self) -> IdleMemoryCheck:
+        return make_idle_check(self._members)
+
+    def _check_memory_periodically(self, check_count: int) -> None:
+        """Check nothing: a walk is too short to fill a node. Only keep the scheduler's queue busy."""
+        interval_us = self.scenario.config.election_timeout_max_us
+        self.scheduler.after(interval_us, self._check_memory_periodically, check_count)

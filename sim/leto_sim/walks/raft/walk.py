@@ -1,0 +1,341 @@
+"""The walk over Raft cores, in the world and with the checkers of the node level.
+
+Each step makes one request or injects one fault, and then lets the cluster run. It most likely
+stops after an event of a kind that this walk has seldom seen, and the next step most likely hits
+the node that handled that event. So faults strike in the short windows where the bugs are.
+
+The operator requests any membership change at any time. It holds back only changes after which no
+leader could be elected.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.raft import Config
+from leto.raft import configuration as changes
+from leto.raft import events as ev
+from leto.raft.actions import RoleName
+from leto.raft.configuration import Configuration, ConfigurationChange, MemberRole
+from leto.raft.types import Micros
+from leto_sim import faults
+from leto_sim.nemesis.operator import can_lead
+from leto_sim.node_level.cluster import Host, make_member
+from leto_sim.node_level.disk import DiskSpeed
+from leto_sim.node_level.network import NetworkConditions
+from leto_sim.node_level.process import Process, ignore_outcome
+from leto_sim.node_level.scenario import LEASE_DRIFT_MAX, Scenario
+from leto_sim.reports.view.recording import Recording
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.walks.raft.ending import WalkedCluster
+from leto_sim.walks.scenario import Step, WalkScenario
+from leto_sim.walks.walk import Walk, action
+from leto_sim.workloads.profile import ClientProfile
+from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated, RunResult
+from leto_sim.world.time import MS, TRUE_RATE
+
+HEARTBEAT_US: Final = 50 * MS
+_CONFIG: Final = Config(
+    heartbeat_interval_us=HEARTBEAT_US,
+    election_timeout_min_us=2 * HEARTBEAT_US,
+    election_timeout_max_us=4 * HEARTBEAT_US,
+)
+_HOSTS_MAX: Final = 6
+_EVENTS_PER_STEP_MAX: Final = 40
+
+
+class RaftWalk(Walk):
+    """A walk over a few Raft cores with simulated disks, state machines and links."""
+
+    level = "raft-walk"
+    node_counts = (1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5)
+    step_counts = (10, 15, 25, 50)
+    limit_choices = {  # noqa: RUF012 - never changed
+        "raft.append_bytes_max": (None, 1, 200),
+        "raft.appends_in_flight_max": (None, None, 1, 2),
+        "raft.bytes_in_flight_max": (None, None, 1, 300),
+        "raft.uncommitted_bytes_max": (None, None, 300),
+        "raft.apply_bytes_max": (None, 1),
+        "raft.commit_delay_us": (None, None, 10 * MS),
+        "raft.log_memory_bytes": (None, 1, 200),
+        "raft.snapshot_chunk_bytes": (None, 7, 16),
+        "raft.snapshot_bytes_in_flight_max": (None, 1),
+        "raft.snapshot_after_entries": (None, None, 1, 2, 5),
+        "raft.snapshot_after_bytes": (None, None, None, 300),
+        "raft.trailing_entries": (None, 0, 0, 2),
+        "raft.trailing_bytes": (None, None, 100),
+        "network.delay_tail_us": (None, 50, 5 * MS),
+        "disk.sync_tail_us": (None, 50, 5 * MS),
+        "disk.completes_separately": (None, 1),
+        "machine_us": (None, MS, 5 * MS),
+        "snapshot_us": (None, 5 * MS, 100 * MS),
+        "lease_us": (None, None, 2 * HEARTBEAT_US, 8 * HEARTBEAT_US),
+        "has_bad_clocks": (None, None, None, 1),
+        "reports_crashes": (None, 1),
+        "learners": (None, None, None, 1),
+        "heals_quorum_first": (None, None, 1),
+        "watches_healthy_cluster": (*[None] * 30, 1),
+        "DELAYED_MESSAGES_MAX": (None, None, 4),
+        "_LAG_THRESHOLD_ENTRIES": (None, 2),
+        "HEARTBEATS_BEFORE_RESENDING": (None, 2),
+    }
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._run = WalkedCluster(_node_scenario(scenario), system, traced=traced)
+        self._cluster, self._nemesis = self._run.cluster, self._run.view
+        self.scheduler, self.journal = self._run.scheduler, self._run.journal
+        self._seen = Counter[tuple[object, ...]]()  # how often each kind of event has happened
+
+    def start(self) -> None:
+        """In most walks, let a leader be elected first."""
+        if stream(self.scenario.seed, "start").random() < 0.8:  # noqa: PLR2004 - a probability
+            self._run.wait_until(lambda: self._cluster.leader is not None, "no leader is elected")
+
+    def take(self, step: Step, rng: Random) -> None:
+        """Perform the step's action, and let the cluster run until something rare happens."""
+        super().take(step, rng)
+        curiosity = rng.choice((0, 0.2, 0.5, 1, 1))
+        if not curiosity:
+            return
+        for _ in range(_EVENTS_PER_STEP_MAX):
+            kind = self._next_event()
+            self._seen[kind] += 1
+            if rng.random() < curiosity * (0.05 + 0.4 / self._seen[kind]):
+                return
+
+    def _next_event(self) -> tuple[object, ...]:
+        """Run the next scheduled call. Return the types of the last event and of its actions."""
+        cluster, before = self._cluster, self._cluster.last_turn
+        for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
+            self.scheduler.step()
+            if (turn := cluster.last_turn) is not before and turn is not None:
+                _, event, actions = turn
+                cause = event.message if type(event) is ev.MessageReceived else event
+                return type(cause), *map(type, actions)
+        return ()
+
+    def finish(self) -> None:
+        self._run.finish(watches=bool(self.scenario.option("watches_healthy_cluster")))
+
+    # --- Choosing nodes and times ---
+
+    def _host(self, rng: Random) -> Host:
+        """Choose the host that was active last, the leader, or any host."""
+        turn, leader = self._cluster.last_turn, self._cluster.leader
+        recent = turn and turn[0]
+        process = rng.choice((recent, recent, leader, None))
+        host = process and self._cluster.host_of(process.node_id)
+        return host if host and not host.is_gone else rng.choice(self._nemesis.machines)
+
+    def _server(self, rng: Random) -> Process | None:
+        """Choose a node for a request: mostly one that believes that it leads."""
+        processes = self._cluster.live_processes
+        leaders = [process for process in processes if process.status.role is RoleName.LEADER]
+        return rng.choice(leaders) if leaders and rng.randrange(8) else self._host(rng).live_process
+
+    def _inject(self, host: Host, fault: Callable[..., faults.Fault], *arguments: object) -> None:
+        """Inject one of the node level's faults. Its first argument is the victim."""
+        victim = self._nemesis.machines.index(host)
+        self._nemesis.log_and_inject(fault(victim, *arguments))
+
+    def _request(self, process: Process | None, make: Callable[[int], ev.Event]) -> None:
+        """Make a request. The checkers judge its answer."""
+        if process is not None:
+            request_id = self._cluster.new_request_id()
+            process.request(make(request_id), {request_id: ignore_outcome})  # type: ignore[arg-type]
+
+    # --- Requests ---
+
+    @action(share=0.95, weight=5)
+    def write(self, rng: Random) -> None:
+        if process := self._server(rng):
+            self._run.propose_drawn(process, rng, ignore_outcome, may_grow=bool(rng.randrange(4)))
+
+    @action(share=0.6, weight=3)
+    def read(self, rng: Random) -> None:
+        process = rng.choice((self._server(rng), self._host(rng).live_process))
+        policy = rng.choice((*ev.ReadPolicy, ev.ReadPolicy.INDEX, ev.ReadPolicy.LEASE))
+        self._request(process, partial(ev.ReadRequested, policy=policy))
+
+    @action()
+    def snapshot(self, rng: Random) -> None:
+        self._request(self._host(rng).live_process, ev.SnapshotRequested)
+
+    @action(share=0.4)
+    def transfer(self, rng: Random) -> None:
+        target = rng.choice([None, *(host.node_id for host in self._cluster.hosts)])
+        self._request(self._server(rng), partial(ev.TransferRequested, to=target))
+
+    @action(share=0.5, weight=3)
+    def change_members(self, rng: Random) -> None:
+        """Request up to three changes at once, of which some may be invalid."""
+        process = self._server(rng)
+        if process is None or process.processor.is_deferring or self._run.operator.is_recovering:
+            return  # the request might be applied to another configuration than the one checked
+        configuration = result = process.status.configuration
+        drawn = [self._draw_change(rng, configuration) for _ in range(rng.choice((1, 1, 2, 3)))]
+        for change in drawn:
+            result = result.with_change(change)
+        alive = [host.node_id for host in self._nemesis.machines]
+        if can_lead(result, alive.__contains__) or not result.voters:
+            self._request(process, partial(ev.ChangeRequested, changes=tuple(drawn)))
+
+    def _draw_change(self, rng: Random, configuration: Configuration) -> ConfigurationChange:
+        role = rng.choice((MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING))
+        is_new = len(self._cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
+        host = self._cluster.add_blank_host() if is_new else self._host(rng)
+        node_id, addition = host.node_id, make_member(host.node_id, host.name, role)
+        if configuration.member(node_id) is None and rng.randrange(8):
+            return changes.AddMember(addition)
+        candidates: Sequence[ConfigurationChange] = (
+            changes.RemoveMember(node_id),
+            changes.ChangeRole(node_id, role),
+            changes.AddMember(addition),
+            changes.ChangePriority(node_id, rng.randrange(3)),
+            changes.ChangeAddress(node_id, f"address {rng.randrange(3)}"),
+            changes.ChangeLease(rng.choice((0, 2, 8, 10_000)) * HEARTBEAT_US),
+        )
+        return rng.choices(candidates, (3, 3, 1, 1, 1, 1))[0]
+
+    @action(share=0.1, weight=0.5)
+    def lose_quorum(self, rng: Random) -> None:
+        """Destroy a quorum for good. The node level's operator then forces a recovery."""
+        hosts = self._nemesis.machines
+        self._run.operator.lose_quorum(rng.sample(hosts, len(hosts)))
+
+    @action(share=0.1)
+    def force_needlessly(self, rng: Random) -> None:
+        self._inject(self._host(rng), faults.ForceInVain)
+
+    # --- Faults ---
+
+    @action(share=0.6, weight=1.5)
+    def crash(self, rng: Random) -> None:
+        self._inject(self._host(rng), faults.Crash, rng.choice((1, _duration_us(rng))))
+
+    @action(share=0.25)
+    def pause(self, rng: Random) -> None:
+        self._inject(self._host(rng), faults.Pause, _duration_us(rng))
+
+    @action(share=0.6, weight=1.5)
+    def cut_links(self, rng: Random) -> None:
+        links, for_us = self._draw_links(rng), _duration_us(rng)
+        self._log_links("cut", links, for_us)
+        self._nemesis.after(for_us, self._nemesis.sever(links))
+
+    @action(share=0.5, weight=1.5)
+    def delay_links(self, rng: Random) -> None:
+        """Hold back messages. Half of the time, later messages overtake them."""
+        links, for_us = self._draw_links(rng), _duration_us(rng)
+        self._log_links("delayed", links, for_us)
+        if rng.randrange(2):
+            for link in links:
+                self._nemesis.clog(*link, for_us)
+        else:
+            restore = self._nemesis.slow_links(links, 1 + for_us // MS)
+            self._nemesis.after(rng.randrange(HEARTBEAT_US), restore)
+
+    def _draw_links(self, rng: Random) -> Sequence[tuple[str, str]]:
+        """Choose all links of a node, or some of them."""
+        name, share = self._host(rng).name, rng.choice((0.5, 1))
+        others = [host.name for host in self._nemesis.machines if host.name != name]
+        links = [link for other in others for link in ((name, other), (other, name))]
+        return [link for link in links if rng.random() < share]
+
+    def _log_links(self, fault: str, links: Sequence[tuple[str, str]], for_us: Micros) -> None:
+        names = " ".join(f"{source}>{target}" for source, target in links)
+        self.journal.log_event(f"links {fault} for {for_us // MS} ms: {names}")
+
+    @action(share=0.25, weight=0.5)
+    def disturb_network(self, rng: Random) -> None:
+        """Lose, duplicate and reorder messages on all links."""
+        loss, duplication = rng.choice((0, 0.2)), rng.choice((0, 0.5))
+        storm = faults.Storm(loss, duplication, rng.choice((MS, HEARTBEAT_US)), _duration_us(rng))
+        self._nemesis.log_and_inject(storm)
+
+    @action(share=0.4)
+    def stall_disk(self, rng: Random) -> None:
+        self._inject(self._host(rng), faults.StallDisk, _duration_us(rng))
+
+    @action(share=0.3)
+    def stall_machine(self, rng: Random) -> None:
+        self._inject(self._host(rng), faults.StallMachine, _duration_us(rng))
+
+    @action(share=0.15)
+    def fill_disk(self, rng: Random) -> None:
+        if process := self._host(rng).live_process:
+            process.deliver(ev.DiskSpaceChanged(has_room=False, has_reserve=bool(rng.randrange(2))))
+            has_room = ev.DiskSpaceChanged(has_room=True)
+            self._nemesis.after(2 * _duration_us(rng), process.deliver, has_room)
+
+    @action(share=0.1, weight=0.5)
+    def fail_disk(self, rng: Random) -> None:
+        self._inject(self._host(rng), faults.FailDisk, _duration_us(rng))
+
+    @action(share=0.1)
+    def corrupt_chunk(self, rng: Random) -> None:
+        self._inject(self._host(rng), faults.SpoilChunks, 1)
+
+    @action(share=0.5, weight=0.5)
+    def disturb_clock(self, rng: Random) -> None:
+        """Advance, stop or speed up a clock, unless the walk relies on clocks for leases."""
+        if not self.scenario.option("has_bad_clocks"):
+            return
+        if rng.randrange(2):
+            self._inject(self._host(rng), faults.AdvanceClock, _duration_us(rng))
+        else:
+            rate = rng.choice((0, TRUE_RATE // 3, 3 * TRUE_RATE))
+            self._inject(self._host(rng), faults.DriftClock, rate, _duration_us(rng))
+
+    @action(share=0.6)
+    def wait(self, rng: Random) -> None:
+        """Let up to two election timeouts pass."""
+        until = self.scheduler.now + rng.randrange(2 * _CONFIG.election_timeout_max_us)
+        for _ in range(_EVENTS_PER_STEP_MAX):
+            if self.scheduler.now < until:
+                self._next_event()
+
+    # --- Inspection ---
+
+    def result(self, error: PropertyViolated | None = None) -> RunResult:
+        return attrs.evolve(self._run.result(error), level=self.level)
+
+    def describe_nodes(self) -> Mapping[str, Sequence[str]]:
+        return self._run.describe_nodes()
+
+    def describe_machines(self) -> Iterator[str]:
+        return self._run.describe_machines()
+
+    def record(self) -> Recording:
+        return self._run.record()
+
+
+def _duration_us(rng: Random) -> Micros:
+    """Draw the duration of a fault: from a few messages to a few elections."""
+    return 1 + rng.randrange(rng.choice((1, 5, 15)) * HEARTBEAT_US)
+
+
+def _node_scenario(walk: WalkScenario) -> Scenario:
+    """Return the node-level scenario, without clients and faults, that has the walk's limits."""
+    return Scenario(
+        seed=walk.seed,
+        nodes=walk.nodes,
+        learners=min(walk.option("learners"), walk.nodes - 1),
+        config=walk.settings("raft", _CONFIG),
+        weather=walk.settings("network", NetworkConditions()),
+        disk=walk.settings("disk", DiskSpeed()),
+        machine_us=walk.option("machine_us", 100),
+        snapshot_us=walk.option("snapshot_us"),
+        lease_us=walk.option("lease_us"),
+        clock_drift=LEASE_DRIFT_MAX,
+        breaks_clock_bound=bool(walk.option("has_bad_clocks")),
+        tells_deaths=bool(walk.option("reports_crashes")),
+        heals_core_only=bool(walk.option("heals_quorum_first")),
+        habits=ClientProfile(clients=0, keys=3, reads=0, burst_max=3),
+    )

@@ -1,0 +1,65 @@
+"""The input of a walk. The same scenario always gives the same walk."""
+
+from typing import TypeVar
+
+import attrs
+
+from leto.raft import Config
+from leto.raft.types import Micros
+from leto_sim.world.scenario import AnyScenario
+
+SettingsT = TypeVar("SettingsT", bound=attrs.AttrsInstance)
+
+
+@attrs.frozen
+class Step:
+    """One step of a walk.
+
+    Each step has its own random numbers, so removing a step changes the others as little as
+    possible. Shrinking relies on this.
+    """
+
+    action: str  # the name of a method of the walk
+    seed: int  # decides everything that the action chooses
+
+
+@attrs.frozen
+class Limit:
+    """A threshold, delay or option that differs from its default in one walk.
+
+    A name in capitals, such as `SESSIONS_MAX`, is a constant of Leto's modules. A name with a dot,
+    such as `raft.append_bytes_max`, is a field of a settings class. Any other name is an option of
+    the walk itself.
+    """
+
+    name: str
+    value: int
+
+
+@attrs.frozen(kw_only=True)
+class WalkScenario(AnyScenario):
+    """A walk's limits and steps. Steps are skipped once `events_max` events have happened."""
+
+    limits: tuple[Limit, ...] = ()
+    plan: tuple[Step, ...] = ()
+    # Walks do not use these fields, so they cannot be set.
+    duration_us: Micros = attrs.field(default=0, init=False)
+    config: Config = attrs.field(default=Config(), init=False, repr=False)
+
+    @property
+    def constants(self) -> dict[str, int]:
+        """The limits that replace constants of Leto's modules, by name."""
+        return {limit.name: limit.value for limit in self.limits if limit.name.isupper()}
+
+    def option(self, name: str, default: int = 0) -> int:
+        """Return the value of the limit called `name`, or `default` if there is none."""
+        return next((limit.value for limit in self.limits if limit.name == name), default)
+
+    def settings(self, prefix: str, defaults: SettingsT) -> SettingsT:
+        """Return a copy of the attrs object `defaults` with the limits named `prefix.field`."""
+        changes = {
+            limit.name.removeprefix(f"{prefix}."): limit.value
+            for limit in self.limits
+            if limit.name.startswith(f"{prefix}.")
+        }
+        return attrs.evolve(defaults, **changes)  # type: ignore[misc]  # always an attrs object

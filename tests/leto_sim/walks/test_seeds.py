@@ -1,0 +1,48 @@
+"""Every walk passes on a fixed set of seeds. `make thorough` runs many more."""
+
+import pytest
+
+from leto_sim.levels import WALKS, any_level_named, run_seed
+from leto_sim.reports.text import render
+from leto_sim.walks.limits import modules_by_constant
+
+pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
+
+SEEDS_IN_CI = {"raft-walk": 200}
+"""How many seeds each walk runs: about four seconds' worth."""
+
+
+def check_seeds(name, seeds):
+    for seed in seeds:
+        result = run_seed(any_level_named(name), seed, nodes=None, events_max=10_000)
+        assert result.violation is None, render(result, f"leto-sim replay {seed} --level {name}")
+
+
+@pytest.mark.parametrize("name", WALKS)
+def test_the_first_seeds_pass(name):
+    check_seeds(name, range(SEEDS_IN_CI[name]))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("part", range(1, 31))
+@pytest.mark.parametrize("name", WALKS)
+def test_many_seeds_pass(name, part):
+    check_seeds(name, range(part * SEEDS_IN_CI[name], (part + 1) * SEEDS_IN_CI[name]))
+
+
+@pytest.mark.parametrize("name", WALKS)
+def test_tracing_does_not_change_a_walk(name):
+    level = any_level_named(name)
+    scenario = level.scenario_for_seed(1, nodes=None, events_max=10_000)
+
+    plain, traced = (level.create_run(scenario, traced=flag).run() for flag in (False, True))
+
+    assert plain.digest == traced.digest
+    assert traced.last_events
+
+
+@pytest.mark.parametrize("name", WALKS)
+def test_every_constant_that_a_walk_shrinks_exists(name):
+    constants = [limit for limit in any_level_named(name).walk.limit_choices if limit.isupper()]
+
+    assert set(constants) <= set(modules_by_constant())
