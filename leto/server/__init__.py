@@ -10,7 +10,8 @@ A node has three layers. Each layer depends only on the layers below it:
 
 `server` selects the frontends, `server_loop` connects the three layers, and `world` defines the
 interface to the I/O layer. `settings` holds the startup configuration, `runtime_config` holds the
-part that CONFIG SET can change, and `addresses` parses hosts and ports.
+part that CONFIG SET can change, and `addresses` parses hosts and ports. `compat` holds what the
+layers need only while some peer runs an old release.
 """
 
 from leto.server.server import Server

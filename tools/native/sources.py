@@ -32,6 +32,7 @@ _COMPILED: Final = (
     "server/*.py",
     "server/admin/frontend.py",
     "server/clients/*.py",
+    "server/compat/*.py",
     "server/sharding/*.py",
     "server/host/*.py",
     "server/keys/*.py",

@@ -30,6 +30,7 @@ from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.timers import Timers
 from leto.server.keys.routing import Router
+from leto.server.log.upgrade import Upgrade
 
 _PASSWORD_BITS: Final = 256
 _PASSWORD_BITS_MAX: Final = 4096
@@ -58,11 +59,13 @@ class AclCommands:
         status: ServerStatus,
         timers: Timers,
         router: Router,
+        upgrade: Upgrade,
         secure_random: SecureRandom,
     ) -> None:
         self._status = status
         self._timers = timers
         self._router = router
+        self._upgrade = upgrade
         self._access_control = status.access_control
         self._secure_random = secure_random
         self.handlers: Final[dict[str, CommandHandler]] = {"acl": self._serve_acl}
@@ -92,7 +95,7 @@ class AclCommands:
             case b"SETUSER", (_, *rules) if _count_rules(rules) > RULES_MAX:
                 connection.reply(_TOO_MANY_RULES)
             case b"SETUSER", (name, *rules):
-                supported_rules = drop_unsupported_rules(rules, self._effective_level)
+                supported_rules = drop_unsupported_rules(rules, self._upgrade.effective_level)
                 self._set_user(connection, name, hash_passwords_in_rules(supported_rules))
             case b"DELUSER", (_, *_) as names if DEFAULT_USER in names:
                 connection.reply(ErrorReply("ERR The 'default' user cannot be removed"))
@@ -100,13 +103,6 @@ class AclCommands:
                 self._submit_change(connection, (b"DELUSER", *names))
             case _:
                 connection.reply(self._read_only_reply(connection, request))
-
-    @property
-    def _effective_level(self) -> int:
-        """The log's command level, including an upgrade that the next write would trigger."""
-        machine, cluster_view = self._status.machine, self._status.cluster_view
-        level = machine.command_level
-        return level if cluster_view is None else cluster_view.target_level(machine, level)
 
     def set_password(self, connection: ClientConnection, password: bytes) -> None:
         """Serve CONFIG SET requirepass: set the default user's password, or remove it if empty."""

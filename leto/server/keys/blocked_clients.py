@@ -404,17 +404,7 @@ class BlockedClients:
         if blocked.encoded_reply is not None:  # the client has disconnected
             self._undo_pop(blocked, reply)
         elif reply is not None and reply != NULL_ARRAY:
-            if not blocked.command.is_stream_read:
-                self._record_pop(blocked.db_index, blocked.attempted_keys[0])
-            self.reply_and_unblock(blocked, blocked.command.to_client_reply(reply))
-            # The attempt popped from at most one key, so the others may still have elements.
-            remaining_keys = (
-                blocked.command.keys if isinstance(reply, ErrorReply) else blocked.attempted_keys
-            )
-            for key in (
-                remaining_keys if len(remaining_keys) > 1 or isinstance(reply, ErrorReply) else ()
-            ):
-                self._offer_key(blocked.db_index, key)
+            self._deliver_result(blocked, reply)
         elif blocked.fallback_reply is not None:
             self.reply_and_unblock(blocked, blocked.fallback_reply)
         elif ready_keys:
@@ -422,6 +412,17 @@ class BlockedClients:
         else:
             blocked.client.schedule_flush()  # the client may have half-closed meanwhile
         return reply
+
+    def _deliver_result(self, blocked: BlockedClient, reply: Reply) -> None:
+        """Unblock a client with an element or an error, and offer what is left to the next ones."""
+        if not blocked.command.is_stream_read:
+            self._record_pop(blocked.db_index, blocked.attempted_keys[0])
+        self.reply_and_unblock(blocked, blocked.command.to_client_reply(reply))
+        # The attempt popped from at most one key, so the others may still have elements.
+        is_error = isinstance(reply, ErrorReply)
+        if is_error or len(blocked.attempted_keys) > 1:
+            for key in blocked.command.keys if is_error else blocked.attempted_keys:
+                self._offer_key(blocked.db_index, key)
 
     def retry_attempt(self, blocked: BlockedClient) -> None:
         """Retry after a rejected attempt: offer its keys again, to this client or the next one."""
@@ -455,22 +456,20 @@ class BlockedClients:
         `request` may also recreate the key with its expiry. If the key exists by then, `plain_push`
         is proposed instead.
         """
+        log_request = in_database(db_index, request)
 
-        def on_reply(reply: Reply, *, was_proxied: bool = False) -> Reply:
+        def on_reply(reply: Reply, *, was_proxied: bool = False) -> None:
             if reply == BUSY_KEY:  # the key exists again, with its own expiry
                 self._propose_undo(db_index, plain_push, plain_push)
             elif is_moved(reply) and not was_proxied:  # the shard has split since the attempt
                 self._shard_manager.proxy.submit_internal_write(
-                    write.requests[0], partial(on_reply, was_proxied=True)
+                    log_request, partial(on_reply, was_proxied=True)
                 )
             elif isinstance(reply, ErrorReply) and (is_retriable(reply) or is_moved(reply)):
                 retry = partial(self._propose_undo, db_index, request, plain_push)
                 self.timers.call_in(_FAIRNESS_DELAY_US, retry)
-            return reply
 
-        write = PendingWrite(InternalRequester(), [in_database(db_index, request)], FAR_FUTURE_US)
-        write.transform = on_reply
-        self._propose(write)
+        self._batches.submit([log_request], on_reply, can_time_out=False)
 
     def _record_pop(self, db_index: int, key: bytes) -> None:
         """Record a local pop, and start counting other nodes' empty attempts on the key."""
@@ -478,6 +477,6 @@ class BlockedClients:
             self._fairness_debts.clear()
         self._fairness_debts[db_index, key] = 0
 
-    def _propose(self, write: PendingWrite) -> None:
-        """Add an internal write to the next batch for the log."""
-        self._batches.add(write, encode_requests(write.requests), may_grow=False)
+    def _propose(self, attempt: PopAttempt) -> None:
+        """Add an attempt to the next batch for the log."""
+        self._batches.add(attempt, encode_requests(attempt.requests), may_grow=False)

@@ -130,7 +130,11 @@ def _check_tracking_options(current: TrackingState | None, requested: TrackingSt
         (requested.is_opt_in and current.is_opt_out) or (requested.is_opt_out and current.is_opt_in)
     ):
         return _MODE_SWITCH_ERROR.format("OPTIN/OPTOUT mode")
-    new_prefixes = list(requested.prefixes)
+    return _check_prefixes(current, list(requested.prefixes))
+
+
+def _check_prefixes(current: TrackingState | None, new_prefixes: list[bytes]) -> str | None:
+    """Return the error text if a new prefix overlaps with another one of the client, else None."""
     for position, prefix in enumerate(new_prefixes):
         prefixes_by_origin = {
             "an existing": current.prefixes if current else (),

@@ -24,8 +24,8 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timers
 from leto.server.keys.acl_command import AclCommands
 from leto.server.keys.routing import Router, is_config_set
-from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
+from leto.server.log.upgrade import Upgrade
 
 _REQUIREPASS: Final = b"requirepass"
 
@@ -38,6 +38,7 @@ class ClusterConfig:
     _machine: KeyValueMachine
     _timers: Timers
     _admission: AdmissionControl
+    _upgrade: Upgrade
     _router: Router
     _acl: AclCommands
 
@@ -122,17 +123,10 @@ class ClusterConfig:
 
     def _check_can_replicate(self) -> ErrorReply | None:
         """Return the error if a settings change cannot be written to the log now, or else None."""
-        cluster_view, machine = self._status.cluster_view, self._machine
         rejection = self._admission.check_write(force_forward=True)
-        if rejection is not None or cluster_view is None:
-            return rejection or errors.LOADING
-        if cluster_view.target_level(machine, machine.command_level) < SETTINGS_LEVEL:
-            return (
-                errors.needs_raft_upgrade("config set")
-                if self._admission.is_level_known
-                else errors.LOADING
-            )
-        return None
+        if rejection is None and self._upgrade.effective_level < SETTINGS_LEVEL:
+            return self._upgrade.upgrade_needed_error("config set")
+        return rejection
 
 
 def _to_control_command(changes: ConfigChanges) -> Request:

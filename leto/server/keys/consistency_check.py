@@ -22,12 +22,11 @@ from leto.control_commands import control_command
 from leto.kv.requests.envelope import COMPARE
 from leto.kv.storage.frozen_state import DIGEST_BYTES, PART_COUNT, FrozenState, KeyDigest
 from leto.levels import SCRIPT_EFFECTS_LEVEL
-from leto.resp import RESP3, ErrorReply, Reply, Simple, encode_reply, encode_requests
+from leto.resp import RESP3, ErrorReply, Reply, Simple, encode_reply
 from leto.server.admin.check_result import CheckResult, DivergedNode, decode_payload
 from leto.server.host.host import EXIT_FAILED
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.wire import CheckMessage, Subject
 
 if TYPE_CHECKING:
@@ -177,8 +176,7 @@ class ConsistencyCheck:
             if node.consecutive_count >= _DIVERGENCE_THRESHOLD and node.node_id != own_id
         ]
         request = control_command(COMPARE, b"%d" % self._round.check_id, *repair_ids)
-        write = PendingWrite(InternalRequester(), [request], self._host.turn.now)
-        self._log.batches.add(write, encode_requests([request]), may_grow=False)
+        self._log.batches.submit([request])
         self._evaluation_timer.set_in(_CHECK_TIMEOUT_US)
         self._start_timer.set_in(_CHECK_INTERVAL_US)
 

@@ -106,9 +106,9 @@ class KeyValueFrontend(AdminFrontend):
         super().__init__(host, log, runtime_config, clients, access_control, process_usage)
         self._register_status_hooks(machine)
         self._memory_limit = MemoryLimit(turn, self.status)
-        self._acl = AclCommands(self.status, timers, router, host.secure_random)
+        self._acl = AclCommands(self.status, timers, router, log.upgrade, host.secure_random)
         cluster_config = ClusterConfig(
-            self.status, machine, timers, log.admission, router, self._acl
+            self.status, machine, timers, log.admission, log.upgrade, router, self._acl
         )
         router.handlers.update(
             Transactions(

@@ -16,12 +16,18 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from leto.kv.script_effects import has_script
-from leto.resp import ErrorReply, Reply, Request, encode_requests
+from leto.resp import ErrorReply, Reply, Request
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.pending import DeferredReply, InternalRequester, PendingRead, PendingWrite
+from leto.server.log.pending import (
+    DeferredReply,
+    InternalRequester,
+    PendingRead,
+    PendingWrite,
+    report_reply,
+)
 from leto.server.log.reads import ReadBatcher
 from leto.server.sharding.proxy import ShardProxy
 
@@ -110,11 +116,6 @@ class LeaderProxy:
         """Execute a read or write that a follower has proxied, and pass the reply to `on_reply`."""
         kind, users_fingerprint, *args = request[1:]
         admission, client_request = self._admission, tuple(args)
-
-        def forward_reply(reply: Reply) -> Reply:
-            on_reply(reply)
-            return reply
-
         is_write = kind == _WRITE
         rejection = admission.check_write() if is_write else admission.check_read()
         if rejection is None and int(users_fingerprint) != admission.users_fingerprint():
@@ -124,16 +125,14 @@ class LeaderProxy:
             return
         pending: PendingWrite | PendingRead
         if is_write:
-            pending = PendingWrite(InternalRequester(), [client_request], self._turn.now)
-            pending.has_scripts = has_script(client_request)
-            pending.transform = forward_reply
-            self._batches.add(pending, encode_requests([client_request]), may_grow=False)
+            has_scripts = has_script(client_request)
+            pending = self._batches.submit([client_request], on_reply, has_scripts=has_scripts)
         else:
             reader = _ProxiedReader(self._reads)
             pending = reader.pending = PendingRead(
                 reader, [client_request], self._turn.now, is_local=False
             )
-            pending.transform = forward_reply
+            pending.transform = partial(report_reply, on_reply)
             self._reads.add(pending)
         self._deadlines.add_pending(pending)
 

@@ -22,7 +22,6 @@ from functools import partial
 from operator import itemgetter
 from typing import Final
 
-from leto.control_commands import LEVEL, control_command
 from leto.kv import (
     AS_USER,
     FORWARDED,
@@ -51,7 +50,6 @@ from leto.resp import (
     Request,
     Simple,
     encode_long_requests,
-    encode_requests,
 )
 from leto.ropes import Body
 from leto.server.clients.client_modes import READ_ONLY, ClientMode, error_for_client
@@ -69,7 +67,6 @@ from leto.server.log import errors
 from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import (
-    InternalRequester,
     PendingRead,
     PendingReply,
     PendingWrite,
@@ -156,6 +153,7 @@ class Router(CommandDispatcher):
         self._reads_locally = host.settings.reads is ReadMode.LOCAL
         self._machine = machine
         self._batches = log.batches
+        self._upgrade = log.upgrade
         self._deadlines = log.deadlines
         self._blocked_clients = blocked_clients
         self._pubsub = pubsub
@@ -389,7 +387,7 @@ class Router(CommandDispatcher):
         else:
             rejection = self._check_write(connection) if is_write else admission.check_read()
         if rejection is None and is_write:
-            rejection = self._ensure_level("exec" if request[2] == TRANSACTION else "acl", level)
+            rejection = self._upgrade.require(level, "exec" if request[2] == TRANSACTION else "acl")
         body: Body = encode_long_requests([request]) if is_write else b""
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
@@ -431,9 +429,11 @@ class Router(CommandDispatcher):
 
     def submit_internal_write(self, request: Request) -> None:
         """Propose a write on the node's own behalf, or drop it if writes are not accepted now."""
-        if self._admission.check_write() is None and self._ensure_level("acl") is None:
-            write = PendingWrite(InternalRequester(), [request], self._turn.now)
-            self._batches.add(write, encode_requests([request]))
+        if (
+            self._admission.check_write() is None
+            and self._upgrade.require(CONTROL_COMMANDS_LEVEL, "acl") is None
+        ):
+            self._batches.submit([request], may_grow=True)
 
     def _admit(
         self, connection: ClientConnection, request: Request, *, is_level_outdated: bool
@@ -480,7 +480,7 @@ class Router(CommandDispatcher):
         if is_level_outdated and isinstance(command, Command):
             may_need_level = _may_need_higher_level(command, request)
             rejection = (
-                self._ensure_level(command.name, required_command_level(request))
+                self._upgrade.require(required_command_level(request), command.name)
                 if may_need_level
                 else None
             )
@@ -488,7 +488,7 @@ class Router(CommandDispatcher):
             level_may_be_stale = rejection is not None or is_config_set(command, request)
             if (
                 level_may_be_stale
-                and self._admission.is_level_known
+                and self._upgrade.is_level_known
                 and self._needs_barrier(connection)
             ):
                 return _NEEDS_BARRIER, request
@@ -511,7 +511,9 @@ class Router(CommandDispatcher):
             and connection.transaction is None  # in a transaction, only EXEC carries the ticket
             and not (command.is_blocking and may_block(request))
         ):
-            rejection = self.check_ticket(ticket) or self._ensure_level("forwarded")
+            rejection = self.check_ticket(ticket) or self._upgrade.require(
+                CONTROL_COMMANDS_LEVEL, "forwarded"
+            )
             return rejection or command, (FORWARDED, ticket, *request)
         return command, request
 
@@ -598,7 +600,11 @@ class Router(CommandDispatcher):
                 self._submit_run(connection, kind, [request])
             return
         if connection.db_index:
-            rejection = self._ensure_level("select") if kind is Kind.WRITE else None
+            rejection = (
+                self._upgrade.require(CONTROL_COMMANDS_LEVEL, "select")
+                if kind is Kind.WRITE
+                else None
+            )
             if rejection is not None:
                 _reject_all(connection, run, rejection)
                 return
@@ -607,53 +613,6 @@ class Router(CommandDispatcher):
             self._route_writes(connection, run)
         elif kind is Kind.READ:
             self._route_reads(connection, run)
-
-    def _ensure_level(
-        self,
-        command_name: str,
-        required_level: int = CONTROL_COMMANDS_LEVEL,
-        *,
-        force_forward: bool = False,
-    ) -> ErrorReply | None:
-        """Ensure that the log has the required command level, proposing it if necessary.
-
-        Return None if the write can go ahead. Return an error that names `command_name` if a member
-        does not support the level, or if the operator must run RAFT UPGRADE first.
-        """
-        cluster_view, machine = self._admission.cluster_view, self._machine
-        if cluster_view is None or machine.command_level >= required_level:
-            return None
-        if self._admission.check_write(force_forward=force_forward) is not None:
-            return None  # the caller will reject the write for that other reason
-        target_level = cluster_view.target_level(machine, required_level)
-        lagging = (
-            cluster_view.members_below(required_level) if target_level == required_level else []
-        )
-        if lagging and not cluster_view.has_replayed_log:
-            return errors.LOADING  # the unreplayed part of the log may raise the level
-        if lagging:
-            outdated = cluster_view.members_below(required_level, unknown_level=required_level)
-            return (
-                errors.needs_upgrade(command_name, required_level, outdated)
-                if outdated
-                else errors.peer_versions_unknown(lagging)
-            )
-        if required_level > CONTROL_COMMANDS_LEVEL and not cluster_view.can_start_at_newest_level(
-            machine
-        ):
-            is_known = self._admission.is_level_known
-            return errors.needs_raft_upgrade(command_name) if is_known else errors.LOADING
-        self._propose_level(target_level)
-        return None
-
-    def _propose_level(self, level: int) -> None:
-        """Propose a control command that raises the log's command level."""
-        request = control_command(LEVEL, b"%d" % level)
-        self._batches.add(
-            PendingWrite(InternalRequester(), [request], self._turn.now),
-            encode_requests([request]),
-            may_grow=False,
-        )
 
     def _check_write(self, connection: ClientConnection) -> ErrorReply | None:
         """Return the error or redirect if this client cannot write here now, or else None."""
@@ -702,7 +661,7 @@ class Router(CommandDispatcher):
         """Submit a RESTORE whose dump may be too large; its unpacked size is checked first."""
         rejection = self._check_write(connection) or self._admission.check_space()
         if rejection is None and connection.db_index:
-            rejection = self._ensure_level("select")
+            rejection = self._upgrade.require(CONTROL_COMMANDS_LEVEL, "select")
             request = in_database(connection.db_index, request)
         if rejection is None:
             write = self._new_pending_write(connection, [request])
@@ -723,8 +682,8 @@ class Router(CommandDispatcher):
             command.name in _PUBLISH_COMMANDS
             and self._admission.check_write(force_forward=True) is None
         ):
-            rejection = self._ensure_level(
-                command.name, required_command_level(inner_request), force_forward=True
+            rejection = self._upgrade.require(
+                required_command_level(inner_request), command.name, force_forward=True
             )
             if rejection is None:
                 self._encode_and_submit_writes(connection, [request], may_grow=False)

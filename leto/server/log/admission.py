@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from leto.raft.actions import RoleName
+from leto.server.compat.unticketed_batches import all_support_tickets
 from leto.server.log import errors
 from leto.wire import NO_CLUSTER, BatchRejected, ForwardedBatch, RejectionCode
 
@@ -78,12 +79,6 @@ class AdmissionControl:
         is_loaded = view is not None and not view.storage.is_restoring
         return is_loaded and not self._has_diverged
 
-    @property
-    def is_level_known(self) -> bool:
-        """True if the command level is reliable: the log is replayed and the state is usable."""
-        view = self.cluster_view
-        return view is not None and view.has_replayed_log and self.is_state_usable
-
     def check_read(self) -> ErrorReply | None:
         """Return the error for reads if this node cannot serve them now, otherwise None."""
         if self.is_stopping:
@@ -146,20 +141,13 @@ class AdmissionControl:
 
     # --- forwarded writes ---------------------------------------------------------------
 
-    @property
-    def all_support_tickets(self) -> bool:
-        """True if every member supports tickets, the markers that identify batches in an entry."""
-        if self._machine.command_level >= self._machine.tickets_level:
-            return True
-        return self.cluster_view is not None and self.cluster_view.all_support_forwarding
-
     def check_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> BatchRejected | None:
         """Return this leader's rejection of a follower's batch, or None to accept the batch."""
         view, batch_id = self.cluster_view, batch.batch_id
         assert view is not None, "it has links"
         if view.raft.configuration.member(sender) is None:
             return BatchRejected(batch_id, RejectionCode.FINAL, errors.NOT_A_MEMBER.message)
-        if not self.all_support_tickets:
+        if not all_support_tickets(self._machine, view):
             return BatchRejected(batch_id, RejectionCode.FINAL, self.redirect_to_leader().message)
         rejection = self.check_write()
         if rejection is not None:

@@ -17,6 +17,7 @@ from leto.raft.entries import Command, Entry
 from leto.raft.errors import LetoError
 from leto.raft.types import Index, Term
 from leto.resp import NULL_ARRAY, Reply, Request, RequestParser, is_large_reply
+from leto.server.compat.unticketed_batches import UnticketedBatches
 from leto.server.log.batches import Batch, WriteBatcher
 from leto.server.log.entries import PARSE_CHUNK_BYTES, batch_spans, decode_requests, decode_stamp
 from leto.server.log.machine import CannotApply, Execute, LoggedMachine
@@ -58,6 +59,7 @@ class Applier:
         self._execute_read = machine.begin_read
         self.set_target(machine)
         self._batches = batches
+        self.unticketed_batches = UnticketedBatches(batches)
         # Entries that the operator has configured all nodes to skip.
         self._skipped_indexes = skipped_indexes
         self.commands_applied = 0  # since startup; reported by INFO
@@ -136,7 +138,7 @@ class Applier:
             if incarnation == self._batches.incarnation:
                 batch = self._batches.take_committed(batch_id)
             else:
-                batch = None if incarnation else self._batches.take_unticketed(term)
+                batch = None if incarnation else self.unticketed_batches.take_committed(term)
             if batch is None:
                 yield from self._apply_encoded_batch(data, start, end, stamp_ms)
                 continue

@@ -25,18 +25,25 @@ Invariants:
        the in-flight batches unknown.
 """
 
-from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeAlias
 
 from leto.raft.types import Micros, Term
-from leto.resp import ErrorReply, encode_requests
+from leto.resp import ErrorReply, Reply, Request, encode_requests
 from leto.ropes import Body, Rope
 from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.batch_linger import WRITES, BatchLinger
 from leto.server.log.entries import encode_ticket
-from leto.server.log.pending import PendingRead, PendingReply, PendingWrite, Requester
+from leto.server.log.pending import (
+    InternalRequester,
+    PendingRead,
+    PendingReply,
+    PendingWrite,
+    Requester,
+    report_reply,
+)
 from leto.server.settings import Limits
 
 FAR_FUTURE_US: Final = 1 << 62
@@ -147,7 +154,6 @@ class WriteBatcher:
         self._limits = limits
         self.open_batch = Batch()
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
-        self._unticketed_ids: deque[int] = deque()  # in-flight batches that have no ticket
         self._last_batch_id = 0  # the id of the last sealed batch
         self.applied_term: Term = 0  # the term of the last applied entry
         self._linger = BatchLinger(WRITES)
@@ -185,11 +191,39 @@ class WriteBatcher:
         self._linger.on_request(pending.connection, self._turn.now)
         batch.append(pending, body)
 
-    def add_first(self, pending: PendingWrite) -> None:
-        """Insert the node's own control commands at the front of the open batch."""
-        first, pending.may_grow = Batch(), False
-        first.append(pending, encode_requests(pending.requests))
-        self._rebuild_open_batch(_accept_all, first, self.open_batch)
+    def submit(
+        self,
+        requests: list[Request],
+        on_reply: Callable[[Reply], None] | None = None,
+        *,
+        first: bool = False,
+        may_grow: bool = False,
+        has_scripts: bool = False,
+        can_time_out: bool = True,
+    ) -> PendingWrite:
+        """Add writes on the node's own behalf to the open batch, and return their pending reply.
+
+        Args:
+            requests: The writes, which go into one entry. The caller has checked admission.
+            on_reply: Receives the reply or the error for each request.
+            first: Put the writes ahead of those that are already queued.
+            may_grow: Whether they may add data, so that a full disk rejects them.
+            has_scripts: Whether the leader must run scripts in them before it proposes them.
+            can_time_out: Whether they are rejected if they are not sent within the reply timeout.
+        """
+        received_at = self._turn.now if can_time_out else FAR_FUTURE_US
+        write = PendingWrite(InternalRequester(), requests, received_at)
+        write.may_grow, write.has_scripts = may_grow, has_scripts
+        if on_reply is not None:
+            write.transform = partial(report_reply, on_reply)
+        body = encode_requests(requests)
+        if first:
+            front = Batch()
+            front.append(write, body)
+            self._rebuild_open_batch(_accept_all, front, self.open_batch)
+        else:
+            self.add(write, body, may_grow=may_grow)
+        return write
 
     def stop_expecting(self, client: Requester) -> None:
         """Stop lingering for a client's next write, because it is blocked on something else."""
@@ -250,15 +284,6 @@ class WriteBatcher:
             (encode_ticket(self.incarnation, batch.batch_id, batch.size_bytes), *batch.bodies)
         )
 
-    def encode_without_ticket(self, batch: Batch) -> Rope:
-        """Encode a batch without a ticket, for a cluster in which some nodes lack ticket support.
-
-        Only this node, as the leader, logs such batches in this term, so their order identifies
-        them.
-        """
-        self._unticketed_ids.append(batch.batch_id)
-        return Rope(batch.bodies)
-
     def take_committed(self, batch_id: int) -> Batch | None:
         """Remove and return a batch that is being applied; None if it is no longer in flight."""
         batch = self._in_flight.pop(batch_id, None)
@@ -267,20 +292,6 @@ class WriteBatcher:
                 [pending.connection for pending in batch.pending_replies], self._turn.now
             )
         return batch
-
-    def take_unticketed(self, term: Term) -> Batch | None:
-        """Remove and return the oldest in-flight batch without a ticket, if it belongs to `term`.
-
-        Call this when such a batch is being applied. None means that this node did not send it.
-        """
-        while self._unticketed_ids:
-            batch = self._in_flight.get(self._unticketed_ids[0])
-            if batch is not None and batch.term != term:
-                return None
-            batch_id = self._unticketed_ids.popleft()
-            if batch is not None:
-                return self.take_committed(batch_id)
-        return None
 
     def on_term_applied(self, term: Term) -> None:
         """Requeue the in-flight batches of terms before `term`, which can no longer commit."""
@@ -380,7 +391,6 @@ class WriteBatcher:
         """Fail all in-flight batches with an unknown outcome: the snapshot may contain them."""
         self.applied_term = term
         in_flight, self._in_flight = self._in_flight, {}
-        self._unticketed_ids.clear()
         for batch in in_flight.values():
             for pending in batch.pending_replies:
                 pending.reject(pending.timeout_error)

@@ -7,7 +7,6 @@ from leto.raft.status import Status
 from leto.raft.types import Index
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
-from leto.server.log.machine import LoggedMachine
 from leto.server.log.members.cluster_mismatch import ClusterMismatch
 from leto.server.log.members.own_membership import OwnMembership
 from leto.server.log.storage import Storage
@@ -70,26 +69,6 @@ class ClusterView:
         return self.links.peer_versions.program_versions(
             self.raft.configuration, self.identity.node_id
         )
-
-    def can_start_at_newest_level(self, machine: LoggedMachine) -> bool:
-        """Return whether the log is still empty and no member is known to lack the newest level.
-
-        Such a cluster can use that command level at once, because it has no data to downgrade.
-        """
-        members_below = self.links.peer_versions.members_below
-        configuration, own_id = self.raft.configuration, self.identity.node_id
-        is_new = machine.stamp_ms == 0 and self.has_replayed_log
-        return (
-            is_new
-            and machine.supports_levels
-            and not members_below(
-                machine.newest_level, configuration, own_id, unknown_level=machine.newest_level
-            )
-        )
-
-    def target_level(self, machine: LoggedMachine, required_level: int) -> int:
-        """Return the command level to switch to when a command needs `required_level`."""
-        return machine.newest_level if self.can_start_at_newest_level(machine) else required_level
 
     @property
     def all_support_forwarding(self) -> bool:

@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING, Final
 
 from leto.checksums import Checksummed
 from leto.resp import ErrorReply
+from leto.server.compat.takeover import Takeover
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.batches import APPEND_TIMEOUT_MS, check_current_permissions
-from leto.server.log.members.takeover import Takeover
 from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:

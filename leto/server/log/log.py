@@ -14,6 +14,7 @@ from leto.server.log.commit_latency import CommitLatency
 from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.log_clock import LogClock
 from leto.server.log.reads import ReadBatcher
+from leto.server.log.upgrade import Upgrade
 from leto.server.settings import ReadMode
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ class ReplicatedLog:
     reads: ReadBatcher
     deadlines: ReplyDeadlines
     admission: AdmissionControl
+    upgrade: Upgrade
 
     @classmethod
     def create(
@@ -46,12 +48,13 @@ class ReplicatedLog:
         forwards_writes: bool,
         on_reply: ReplyObserver | None = None,
     ) -> ReplicatedLog:
-        """Create the components for `machine`. With `forwards`, a follower forwards writes."""
+        """Create the components for `machine`. With `forwards_writes`, a follower forwards."""
         settings, turn, timers = host.settings, host.turn, host.timers
         limits = settings.limits
         batches = WriteBatcher(turn, limits, host.rng.getrandbits(64))
         log_clock = LogClock(turn, timers, machine, limits)
         policy = ReadPolicy.LEASE if settings.reads is ReadMode.LEASE else ReadPolicy.INDEX
+        admission = AdmissionControl(turn, machine, batches, forwards_writes=forwards_writes)
         return cls(
             machine=machine,
             batches=batches,
@@ -60,5 +63,6 @@ class ReplicatedLog:
             log_clock=log_clock,
             reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy),
             deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches),
-            admission=AdmissionControl(turn, machine, batches, forwards_writes=forwards_writes),
+            admission=admission,
+            upgrade=Upgrade(machine, batches, admission),
         )

@@ -11,15 +11,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
-from leto.control_commands import clock_command, level_command
-from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.control_commands import clock_command
 from leto.raft.actions import AnnounceRole, Committed, Outcome, Refused, RoleName, Transferred
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry
 from leto.raft.events import DiskSpaceChanged, Event, WriteFailed
 from leto.raft.node import Node
 from leto.raft.types import EntryId, NodeId
-from leto.resp import OK, ErrorReply, Reply, Request, encode_request
+from leto.resp import ErrorReply, Reply, Request, encode_request
 from leto.server.host.host import EXIT_BAD_DATA, EXIT_FAILED, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import LinkListener, Links
@@ -35,7 +34,6 @@ from leto.server.log.members.discovery import PeerDiscovery
 from leto.server.log.members.joiner import Joiner
 from leto.server.log.members.membership import Membership
 from leto.server.log.members.own_membership import OwnMembership
-from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.server.log.proposer import Proposer
 from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
@@ -251,23 +249,7 @@ class LocalMember(LinkListener):
 
     def upgrade(self, on_reply: Callable[[Reply], None]) -> None:
         """Handle RAFT UPGRADE: raise the log to the newest command level if all members have it."""
-        if not self._log.machine.supports_levels:
-            on_reply(OK)  # this machine has no command levels
-            return
-        level = self._log.machine.newest_level
-        outdated = self.cluster_view.members_below(level)
-        if outdated:
-            names = ", ".join(outdated)
-            on_reply(ErrorReply(f"ERR upgrade or start {names} first; nothing was changed"))
-            return
-
-        def forward_reply(reply: Reply) -> Reply:
-            on_reply(reply)
-            return reply
-
-        pending = PendingWrite(InternalRequester(), [level_command(level)], self._turn.now)
-        pending.transform = forward_reply
-        self._log.batches.add_first(pending)
+        self._log.upgrade.raise_to_newest(on_reply)
 
     # --- shard splits ------------------------------------------------------------
 
@@ -318,17 +300,14 @@ class LocalMember(LinkListener):
 
     def _correct_time(self, correction_ms: int) -> None:
         """Propose a new offset between stamps and Unix time, if all members support that."""
-        machine = self._log.machine
-        level = CONTROL_COMMANDS_LEVEL
-        if machine.command_level < level and self.cluster_view.members_below(level):
-            return  # older nodes do not know this control command
-        level = self.cluster_view.target_level(machine, level)
+        machine, level_request = self._log.machine, self._log.upgrade.enable_control_commands()
+        if level_request is None:
+            return
         self._turn.warn(
             "Unix time by the log was not that of the members' clocks",
             corrected_by=f"{(correction_ms - machine.correction_ms) / 1000:+.1f} s",
         )
-        requests = [level_command(level), clock_command(correction_ms)]
-        self._log.batches.add_first(PendingWrite(InternalRequester(), requests, self._turn.now))
+        self._log.batches.submit([level_request, clock_command(correction_ms)], first=True)
 
     def _adopt_configuration(self) -> None:
         """Propagate the Raft core's new configuration to the links and the other components."""

@@ -48,6 +48,12 @@ def unchanged(reply: Reply) -> Reply:
     return reply
 
 
+def report_reply(on_reply: Callable[[Reply], None], reply: Reply) -> Reply:
+    """Pass the reply to `on_reply`, and return it. With `partial`, this is a `ReplyTransform`."""
+    on_reply(reply)
+    return reply
+
+
 class Requester(typing.Protocol):
     """The sender of requests: a client connection, the node itself, or an embedding program."""
 

@@ -24,11 +24,11 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from leto.checksums import Part
-from leto.control_commands import level_command
 from leto.raft.actions import Committed, Outcome, Refusal, Refused
 from leto.raft.types import Micros, NodeId, Term
 from leto.resp import ErrorReply
 from leto.ropes import Body, Rope
+from leto.server.compat.unticketed_batches import all_support_tickets
 from leto.server.host.host import Host
 from leto.server.host.links import Links
 from leto.server.host.timers import Timer
@@ -36,7 +36,6 @@ from leto.server.log import errors
 from leto.server.log.batches import APPEND_TIMEOUT_MS, Batch
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
 from leto.steps import Steps
@@ -88,12 +87,13 @@ class Proposer:
         self._storage = storage
         self._links = links
         self._admission = log.admission
+        self._upgrade = log.upgrade
+        self._unticketed_batches = log.applier.unticketed_batches
         self._forwarded: deque[tuple[NodeId, ForwardedBatch]] = deque()
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
         # For invariant 2: the incarnation, id and rejection of each node's last batch in this term.
         self._last_batch_by_node: dict[NodeId, tuple[int, int, BatchRejected | None]] = {}
         self._proposed_bytes = 0  # the total size of the uncommitted proposals
-        self._upgrades_itself = log.machine.upgrades_itself
         # The remaining work of an entry that takes several turns to build.
         self._build_steps: Steps[None] | None = None
         self._step_timer = Timer(host.timers, lambda: None)  # triggers the next turn immediately
@@ -155,8 +155,8 @@ class Proposer:
         if (has_batches and self._may_propose() and not self._linger_if_useful()) or (
             self._log_clock.needs_time_entry
         ):
-            if has_batches and (not self._machine.stamp_ms or self._upgrades_itself):
-                self._raise_to_newest_level()
+            if has_batches:
+                self._upgrade.raise_if_automatic()
             self._propose()
 
     def _reject_overdue(self) -> None:
@@ -170,24 +170,6 @@ class Proposer:
                     self._reject_forwarded(sender, batch, _too_late_rejection(batch))
                 else:
                     self._forwarded.append((sender, batch))
-
-    def _raise_to_newest_level(self) -> None:
-        """Queue a switch to the newest command level, if that is safe without RAFT UPGRADE.
-
-        It is safe in a new cluster, and for a program's machine once every member supports the
-        level. The check is needed here, because this node may not have known that the cluster was
-        new when the queued commands arrived.
-        """
-        machine, view = self._machine, self._admission.cluster_view
-        if view is None or machine.command_level >= machine.newest_level:
-            return
-        if view.can_start_at_newest_level(machine) or (
-            self._upgrades_itself and not view.members_below(machine.newest_level)
-        ):
-            pending = PendingWrite(
-                InternalRequester(), [level_command(machine.newest_level)], self._turn.now
-            )
-            self._batches.add_first(pending)
 
     @property
     def _has_scripts_to_prepare(self) -> bool:
@@ -223,9 +205,10 @@ class Proposer:
         draft = self._collect_batches()
         batches: list[Body] = [batch.data for _, batch in draft.forwarded_batches]
         if draft.own_batch is not None:
-            use_tickets = self._admission.all_support_tickets
-            encode = self._batches.encode if use_tickets else self._batches.encode_without_ticket
-            batches.append(encode(draft.own_batch))
+            if all_support_tickets(self._machine, self._admission.cluster_view):
+                batches.append(self._batches.encode(draft.own_batch))
+            else:
+                batches.append(self._unticketed_batches.encode(draft.own_batch))
         stamp_ms = self._log_clock.begin_entry()
         if draft.has_scripts and self._machine.needs_preparation:
             self._build_steps = self._run_scripts_and_propose(draft, batches, stamp_ms)

@@ -28,18 +28,19 @@ Invariants:
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 from zlib import crc32
 
 from leto.levels import COMPARE_LEVEL, VOTING_LEVEL
 from leto.raft.errors import LetoError
-from leto.resp import ErrorReply, Reply, Request, encode_requests
+from leto.resp import ErrorReply, Reply, Request
 from leto.server.admin.status import ServerStatus
 from leto.server.host.timers import Timer, Timers
-from leto.server.log.batches import FAR_FUTURE_US
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.pending import InternalRequester, PendingWrite
+
+if TYPE_CHECKING:
+    from leto.server.log.pending import PendingWrite
 
 COMPARE: Final = b"COMPARE"
 DIFFER: Final = b"DIFFER"
@@ -259,8 +260,7 @@ class ChecksumExchange:
     def on_command_proposed(self) -> None:
         """Add a check to the batch of a new command, unless a check is already scheduled."""
         if self._check_timer.deadline is None and self._may_propose_check:
-            check = self._new_check_write()
-            self._batches.add(check, encode_requests(check.requests), may_grow=False)
+            self._last_check = self._batches.submit([self._new_check_command()])
 
     def _on_check_timer(self) -> None:
         """Propose a check if there are uncompared results and this node can do so."""
@@ -269,7 +269,7 @@ class ChecksumExchange:
         # Keep the timer running until the results are compared, even if the leader changes.
         self._check_timer.set_in(CHECK_INTERVAL_US)
         if self._may_propose_check:
-            self._batches.add_first(self._new_check_write())
+            self._last_check = self._batches.submit([self._new_check_command()], first=True)
 
     @property
     def _may_propose_check(self) -> bool:
@@ -280,13 +280,11 @@ class ChecksumExchange:
             and is_check_supported(self._status.cluster_view, self._checksum)
         )
 
-    def _new_check_write(self) -> PendingWrite:
-        """Create and remember the pending write for a COMPARE command with a new, unique name."""
+    def _new_check_command(self) -> Request:
+        """Build a COMPARE command with a new, unique name."""
         self._check_count += 1
         name = b"%x.%d" % (self._batches.incarnation, self._check_count)
-        request = self._checksum.build_check_command(name, self._quorum)
-        self._last_check = PendingWrite(InternalRequester(), [request], self._status.turn.now)
-        return self._last_check
+        return self._checksum.build_check_command(name, self._quorum)
 
     @property
     def _quorum(self) -> int:
@@ -327,9 +325,7 @@ class ChecksumExchange:
             elif self._vote_timer.deadline is None:
                 self._vote_timer.set_in(_VOTE_TIMEOUT_US)
 
-        pending = PendingWrite(InternalRequester(), [request], FAR_FUTURE_US)
-        pending.transform = on_reply
-        self._batches.add(pending, encode_requests([request]), may_grow=False)
+        self._batches.submit([request], on_reply, can_time_out=False)
 
     def _on_vote_timeout(self) -> None:
         """Stop the node if its mismatch is still unresolved, but wait while it replays its log."""

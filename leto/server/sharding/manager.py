@@ -35,7 +35,6 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.server.settings import CLIENT_PORT
 from leto.server.sharding.connection import ANY_SHARD, ConnectionFailure, ShardConnection
 from leto.server.sharding.gossip import ShardGossip, parse_gossip_response
@@ -229,9 +228,7 @@ class ShardManager:
         if rejection is None and len(body) > self._host.settings.limits.write_bytes_max:
             rejection = errors.too_large(len(body), self._host.settings.limits.write_bytes_max)
         if rejection is None:
-            write = PendingWrite(InternalRequester(), [request], self._host.turn.now)
-            self._log.batches.add(write, body, may_grow=False)
-            self._log.deadlines.add_pending(write)
+            self._log.deadlines.add_pending(self._log.batches.submit([request]))
         return rejection
 
     def wrap_join_handler(self, serve_join: CommandHandler) -> CommandHandler:

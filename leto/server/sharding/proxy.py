@@ -535,7 +535,7 @@ class ShardProxy:
                 client.resume_requests()
             client.schedule_flush()
 
-    def submit_internal_write(self, request: Request, on_reply: Callable[[Reply], Reply]) -> None:
+    def submit_internal_write(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
         """Proxy a write on the node's own behalf, and pass the parsed reply to `on_reply`."""
 
         def on_encoded_reply(reply: bytes) -> None:

@@ -24,7 +24,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import attrs
 
@@ -46,10 +46,12 @@ from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.server.sharding.connection import ConnectionFailure, ShardConnection
 from leto.server.sharding.gossip import ShardGossip, gossip_request, parse_gossip_response
 from leto.server.sharding.gossip_report import GossipReport
+
+if TYPE_CHECKING:
+    from leto.server.log.pending import PendingWrite
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
@@ -129,20 +131,17 @@ class ShardSplitter:
         The command is preceded by one that raises the log to the command level for sharding.
         """
         requests = [level_command(SHARDING_LEVEL), request]
-        write = PendingWrite(InternalRequester(), requests, self._host.turn.now)
         replies: list[Reply] = []
 
-        def collect_reply(reply: Reply) -> Reply:
+        def collect_reply(reply: Reply) -> None:
             replies.append(reply)
             if len(replies) == len(requests):
                 self._pending_writes.remove(write)
                 self._timer.set_in(_SHORT_DELAY_US if reply == OK else _PROBE_INTERVAL_US)
                 on_reply(reply)
-            return reply
 
-        write.transform = collect_reply
+        write = self._log.batches.submit(requests, collect_reply, first=True)
         self._pending_writes.append(write)
-        self._log.batches.add_first(write)
 
     @property
     def shard_map(self) -> ShardMap:
@@ -249,7 +248,7 @@ class ShardSplitter:
             return admin_error(
                 f"not all members support splitting: upgrade or start {', '.join(lagging)}"
             )
-        if cluster_view.target_level(machine, machine.command_level) < SHARDING_LEVEL:
+        if self._log.upgrade.effective_level < SHARDING_LEVEL:
             return errors.needs_raft_upgrade("raft split")
         default_user = machine.users[b"default"]
         needs_no_login = (

@@ -1,0 +1,134 @@
+"""The rules for raising the log's command level; see `leto.levels`.
+
+An old release cannot read a log above its own level, so raising the level rules out a downgrade.
+The level is raised only if no member is known to lack it, and only in these cases:
+
+- The log is still empty, so there is no data to downgrade. It starts at the newest level.
+- A write needs control commands, which came before RAFT UPGRADE existed.
+- The operator runs RAFT UPGRADE.
+- The state machine upgrades itself, as that of a program does.
+"""
+
+from collections.abc import Callable
+
+from leto.control_commands import level_command
+from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.resp import OK, ErrorReply, Reply, Request
+from leto.server.log import errors
+from leto.server.log.admission import AdmissionControl
+from leto.server.log.batches import WriteBatcher
+from leto.server.log.cluster_view import ClusterView
+from leto.server.log.machine import LoggedMachine
+
+
+class Upgrade:
+    """The component that decides when the command level is raised, and proposes the change."""
+
+    def __init__(
+        self, machine: LoggedMachine, batches: WriteBatcher, admission: AdmissionControl
+    ) -> None:
+        self._machine = machine
+        self._batches = batches
+        self._admission = admission
+        self._upgrades_itself = machine.upgrades_itself
+
+    @property
+    def effective_level(self) -> int:
+        """The log's command level, or the newest one if the next write will raise it to that."""
+        view, machine = self._admission.cluster_view, self._machine
+        is_new = view is not None and self._can_start_at_newest_level(view)
+        return machine.newest_level if is_new else machine.command_level
+
+    @property
+    def is_level_known(self) -> bool:
+        """True if the command level is reliable: the log is replayed and the state is usable."""
+        view = self._admission.cluster_view
+        return view is not None and view.has_replayed_log and self._admission.is_state_usable
+
+    def require(
+        self, level: int, command_name: str, *, force_forward: bool = False
+    ) -> ErrorReply | None:
+        """Ensure that the next write is applied at `level` or above, raising the level if allowed.
+
+        Return None if the write can go ahead. Return an error that names `command_name` if a member
+        does not support the level, or if the operator must run RAFT UPGRADE first. `force_forward`
+        must be the same as for the write; see `AdmissionControl.check_write`.
+        """
+        view = self._admission.cluster_view
+        if view is None or self._machine.command_level >= level:
+            return None
+        if self._admission.check_write(force_forward=force_forward) is not None:
+            return None  # the caller will reject the write for that other reason
+        is_new = self._can_start_at_newest_level(view)
+        target_level = self._machine.newest_level if is_new else level
+        if target_level == level and (rejection := _check_members(view, level, command_name)):
+            return rejection
+        if level > CONTROL_COMMANDS_LEVEL and not is_new:
+            return self.upgrade_needed_error(command_name)
+        self._batches.submit([level_command(target_level)])
+        return None
+
+    def upgrade_needed_error(self, command_name: str) -> ErrorReply:
+        """Return the error for a command that needs a higher level than the log seems to have."""
+        return errors.needs_raft_upgrade(command_name) if self.is_level_known else errors.LOADING
+
+    def enable_control_commands(self) -> Request | None:
+        """Return the request that must precede a control command, or None if a member lacks them."""
+        view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
+        assert view is not None, "only a leader asks"
+        if self._machine.command_level < level and view.members_below(level):
+            return None
+        is_new = self._can_start_at_newest_level(view)
+        return level_command(self._machine.newest_level if is_new else level)
+
+    def raise_if_automatic(self) -> None:
+        """Put a switch to the newest level ahead of the queued writes, if it needs no operator.
+
+        The leader calls this before it proposes an entry, because the nodes may not have known that
+        the cluster was new when the writes arrived.
+        """
+        machine = self._machine
+        if machine.stamp_ms and not self._upgrades_itself:
+            return  # the common case
+        view = self._admission.cluster_view
+        if view is None or machine.command_level >= machine.newest_level:
+            return
+        if self._can_start_at_newest_level(view) or (
+            self._upgrades_itself and not view.members_below(machine.newest_level)
+        ):
+            self._batches.submit([level_command(machine.newest_level)], first=True)
+
+    def raise_to_newest(self, on_reply: Callable[[Reply], None]) -> None:
+        """Serve RAFT UPGRADE: raise the log to the newest level if all members support it."""
+        view, level = self._admission.cluster_view, self._machine.newest_level
+        assert view is not None, "only a leader asks"
+        if not self._machine.supports_levels:
+            on_reply(OK)
+        elif outdated := view.members_below(level):
+            names = ", ".join(outdated)
+            on_reply(ErrorReply(f"ERR upgrade or start {names} first; nothing was changed"))
+        else:
+            self._batches.submit([level_command(level)], on_reply, first=True)
+
+    def _can_start_at_newest_level(self, view: ClusterView) -> bool:
+        """Return whether the log is still empty and no member is known to lack the newest level."""
+        machine = self._machine
+        return (
+            machine.stamp_ms == 0
+            and view.has_replayed_log
+            and machine.supports_levels
+            and not view.members_below(machine.newest_level, unknown_level=machine.newest_level)
+        )
+
+
+def _check_members(view: ClusterView, level: int, command_name: str) -> ErrorReply | None:
+    """Return an error unless all other members are known to support `level`."""
+    lagging = view.members_below(level)
+    if not lagging:
+        return None
+    if not view.has_replayed_log:
+        return errors.LOADING  # the unreplayed part of the log may raise the level
+    outdated = view.members_below(level, unknown_level=level)
+    if outdated:
+        return errors.needs_upgrade(command_name, level, outdated)
+    return errors.peer_versions_unknown(lagging)
