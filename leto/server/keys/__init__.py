@@ -3,9 +3,10 @@
 Reading order:
 - `declarations` declares the commands, `frontend` wires these modules together, and `key_clients`
   extends the table of connections.
-- `routing` sends each request to the log or to the state machine. Special cases are in
-  `transactions`, `blocked_clients` (BLPOP and similar commands), `tracking` (client-side caching),
-  `large_writes` and `leader_proxy` (used while this node's disk is full).
+- `routing` has each request checked by `admission`, and passes reads and writes to `submission`,
+  which sends them to the log or to the state machine. Special cases are in `transaction_queue` and
+  `transactions` (MULTI and EXEC), `blocked_clients` (BLPOP and similar commands), `tracking`
+  (client-side caching), `large_writes` and `leader_proxy` (used while this node's disk is full).
 - `interceptors` implements CLIENT PAUSE and MONITOR, and `client_command` adds subcommands to
   CLIENT. `slowlog`, `latencies` and `slowlog_command` implement SLOWLOG and LATENCY.
 - `acl_command` serves ACL, `boot_acl` provides the users until a leader is known, and

@@ -29,7 +29,7 @@ from leto.server.clients.auth import AclLogEntry
 from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.timers import Timers
-from leto.server.keys.routing import Router
+from leto.server.keys.submission import Submitter
 from leto.server.log.upgrade import Upgrade
 
 _PASSWORD_BITS: Final = 256
@@ -58,13 +58,13 @@ class AclCommands:
         self,
         status: ServerStatus,
         timers: Timers,
-        router: Router,
+        submitter: Submitter,
         upgrade: Upgrade,
         secure_random: SecureRandom,
     ) -> None:
         self._status = status
         self._timers = timers
-        self._router = router
+        self._submitter = submitter
         self._upgrade = upgrade
         self._access_control = status.access_control
         self._secure_random = secure_random
@@ -75,7 +75,7 @@ class AclCommands:
         password_hash = self._access_control.bootstrap_password
         if password_hash and self._access_control.are_users_unchanged:
             rules = b"resetpass", b"#" + password_hash
-            self._router.submit_internal_write(
+            self._submitter.submit_internal_write(
                 control_command(CHANGE_USERS, BOOTSTRAP_USER, DEFAULT_USER, *rules)
             )
             self._timers.call_in(_RETRY_US, self.bootstrap_default_password)
@@ -142,7 +142,7 @@ class AclCommands:
 
         connection.suspend_requests()
         request = control_command(CHANGE_USERS, *change)
-        self._router.submit(connection, request, resume, is_write=True, level=level)
+        self._submitter.submit_write(connection, request, resume, level=level)
 
     def _read_only_reply(self, connection: ClientConnection, request: Request) -> Reply:
         """Build the reply to an ACL subcommand that changes no user."""

@@ -23,7 +23,8 @@ from leto.server.clients.connection_state import CheckedRequest
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timers
 from leto.server.keys.acl_command import AclCommands
-from leto.server.keys.routing import Router, is_config_set
+from leto.server.keys.admission import is_config_set
+from leto.server.keys.submission import Submitter
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.upgrade import Upgrade
 
@@ -39,7 +40,7 @@ class ClusterConfig:
     _timers: Timers
     _admission: AdmissionControl
     _upgrade: Upgrade
-    _router: Router
+    _submitter: Submitter
     _acl: AclCommands
 
     def on_settings_changed(self) -> None:
@@ -112,11 +113,11 @@ class ClusterConfig:
         if len(passwords) == 1:
             changes.apply(self._status)
             if should_replicate:
-                self._router.submit_internal_write(control_request)
+                self._submitter.submit_internal_write(control_request)
             self._acl.set_password(connection, passwords[0])
         elif should_replicate:
-            self._router.submit(
-                connection, control_request, apply_on_success, is_write=True, force_forward=True
+            self._submitter.submit_write(
+                connection, control_request, apply_on_success, force_forward=True
             )
         else:
             connection.reply(apply_on_success(OK))

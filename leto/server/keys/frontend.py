@@ -25,11 +25,12 @@ from leto.server.keys.interceptors import Interceptors
 from leto.server.keys.key_clients import KeyValueClientTable
 from leto.server.keys.keyspace_info import KeyspaceInfo
 from leto.server.keys.keyspace_stats import KeyspaceStats
-from leto.server.keys.leader_proxy import PROXIED_REQUEST
+from leto.server.keys.leader_proxy import PROXIED_REQUEST, LeaderProxy
 from leto.server.keys.memory_limit import MemoryLimit
 from leto.server.keys.routing import Router
 from leto.server.keys.slowlog import SlowLog
 from leto.server.keys.slowlog_command import diagnostics_reply
+from leto.server.keys.submission import Submitter
 from leto.server.keys.tracking import ClientTracking
 from leto.server.keys.transactions import Transactions
 from leto.server.runtime_config import RuntimeConfig
@@ -85,9 +86,9 @@ class KeyValueFrontend(AdminFrontend):
         pubsub = PubSub()
         statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
-        router = Router(
-            host, log, machine, self._blocked_clients, pubsub, statistics, shard_manager
-        )
+        leader_proxy = LeaderProxy(host, log, shard_manager.proxy)
+        submitter = Submitter(host, log, machine, self._blocked_clients, leader_proxy)
+        router = Router(host, log, machine, submitter, pubsub, statistics, shard_manager)
         self._slowlog = slowlog = SlowLog(turn, runtime_config, clock)
         self._interceptors = Interceptors(host, router, slowlog, machine, log.deadlines)
         self._tracking = ClientTracking(runtime_config, connected, machine)
@@ -106,13 +107,13 @@ class KeyValueFrontend(AdminFrontend):
         super().__init__(host, log, runtime_config, clients, access_control, process_usage)
         self._register_status_hooks(machine)
         self._memory_limit = MemoryLimit(turn, self.status)
-        self._acl = AclCommands(self.status, timers, router, log.upgrade, host.secure_random)
+        self._acl = AclCommands(self.status, timers, submitter, log.upgrade, host.secure_random)
         cluster_config = ClusterConfig(
-            self.status, machine, timers, log.admission, log.upgrade, router, self._acl
+            self.status, machine, timers, log.admission, log.upgrade, submitter, self._acl
         )
         router.handlers.update(
             Transactions(
-                router, log.admission, host.background, shard_manager, cluster_config
+                router, submitter, log.admission, host.background, shard_manager, cluster_config
             ).handlers
         )
         router.handlers.update(self._acl.handlers)
@@ -127,8 +128,8 @@ class KeyValueFrontend(AdminFrontend):
         )
         for name in ("slowlog", "latency", "module"):
             router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slowlog)
-        router.leader_proxy.send_to_leader = self.leader_commands.send_to_leader
-        self.leader_commands.extra_handlers[PROXIED_REQUEST] = router.leader_proxy.serve
+        leader_proxy.send_to_leader = self.leader_commands.send_to_leader
+        self.leader_commands.extra_handlers[PROXIED_REQUEST] = leader_proxy.serve
         log.admission.users_fingerprint = lambda: machine.users.fingerprint
         log.admission.available_memory_bytes = self._memory_limit.available_bytes
         log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)

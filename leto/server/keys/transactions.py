@@ -10,15 +10,19 @@ after an EXEC that contains connection commands such as SELECT, and after a larg
 encoded incrementally.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import repeat
 from typing import Final
+
+import attrs
 
 from leto.control_commands import DATABASE, control_command
 from leto.kv import (
     DATABASE_COUNT,
     TRANSACTION,
     WATCH,
+    Command,
     Kind,
     deny_growth,
     encode_transaction,
@@ -30,12 +34,14 @@ from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.clients.auth import recheck_permissions
 from leto.server.clients.connection_state import CheckedRequest, TransactionQueue
 from leto.server.clients.connections import ClientConnection, CommandHandler
+from leto.server.compat.forwarded_commands import check_ticket
 from leto.server.host.background import BackgroundJobs
 from leto.server.keys.cluster_config import ClusterConfig
 from leto.server.keys.routing import Router
+from leto.server.keys.submission import Submitter
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
-from leto.server.log.pending import unchanged
+from leto.server.log.pending import ReplyTransform, unchanged
 from leto.server.sharding.manager import ShardManager
 from leto.steps import ELEMENTS_AT_ONCE, Steps
 
@@ -47,18 +53,69 @@ _MOVED_KEY_TOKEN: Final = b"moved"  # matches no value, so EXEC will reply null
 _ABORTED: Final = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
 
 
+@attrs.frozen(kw_only=True)
+class ExecPlan:
+    """The decisions about one EXEC, which are made before anything is submitted.
+
+    Attributes:
+        commands: The queued commands in order. An error replaces one that is no longer allowed.
+        requests: Those that run in the state machine, each wrapped with its database.
+        config_commands: The control commands that replicate the transaction's CONFIG SETs.
+        watched: The tokens of the watched keys.
+        writes_keys: Whether one of the client's commands is a write.
+        ticket: The ticket of a forwarded EXEC; see `leto.server.compat.forwarded_commands`.
+    """
+
+    commands: Sequence[CheckedRequest]
+    requests: list[Request]
+    config_commands: list[Request]
+    watched: WatchTokens
+    writes_keys: bool
+    ticket: bytes | None
+
+    @property
+    def has_local_replies(self) -> bool:
+        """True if some reply does not come from the state machine, as that of SELECT does not."""
+        return len(self.requests) < len(self.commands)
+
+    @property
+    def is_large(self) -> bool:
+        """True if the transaction has so many arguments that it is encoded incrementally."""
+        return len(self.watched) + sum(map(len, self.requests)) > ELEMENTS_AT_ONCE
+
+    def merge(self, reply: Reply, execute_locally: Callable[[Command, Request], Reply]) -> Reply:
+        """Run the local commands, and merge their replies with the state machine's, in order.
+
+        The replies to `config_commands` come last, and are left out.
+        """
+        if not isinstance(reply, tuple):
+            return reply  # an error, or null because a watched key has changed
+        machine_replies = iter(reply)
+        merged: list[Reply] = []
+        for command, request in self.commands:
+            if isinstance(command, ErrorReply):
+                merged.append(command)
+            elif command.runs_in_machine:
+                merged.append(next(machine_replies))
+            else:
+                merged.append(execute_locally(command, request))
+        return tuple(merged)
+
+
 class Transactions:
     """The handlers of MULTI, EXEC, DISCARD and WATCH."""
 
     def __init__(
         self,
         router: Router,
+        submitter: Submitter,
         admission: AdmissionControl,
         background: BackgroundJobs,
         shard_manager: ShardManager,
         cluster_config: ClusterConfig,
     ) -> None:
         self._router = router
+        self._submitter = submitter
         self._redirector = shard_manager.redirector
         self._proxy = shard_manager.proxy
         self._background = background
@@ -107,7 +164,7 @@ class Transactions:
         rejection = self._redirector.check_transaction([(db_index, key) for key in keys], ())
         if rejection is None:
             connection.suspend_requests()
-            self._router.submit(connection, watch_request, store_tokens, is_write=False)
+            self._submitter.submit_read(connection, watch_request, store_tokens)
         elif self._proxy.should_proxy(connection, rejection):
             self._proxy.submit(connection, watch_request)
         else:
@@ -116,8 +173,7 @@ class Transactions:
     def _exec(self, connection: ClientConnection, _request: Request) -> None:
         """Serve EXEC: recheck the queued commands, and submit them as one atomic request.
 
-        The request is a write if any command writes, and otherwise a read. It is redirected or
-        proxied if its keys belong to another shard.
+        The request is redirected or proxied if its keys belong to another shard.
         """
         queue, watched = connection.transaction, connection.watched_keys
         if queue is None:
@@ -125,116 +181,117 @@ class Transactions:
             return
         connection.reset_transaction()
         ticket, connection.ticket = connection.ticket, None
-        ticket_error = self._router.check_ticket(ticket) if ticket is not None else None
-        if ticket_error is not None or queue.is_aborted:
-            connection.reply(ticket_error or _ABORTED)
-            return
-        rejection = self._admission.check_space()
-        if rejection is not None and any(
-            self._router.kind_of(connection, command, request) is Kind.WRITE and may_grow(request)
+        plan = self._plan_exec(connection, queue, watched, ticket)
+        if isinstance(plan, ErrorReply):
+            connection.reply(plan)
+        elif not (plan.requests or plan.config_commands or watched):
+            connection.reply(self._resume_and_merge(connection, plan, ()))
+        elif not self._redirect_or_proxy(connection, plan):
+            self._encode_and_submit(connection, plan)
+
+    def _plan_exec(
+        self,
+        connection: ClientConnection,
+        queue: TransactionQueue,
+        watched: WatchTokens,
+        ticket: bytes | None,
+    ) -> ExecPlan | ErrorReply:
+        """Decide how to execute a transaction, or return the error that discards it."""
+        if ticket is not None and (ticket_error := check_ticket(self._admission, ticket)):
+            return ticket_error
+        if queue.is_aborted:
+            return _ABORTED
+        writes = [
+            request
             for command, request in queue.commands
-        ):
-            connection.reply(errors.exec_aborted(rejection))
-            return
+            if self._submitter.kind_of(connection, command, request) is Kind.WRITE
+        ]
+        space_error = self._admission.check_space()
+        if space_error is not None and any(map(may_grow, writes)):
+            return errors.exec_aborted(space_error)
         commands = recheck_permissions(connection, queue.commands)
         requests = _with_selected_databases(connection.db_index, commands)
-        if rejection is not None:
-            requests = [deny_growth(request, rejection) for request in requests]
-        config_commands = (
-            self._cluster_config.control_commands_for_transaction(commands)
-            if len(requests) < len(commands)
-            else []
-        )
+        if space_error is not None:
+            requests = [deny_growth(request, space_error) for request in requests]
+        config_commands = self._cluster_config.control_commands_for_transaction(commands)
         if isinstance(config_commands, ErrorReply):
-            connection.reply(errors.exec_aborted(config_commands))
-            return
-        # `merge_replies` ignores the replies to `config_commands`.
-        all_requests = requests + config_commands
-        arg_count = len(watched) + sum([len(request) for request in requests])
-        is_large = arg_count > ELEMENTS_AT_ONCE
-        # Later requests must wait for the reply.
-        must_suspend = is_large or len(requests) < len(commands)
+            return errors.exec_aborted(config_commands)
+        return ExecPlan(
+            commands=commands,
+            requests=requests,
+            config_commands=config_commands,
+            watched=watched,
+            writes_keys=bool(writes),
+            ticket=ticket,
+        )
 
-        def merge_replies(reply: Reply) -> Reply:
-            """Resume the client, run the local commands, and merge all replies in queue order."""
-            connection.resume_requests()
-            if not isinstance(reply, tuple):
-                return reply  # an error, or null because a watched key has changed
-            replies = iter(reply)
-            execute_locally = self._router.execute_immediate
-            return tuple(
-                command
-                if isinstance(command, ErrorReply)
-                else next(replies)
-                if command.runs_in_machine
-                else execute_locally(connection, command, request)
-                for command, request in commands
-            )
+    def _redirect_or_proxy(self, connection: ClientConnection, plan: ExecPlan) -> bool:
+        """Redirect or proxy a transaction that this shard cannot serve; return False if it can.
 
-        if not all_requests and not watched:
-            connection.reply(merge_replies(()))
-            return
-        if self._redirect_or_proxy(
-            connection, watched, requests, may_proxy=len(requests) == len(commands)
-        ):
-            return
-        if must_suspend:
+        A transaction with commands that must run here, such as SELECT, is never proxied.
+        """
+        rejection = self._redirector.check_transaction(plan.watched, plan.requests)
+        if rejection is None:
+            return False
+        if not plan.has_local_replies and self._proxy.should_proxy(connection, rejection):
+            arguments = encode_transaction(plan.watched, plan.requests)
+            self._proxy.submit(connection, control_command(TRANSACTION, *arguments))
+        else:
+            connection.reply(rejection)
+        return True
+
+    def _encode_and_submit(self, connection: ClientConnection, plan: ExecPlan) -> None:
+        """Encode a transaction, in the background if it is large, and submit it."""
+        is_large = plan.is_large
+        transform: ReplyTransform = unchanged
+        if is_large or plan.has_local_replies:  # later requests must wait for the reply
             connection.suspend_requests()
-        is_tracked = (
-            connection.tracking is not None and connection.tracking.consume_tracking_decision()
-        )
-        is_write = any(
-            self._router.kind_of(connection, command, request) is Kind.WRITE
-            for command, request in queue.commands
-        )
+            transform = partial(self._resume_and_merge, connection, plan)
+        tracking = connection.tracking
+        is_tracked = tracking is not None and tracking.consume_tracking_decision()
+        submit = partial(self._submit, connection, plan, transform, is_tracked=is_tracked)
+        watched, requests = plan.watched, plan.requests + plan.config_commands
 
-        def submit(arguments: tuple[bytes, bytes]) -> None:
-            request = (
-                *control_command(TRANSACTION, *arguments),
-                *(() if ticket is None else (ticket,)),
-            )
-            self._router.submit(
-                connection,
-                request,
-                merge_replies if must_suspend else unchanged,
-                is_write=is_write or bool(config_commands),
-                force_forward=bool(config_commands) and not is_write,
-                is_tracked=is_tracked,
-                inner_requests=requests,
-            )
-
-        def encode_and_submit() -> Steps[None]:
-            arguments = yield from encode_transaction_in_steps(watched, all_requests)
+        def encode_in_steps() -> Steps[None]:
+            arguments = yield from encode_transaction_in_steps(watched, requests)
             if not connection.close_after_reply:  # otherwise the client is gone
                 submit(arguments)
 
         if is_large:
-            self._background.add(encode_and_submit())
+            self._background.add(encode_in_steps())
         else:
-            submit(encode_transaction(watched, all_requests))
+            submit(encode_transaction(watched, requests))
 
-    def _redirect_or_proxy(
+    def _submit(
         self,
         connection: ClientConnection,
-        watched: WatchTokens,
-        requests: list[Request],
+        plan: ExecPlan,
+        transform: ReplyTransform,
+        arguments: tuple[bytes, bytes],
         *,
-        may_proxy: bool,
-    ) -> bool:
-        """Redirect or proxy a transaction that this shard cannot serve; return False if it can.
-
-        `may_proxy` is false if the transaction has commands that must run here, such as SELECT.
-        """
-        rejection = self._redirector.check_transaction(watched, requests)
-        if rejection is None:
-            return False
-        if may_proxy and self._proxy.should_proxy(connection, rejection):
-            self._proxy.submit(
-                connection, control_command(TRANSACTION, *encode_transaction(watched, requests))
+        is_tracked: bool,
+    ) -> None:
+        """Submit an encoded transaction: as a write if anything in it writes, else as a read."""
+        ticket = () if plan.ticket is None else (plan.ticket,)
+        request = control_command(TRANSACTION, *arguments, *ticket)
+        if plan.writes_keys or plan.config_commands:
+            self._submitter.submit_write(
+                connection,
+                request,
+                transform,
+                force_forward=not plan.writes_keys,  # any node accepts CONFIG SET
+                is_tracked=is_tracked,
+                inner_requests=plan.requests,
             )
         else:
-            connection.reply(rejection)
-        return True
+            self._submitter.submit_read(connection, request, transform, is_tracked=is_tracked)
+
+    def _resume_and_merge(
+        self, connection: ClientConnection, plan: ExecPlan, reply: Reply
+    ) -> Reply:
+        """Resume the client's requests, and complete the reply with those of the local commands."""
+        connection.resume_requests()
+        return plan.merge(reply, partial(self._router.execute_immediate, connection))
 
 
 def _with_selected_databases(db_index: int, commands: Sequence[CheckedRequest]) -> list[Request]:

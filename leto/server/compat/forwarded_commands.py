@@ -1,0 +1,67 @@
+"""Writes that a follower of an old release forwards over a client connection.
+
+Such a follower sends `FORWARDED ticket command ...`. The *ticket* names the only term in which the
+write may be accepted. It stays with the command in the log, where the follower looks for it if the
+leader fails.
+"""
+
+from typing import Final
+
+from leto.kv import FORWARDED, Command, Kind, command_for, may_block
+from leto.kv.errors import unknown_command
+from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.raft.types import Term
+from leto.resp import ErrorReply, Request
+from leto.server.clients.connection_state import CheckedRequest
+from leto.server.clients.connections import ClientConnection
+from leto.server.log import errors
+from leto.server.log.admission import AdmissionControl
+from leto.server.log.log import ReplicatedLog
+
+_TERM_DIGITS_MAX: Final = 20
+
+
+def unwrap_forwarded(forwarded: Request) -> CheckedRequest:
+    """Return the command and the request inside a FORWARDED request."""
+    request = forwarded[2:]
+    if request[0].upper() == FORWARDED:
+        return unknown_command(request), request  # a request is forwarded at most once
+    return command_for(request), request
+
+
+def attach_ticket(
+    log: ReplicatedLog,
+    connection: ClientConnection,
+    ticket: bytes,
+    command: Command,
+    request: Request,
+) -> CheckedRequest:
+    """Check the ticket of an admitted write, and put it in front of the request.
+
+    The ticket of EXEC is kept on the connection, for the transaction. Other requests need none.
+    """
+    if command.name == "exec":
+        connection.ticket = ticket
+    elif (
+        command.kind_of(request) is Kind.WRITE
+        and connection.transaction is None
+        and not (command.is_blocking and may_block(request))
+    ):
+        rejection = check_ticket(log.admission, ticket) or log.upgrade.require(
+            CONTROL_COMMANDS_LEVEL, "forwarded"
+        )
+        return rejection or command, (FORWARDED, ticket, *request)
+    return command, request
+
+
+def check_ticket(admission: AdmissionControl, ticket: bytes) -> ErrorReply | None:
+    """Return an error unless the ticket was issued for the current term."""
+    view = admission.cluster_view
+    is_current = view is not None and _ticket_term(ticket) == view.raft.current_term
+    return None if is_current else errors.TERM_CHANGED
+
+
+def _ticket_term(ticket: bytes) -> Term:
+    """Return the term in which a ticket is valid, or 0 if the ticket is malformed."""
+    term = ticket.partition(b".")[0]
+    return int(term) if term.isdigit() and len(term) < _TERM_DIGITS_MAX else 0

@@ -1,0 +1,308 @@
+"""The checks that one client request must pass before the router serves it.
+
+The checks form a list, and the first rejection wins: the ACL, stale users or settings, the command
+level, the argument count, subscriptions, and the shard. Reasons that concern the whole node, such
+as a full disk, are in `leto.server.log.admission`.
+
+Stale ACL: this node may lack the latest users and settings. Before it denies a request, or shows
+users or settings, it waits for a read barrier and then serves the request again. Without a leader,
+it uses the rules that it has.
+"""
+
+import enum
+from functools import partial
+from typing import Final, TypeAlias
+
+from leto.kv import (
+    AS_USER,
+    Command,
+    KeyValueMachine,
+    command_for,
+    required_command_level,
+)
+from leto.kv.acl import DEFAULT_USER
+from leto.kv.errors import too_many_arguments, unknown_subcommand
+from leto.kv.requests.sessions import with_user
+from leto.levels import COMMAND_LEVEL, SESSION_OWNERS_LEVEL
+from leto.raft.types import Micros
+from leto.resp import (
+    ErrorReply,
+    Request,
+)
+from leto.server.clients.connection_state import Guard
+from leto.server.clients.connections import ClientConnection
+from leto.server.clients.pubsub import PubSub
+from leto.server.compat.forwarded_commands import attach_ticket, unwrap_forwarded
+from leto.server.host.host import Host
+from leto.server.host.secret import is_inter_node_command
+from leto.server.keys.submission import SCRIPT_COMMANDS
+from leto.server.log.deadlines import ReplyDeadlines
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.pending import (
+    PendingReply,
+)
+from leto.server.sharding.manager import ShardManager
+
+_BASIC_SET_ARGS: Final = 3  # the length of `SET key value`, too short for any newer option
+_BARRIER_SUBCOMMANDS: Final = {  # these show users or settings, or depend on them
+    "acl": frozenset({b"DRYRUN", b"GETUSER", b"LIST", b"SETUSER", b"USERS"}),
+    "config": frozenset({b"GET"}),
+}
+# Argument limits for commands that the node executes in one step, outside the state machine. The
+# Pub/Sub limits are higher because clients name all their channels when they reconnect.
+_ARGUMENTS_MAX: Final = 1_000
+_ARGUMENTS_MAX_BY_COMMAND: Final = {
+    **dict.fromkeys(["psubscribe", "punsubscribe"], 10_000),
+    **dict.fromkeys(
+        ["pubsub", "ssubscribe", "subscribe", "sunsubscribe", "unsubscribe", "watch"], 100_000
+    ),
+}
+
+
+class Detour(enum.Enum):
+    """The way that a request must take because it cannot be served here and now."""
+
+    READ_BARRIER = enum.auto()  # serve it again once this node has the latest users and settings
+    PROXY = enum.auto()  # send it to the shard that owns its keys
+
+
+Verdict: TypeAlias = Command | ErrorReply | Detour
+"""The result of the checks: the command to execute, the error to reply with, or a detour."""
+
+
+class _BarrierWait(PendingReply):
+    """An empty placeholder in the reply queue while a request waits for a read barrier."""
+
+    __slots__ = ("_client", "_deadlines")
+
+    def __init__(
+        self, client: ClientConnection, received_at: Micros, deadlines: ReplyDeadlines
+    ) -> None:
+        super().__init__(client, [], received_at)
+        self._client = client
+        self._deadlines = deadlines
+
+    def retry(self) -> None:
+        """Resume the connection so that it serves the request again, unless it has disconnected.
+
+        The time spent waiting counts against the request's reply deadline.
+        """
+        if self.encoded_reply is None:
+            self.resolve(())
+            self._client.resume_requests()
+            self._deadlines.backdate_deadline(self.received_at, self._client)
+
+    def reject(self, _error: ErrorReply) -> None:
+        """Retry the request with this node's own ACL, because the barrier has timed out."""
+        self.retry()
+
+
+class RequestAdmission:
+    """The checks of a single request, and the read barrier that some of them need."""
+
+    def __init__(
+        self,
+        host: Host,
+        log: ReplicatedLog,
+        machine: KeyValueMachine,
+        pubsub: PubSub,
+        shard_manager: ShardManager,
+    ) -> None:
+        self._turn = host.turn
+        self._timers = host.timers
+        self._log = log
+        self._machine = machine
+        self._pubsub = pubsub
+        self._redirector = shard_manager.redirector
+        self._proxy = shard_manager.proxy
+
+    def can_skip_checks(
+        self, connection: ClientConnection, command: Command, requests: list[Request]
+    ) -> bool:
+        """Return whether `admit` would accept all these requests unchanged.
+
+        They must have the same command and length, and come from a connection on the fast path.
+        """
+        if command.name in SCRIPT_COMMANDS and self._script_needs_user(connection):
+            return False
+        if self._machine.command_level < COMMAND_LEVEL and _may_need_higher_level(
+            command, requests[0]
+        ):
+            return False
+        return command.name not in self._redirector.checked_commands or (
+            self._redirector.are_served_here(command.name, requests)
+        )
+
+    def admit(self, connection: ClientConnection, request: Request) -> tuple[Verdict, Request]:
+        """Look up a request's command, and run the checks on it.
+
+        Return the verdict with the request, which may have been wrapped in an envelope.
+        """
+        command = command_for(request)
+        if isinstance(command, ErrorReply) or command.name != "forwarded":
+            return self._check(connection, command, request)
+        command, inner_request = unwrap_forwarded(request)
+        verdict, inner_request = self._check(connection, command, inner_request)
+        if isinstance(verdict, Command):
+            return attach_ticket(self._log, connection, request[1], verdict, inner_request)
+        return verdict, inner_request
+
+    def _check(
+        self, connection: ClientConnection, found: Command | ErrorReply, request: Request
+    ) -> tuple[Verdict, Request]:
+        """Run the checks in order. `found` is the result of looking up the request's command."""
+        command: Verdict = found
+        if connection.guard is not None:
+            command, request = self._authorize(connection, connection.guard, found, request)
+        if not isinstance(command, Command):
+            return command, request
+        if command.subcommands and command.runs_in_machine:
+            subcommand = command.subcommand_of(request)
+            if not subcommand.runs_in_machine:
+                command = subcommand  # MEMORY STATS is local, while MEMORY USAGE reads a key
+        rejection = (
+            self._check_freshness(connection, command, request)
+            or self._check_level(connection, command, request)
+            or _check_argument_count(command, request)
+            or self._check_subscribed(connection, command)
+            or self._check_shard(connection, command, request)
+        )
+        if rejection is not None:
+            return rejection, request
+        return command, self._with_user(connection, command, request)
+
+    def _authorize(
+        self,
+        connection: ClientConnection,
+        guard: Guard,
+        command: Command | ErrorReply,
+        request: Request,
+    ) -> tuple[Verdict, Request]:
+        """Apply the user's ACL rules. A denial is final only after a read barrier."""
+        if isinstance(command, Command) and _has_unknown_subcommand(command, request):
+            # Clients probe for newer subcommands, and tolerate "unknown" but not a denial.
+            command = unknown_subcommand(command.name, request[1])
+        checked, request = guard(command, request)
+        if checked is not command and self.needs_barrier(connection):
+            return Detour.READ_BARRIER, request
+        return checked, request
+
+    def _check_freshness(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> Detour | None:
+        """Require a read barrier for a command that shows users or settings, or depends on them."""
+        is_stale = (
+            command.name in _BARRIER_SUBCOMMANDS
+            and len(request) > 1
+            and request[1].upper() in _BARRIER_SUBCOMMANDS[command.name]
+            and connection.transaction is None
+            and self.needs_barrier(connection)
+        )
+        return Detour.READ_BARRIER if is_stale else None
+
+    def _check_level(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> ErrorReply | Detour | None:
+        """Reject a request that needs a higher command level than the log can have."""
+        if self._machine.command_level >= COMMAND_LEVEL:
+            return None
+        upgrade = self._log.upgrade
+        rejection: ErrorReply | None = None
+        if _may_need_higher_level(command, request):
+            rejection = upgrade.require(required_command_level(request), command.name)
+        # The leader's log may already have a higher level. CONFIG SET checks the level itself.
+        depends_on_level = rejection is not None or is_config_set(command, request)
+        if depends_on_level and upgrade.is_level_known and self.needs_barrier(connection):
+            return Detour.READ_BARRIER
+        return rejection
+
+    def _check_subscribed(
+        self, connection: ClientConnection, command: Command
+    ) -> ErrorReply | None:
+        """Reject a command that is not allowed while the client has subscriptions."""
+        if not connection.subscriptions:
+            return None
+        return self._pubsub.check_subscribed_command(connection, command)
+
+    def _check_shard(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> ErrorReply | Detour | None:
+        """Redirect or proxy a request whose keys belong to another shard.
+
+        Inside MULTI a command to be proxied is queued, because EXEC proxies the whole transaction.
+        """
+        if command.name not in self._redirector.checked_commands:
+            return None
+        rejection = self._redirector.check_request(command.name, request)
+        if rejection is None or not self._proxy.should_proxy(connection, rejection):
+            return rejection
+        return Detour.PROXY if connection.transaction is None else None
+
+    def _with_user(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> Request:
+        """Wrap a request with its user's name if it may use a SESSION, which has an owner."""
+        if command.name in SCRIPT_COMMANDS and self._script_needs_user(connection):
+            return (AS_USER, connection.identity.name, *request)
+        if command.name == "session":
+            return with_user(connection.identity.name, request)
+        return request
+
+    def _script_needs_user(self, connection: ClientConnection) -> bool:
+        """Return whether a script must carry its user's name, because it may call SESSION.
+
+        A connection's guard, if it has one, has already wrapped every script.
+        """
+        return (
+            connection.guard is None
+            and connection.identity.name != DEFAULT_USER
+            and self._machine.command_level >= SESSION_OWNERS_LEVEL
+        )
+
+    # --- the read barrier ---
+
+    def needs_barrier(self, connection: ClientConnection) -> bool:
+        """Return whether this request needs, and can get, a read barrier to refresh the ACL."""
+        cluster_view = self._log.admission.cluster_view
+        has_leader = cluster_view is not None and cluster_view.raft.leader is not None
+        return (
+            has_leader
+            and not connection.has_passed_barrier
+            and not self._log.admission.is_disk_full_follower
+        )
+
+    def retry_after_barrier(self, connection: ClientConnection, requests: list[Request]) -> None:
+        """Defer these requests until after a read barrier, because this node's ACL may be stale."""
+        connection.barrier_request = requests[0]
+        wait = _BarrierWait(connection, self._turn.now, self._log.deadlines)
+        connection.add_pending(wait)
+        self._log.deadlines.add_pending(wait)
+        connection.suspend_requests()
+        connection.defer(requests)
+        # Retry from a timer, because `ClusterConfig` also applies changed settings from a timer.
+        self._log.reads.after_read_barrier(partial(self._timers.call_in, 0, wait.retry))
+
+
+def _has_unknown_subcommand(command: Command, request: Request) -> bool:
+    """Return whether the command has subcommands, and the request names none of them."""
+    if not command.subcommands or len(request) == 1:
+        return False
+    return command.subcommand_of(request) is command and not is_inter_node_command(request)
+
+
+def _check_argument_count(command: Command, request: Request) -> ErrorReply | None:
+    """Return an error if a command that runs outside the state machine has too many arguments."""
+    if command.runs_in_machine:
+        return None
+    limit = _ARGUMENTS_MAX_BY_COMMAND.get(command.name, _ARGUMENTS_MAX)
+    return too_many_arguments(command.name, limit) if len(request) > limit else None
+
+
+def _may_need_higher_level(command: Command, request: Request) -> bool:
+    """Return whether the command, or one of its options, may be newer than command level 1."""
+    return command.level > 1 or len(request) > _BASIC_SET_ARGS
+
+
+def is_config_set(command: Command, request: Request) -> bool:
+    """Return whether the request is CONFIG SET."""
+    return command.name == "config" and len(request) > 1 and request[1].upper() == b"SET"

@@ -1,0 +1,404 @@
+"""Submission of admitted requests: reads to a read barrier, and writes to the log.
+
+This module rejects what the node cannot serve now, and keeps a connection's reads and writes in
+order. A *run* is a list of consecutive requests of one kind, which share one pending reply.
+
+Ordering: a read executes when it reaches the head of its connection's reply queue, so it follows
+all earlier writes. A *later* write must not overtake it. So a read stays in the connection's
+`unbatched_reads` until it executes, and the next write takes it into its own batch (see
+`leto.server.log.batches`). If that write is rejected, the next one takes the read.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from leto.kv import (
+    TRANSACTION,
+    Command,
+    KeyValueMachine,
+    Kind,
+    command_for,
+    deny_growth,
+    find_command,
+    in_database,
+    may_grow,
+    required_command_level,
+    unwrap_envelope,
+)
+from leto.kv.script_effects import has_script
+from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.resp import (
+    ErrorReply,
+    Reply,
+    Request,
+    encode_long_requests,
+)
+from leto.ropes import Body
+from leto.server.clients.client_modes import READ_ONLY, ClientMode
+from leto.server.clients.connections import ClientConnection
+from leto.server.host.host import Host
+from leto.server.keys.blocked_clients import BlockedClients
+from leto.server.keys.large_writes import LargeWrites
+from leto.server.keys.leader_proxy import LeaderProxy
+from leto.server.log import errors
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.pending import (
+    PendingRead,
+    PendingWrite,
+    ReplyTransform,
+)
+from leto.server.settings import ReadMode
+from leto.steps import ELEMENTS_AT_ONCE
+
+SCRIPT_COMMANDS: Final = frozenset({"eval", "evalsha", "fcall"})
+"""The commands that run a script which may write."""
+
+_PUBLISH_COMMANDS: Final = frozenset({"publish", "spublish"})
+_SCRIPT_WRITE_ERRORS: Final = ("not allowed from read-only scripts", "with write flag using *_ro")
+_REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)  # get redirects, not forwarding
+
+
+class Submitter:
+    """The way from a client connection to the log and to the state machine."""
+
+    def __init__(
+        self,
+        host: Host,
+        log: ReplicatedLog,
+        machine: KeyValueMachine,
+        blocked_clients: BlockedClients,
+        leader_proxy: LeaderProxy,
+    ) -> None:
+        self._turn = host.turn
+        self._write_bytes_max = host.settings.limits.write_bytes_max
+        self._reads_locally = host.settings.reads is ReadMode.LOCAL
+        self._machine = machine
+        self._admission = log.admission
+        self._batches = log.batches
+        self._deadlines = log.deadlines
+        self._reads = log.reads
+        self._upgrade = log.upgrade
+        self._blocked_clients = blocked_clients
+        self._large_writes = LargeWrites(host, log)
+        self._leader_proxy = leader_proxy
+
+    def submit_read(
+        self,
+        connection: ClientConnection,
+        request: Request,
+        transform: ReplyTransform,
+        *,
+        is_tracked: bool = False,
+    ) -> None:
+        """Submit a read that the server has built from a client's command, such as WATCH.
+
+        Args:
+            connection: The client that gets the reply.
+            request: The request for the state machine.
+            transform: Converts the result, or a rejection, into the client's reply.
+            is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
+        """
+        rejection = self._admission.check_read()
+        if rejection is not None:
+            connection.reply(transform(connection.translate_error(rejection, request)))
+            return
+        is_local = self._reads_locally_for(connection)
+        read = PendingRead(connection, [request], self._turn.now, is_local=is_local)
+        read.transform, read.is_tracked = transform, is_tracked
+        self._add_read(connection, read)
+
+    def submit_write(
+        self,
+        connection: ClientConnection,
+        request: Request,
+        transform: ReplyTransform,
+        *,
+        level: int = CONTROL_COMMANDS_LEVEL,
+        force_forward: bool = False,
+        is_tracked: bool = False,
+        inner_requests: Sequence[Request] = (),
+    ) -> None:
+        """Submit a control command that the server has built from a client's command, such as EXEC.
+
+        Args:
+            connection: The client that gets the reply.
+            request: The request for the log.
+            transform: Converts the result, or a rejection, into the client's reply.
+            level: The command level that all nodes need for this write.
+            force_forward: Forward the write to the leader regardless of `-writes`; see
+                `AdmissionControl.check_write`.
+            is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
+            inner_requests: The commands of a transaction.
+        """
+        admission = self._admission
+        rejection = (
+            admission.check_write(force_forward=True)
+            if force_forward
+            else self._check_write(connection)
+        ) or self._upgrade.require(level, "exec" if request[2] == TRANSACTION else "acl")
+        body = encode_long_requests([request])
+        if rejection is None and len(body) > self._write_bytes_max:
+            rejection = errors.too_large(len(body), self._write_bytes_max)
+        if rejection is not None:
+            connection.reply(transform(connection.translate_error(rejection, request)))
+            return
+        write = PendingWrite(connection, [request], self._turn.now)
+        write.transform, write.is_tracked = transform, is_tracked
+        write.has_scripts = any(map(has_script, inner_requests or [request]))
+        if self._large_writes.may_exceed_memory(inner_requests):
+            self._large_writes.add_restore(connection, write, inner_requests)
+            return
+        # If there is no space, `Transactions` has already rejected commands that may add data.
+        adds_data = admission.check_space() is None and any(map(may_grow, inner_requests))
+        self._add_write(connection, write, body, may_grow=adds_data)
+
+    def kind_of(self, connection: ClientConnection, command: Command, request: Request) -> Kind:
+        """Classify a request, usually as a read or a write.
+
+        A script with the `no-writes` flag is a read. But if the cluster may soon evict the script,
+        it is treated as a write, which renews it, provided that this node accepts writes.
+        """
+        kind, machine = command.kind_of(request), self._machine
+        if kind is Kind.WRITE and command.name in SCRIPT_COMMANDS:
+            inner_request = unwrap_envelope(request)
+            if machine.is_read_only(inner_request) and (
+                machine.is_script_cached(inner_request) or self._check_write(connection) is not None
+            ):
+                return Kind.READ
+        return kind
+
+    def submit_internal_write(self, request: Request) -> None:
+        """Propose a write on the node's own behalf, or drop it if writes are not accepted now."""
+        if (
+            self._admission.check_write() is None
+            and self._upgrade.require(CONTROL_COMMANDS_LEVEL, "acl") is None
+        ):
+            self._batches.submit([request], may_grow=True)
+
+    def submit_run(self, connection: ClientConnection, kind: Kind, run: list[Request]) -> None:
+        """Submit a run of reads or writes in the client's database."""
+        if connection.tracking is not None and len(run) > 1 and any(map(has_script, run)):
+            for request in run:  # one at a time: see `ClientTracking.track_reads`
+                self.submit_run(connection, kind, [request])
+            return
+        if connection.db_index:
+            rejection = (
+                self._upgrade.require(CONTROL_COMMANDS_LEVEL, "select")
+                if kind is Kind.WRITE
+                else None
+            )
+            if rejection is not None:
+                _reject_all(connection, run, rejection)
+                return
+            run = [in_database(connection.db_index, request) for request in run]
+        if kind is Kind.WRITE:
+            self._route_writes(connection, run)
+        elif kind is Kind.READ:
+            self._route_reads(connection, run)
+
+    def _check_write(self, connection: ClientConnection) -> ErrorReply | None:
+        """Return the error or redirect if this client cannot write here now, or else None."""
+        client_mode = connection.client_mode
+        if client_mode in _REDIRECTABLE_MODES and self._admission.is_not_leader:
+            redirect = self._admission.redirect_to_leader()
+            # Cluster clients follow MOVED, so redirect them instead of forwarding, if a leader is
+            # known.
+            if client_mode is ClientMode.NODE or redirect != errors.NO_LEADER:
+                return redirect
+        return self._admission.check_write()
+
+    def _route_writes(self, connection: ClientConnection, run: list[Request]) -> None:
+        """Submit a run of writes to the log, or proxy or reject them.
+
+        If this follower's disk is full, writes that add no data are proxied to the leader. If
+        memory or disk space is short, only such writes are submitted.
+        """
+        rejection = self._check_write(connection)
+        if rejection is errors.LOCAL_DISK_FULL and self._leader_proxy.can_proxy(connection):
+            for request in run:
+                if may_grow(request):
+                    connection.reject(request, rejection)
+                else:
+                    restricted = deny_growth(request, rejection)
+                    self._leader_proxy.submit(connection, restricted, is_write=True)
+            return
+        if rejection is not None:
+            for request in run:
+                if not self._try_serve_as_replica(connection, request):
+                    connection.reject(request, rejection)
+            return
+        rejection = self._admission.check_space()
+        if rejection is None:
+            self._encode_and_submit_writes(connection, run, may_grow=any(map(may_grow, run)))
+            return
+        for request in run:
+            if may_grow(request):
+                connection.reject(request, rejection)
+            else:
+                self._encode_and_submit_writes(
+                    connection, [deny_growth(request, rejection)], may_grow=False
+                )
+
+    def needs_size_check(self, request: Request) -> bool:
+        """Return whether a request has a dump that may be too large, and needs `submit_restore`."""
+        return self._large_writes.may_exceed_memory([request])
+
+    def submit_restore(self, connection: ClientConnection, request: Request) -> None:
+        """Submit a RESTORE whose dump may be too large; its unpacked size is checked first."""
+        rejection = self._check_write(connection) or self._admission.check_space()
+        if rejection is None and connection.db_index:
+            rejection = self._upgrade.require(CONTROL_COMMANDS_LEVEL, "select")
+            request = in_database(connection.db_index, request)
+        if rejection is None:
+            write = self._new_pending_write(connection, [request])
+            self._large_writes.add_restore(connection, write, [request])
+        else:
+            connection.reject(request, rejection)
+
+    def _try_serve_as_replica(self, connection: ClientConnection, request: Request) -> bool:
+        """Serve a Sentinel client's write if a Redis replica would; return whether it did.
+
+        PUBLISH is forwarded to the leader, and a script runs in its read-only form.
+        """
+        inner_request = unwrap_envelope(request)
+        command = find_command(inner_request[0])
+        if connection.client_mode is not ClientMode.SENTINEL or command is None:
+            return False
+        if (
+            command.name in _PUBLISH_COMMANDS
+            and self._admission.check_write(force_forward=True) is None
+        ):
+            rejection = self._upgrade.require(
+                required_command_level(inner_request), command.name, force_forward=True
+            )
+            if rejection is None:
+                self._encode_and_submit_writes(connection, [request], may_grow=False)
+            else:
+                connection.reject(request, rejection)
+            return True
+        if command.name not in SCRIPT_COMMANDS:
+            return False
+        envelope = request[: len(request) - len(inner_request)]
+        read_only_request = (*envelope, f"{command.name}_ro".encode(), *inner_request[1:])
+        is_tracked = (
+            connection.tracking is not None and connection.tracking.consume_tracking_decision()
+        )
+        self.submit_read(
+            connection, read_only_request, _translate_to_readonly, is_tracked=is_tracked
+        )
+        return True
+
+    def _new_pending_write(self, connection: ClientConnection, run: list[Request]) -> PendingWrite:
+        """Create the pending reply for a run of writes, marking scripts and tracked reads."""
+        write = PendingWrite(connection, run, self._turn.now)
+        command = command_for(unwrap_envelope(run[0]))  # a run is all scripts, or has none
+        if isinstance(command, Command) and may_run_script(command):
+            write.has_scripts = any(map(has_script, run))
+        if connection.tracking is not None:
+            # A script may read keys.
+            write.is_tracked = connection.tracking.consume_tracking_decision()
+        return write
+
+    def _encode_and_submit_writes(
+        self, connection: ClientConnection, run: list[Request], *, may_grow: bool
+    ) -> None:
+        """Encode a run of writes and submit it; split it up if it exceeds the size limit.
+
+        A request with very many arguments is encoded in the background.
+        """
+        # Runs were split by the length of the command without its envelope, so test the same
+        # length.
+        if len(run[0]) > ELEMENTS_AT_ONCE and len(unwrap_envelope(run[0])) > ELEMENTS_AT_ONCE:
+            self._large_writes.add(
+                connection, self._new_pending_write(connection, run), may_grow=may_grow
+            )
+            return
+        body = connection.encode_for_log(run)
+        if len(body) <= self._write_bytes_max:
+            write = self._new_pending_write(connection, run)
+            self._add_write(connection, write, body, may_grow=may_grow)
+        elif len(run) == 1:
+            connection.reply(errors.too_large(len(body), self._write_bytes_max))
+        else:
+            for request in run:
+                self._encode_and_submit_writes(connection, [request], may_grow=may_grow)
+
+    def _route_reads(self, connection: ClientConnection, run: list[Request]) -> None:
+        """Submit or reject a run of reads; proxy it to the leader if the local disk is full."""
+        rejection = self._admission.check_read()
+        if rejection is not None:
+            _reject_all(connection, run, rejection)
+            return
+        tracking, is_local = connection.tracking, self._reads_locally_for(connection)
+        if (
+            self._admission.is_disk_full_follower
+            and not is_local
+            and self._leader_proxy.can_proxy(connection)
+        ):
+            for request in run:
+                self._leader_proxy.submit(connection, request, is_write=False)
+            return
+        if tracking is not None and tracking.has_caching_override and len(run) > 1:
+            self._route_reads(connection, run[:1])  # CLIENT CACHING applies only to the first
+            run = run[1:]
+        read = PendingRead(connection, run, self._turn.now, is_local=is_local)
+        read.is_tracked = tracking is not None and tracking.consume_tracking_decision()
+        self._add_read(connection, read)
+
+    def block_client(self, connection: ClientConnection, request: Request) -> None:
+        """Start a blocking command, or reject it if the client cannot write here."""
+        rejection = self._check_write(connection)
+        if (
+            connection.client_mode is ClientMode.SENTINEL
+            and unwrap_envelope(request)[0].upper() == b"XREAD"
+        ):
+            # A Redis replica accepts XREAD.
+            rejection = self._admission.check_write(force_forward=True)
+        if rejection is None and may_grow(request):
+            rejection = self._admission.check_space()
+        if rejection is not None:
+            connection.reject(request, rejection)
+        else:
+            self._blocked_clients.block(connection, request)
+
+    def _reads_locally_for(self, connection: ClientConnection) -> bool:
+        """Return whether this client's reads skip the read barrier, and so may be stale."""
+        return self._reads_locally or (connection.reads_locally and not connection.is_ahead_of_node)
+
+    def _add_write(
+        self, connection: ClientConnection, write: PendingWrite, body: Body, *, may_grow: bool
+    ) -> None:
+        """Queue a write's pending reply, add its `body` to a batch, and start its deadline."""
+        connection.add_pending(write)
+        self._batches.add(write, body, may_grow=may_grow)
+        self._deadlines.add_pending(write)
+
+    def _add_read(self, connection: ClientConnection, read: PendingRead) -> None:
+        """Queue a read, request a read barrier unless it is local, and start its deadline."""
+        connection.add_pending(read)
+        connection.unbatched_reads.append(read)
+        if read.is_local:
+            self._reads.expect_stale_reads()
+        else:
+            self._reads.add(read)
+        self._deadlines.add_pending(read)
+
+
+def _translate_to_readonly(reply: Reply) -> Reply:
+    """Replace a read-only script's "write not allowed" errors with READONLY, also inside arrays."""
+    if isinstance(reply, tuple):
+        return tuple([_translate_to_readonly(element) for element in reply])
+    is_write_error = isinstance(reply, ErrorReply) and any(
+        reason in reply.message for reason in _SCRIPT_WRITE_ERRORS
+    )
+    return READ_ONLY if is_write_error else reply
+
+
+def may_run_script(command: Command) -> bool:
+    """Return whether the command is a script, or a SESSION command that may wrap one."""
+    return command.group == "scripting" or command.name == "session"
+
+
+def _reject_all(connection: ClientConnection, run: list[Request], rejection: ErrorReply) -> None:
+    for request in run:
+        connection.reject(request, rejection)
