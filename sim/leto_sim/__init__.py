@@ -11,18 +11,13 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from leto_sim.api.machine_check.check import MachineBroken, MachineReport, check_machine
     from leto_sim.api.machine_check.trial import Finding
-    from leto_sim.api.simulated_cluster import (
-        DidNotHappen,
-        MaybeApplied,
-        NotApplied,
-        Pending,
-        SimulatedCluster,
-    )
+    from leto_sim.api.simulated_cluster import DidNotHappen, Pending, SimulatedCluster
     from leto_sim.api.simulation import SimulatedResult, simulate
     from leto_sim.api.stateful import ClusterStateMachine
     from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
     from leto_sim.node_level.scenario import Scenario, draw_scenario
     from leto_sim.reports.text import render
+    from leto_sim.runs.answers import MaybeApplied, NotApplied
     from leto_sim.runs.invariants import CustomFault, Invariant, ScheduledFault, Strike
     from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, Query, Seen, Workload
     from leto_sim.workloads.profile import ClientProfile, Habits
@@ -37,7 +32,8 @@ _MODULES = {
     "node_level.scenario": "Scenario draw_scenario",
     "world.result": "RunResult SimulationFailed Violation",
     "reports.text": "render",
-    "api.simulated_cluster": "DidNotHappen MaybeApplied NotApplied Pending SimulatedCluster",
+    "api.simulated_cluster": "DidNotHappen Pending SimulatedCluster",
+    "runs.answers": "MaybeApplied NotApplied",
     "api.simulation": "SimulatedResult simulate",
     "api.stateful": "ClusterStateMachine",
     "workloads": "CommandWorkload HistoryEntry Propose Query Seen Workload",
@@ -88,19 +84,6 @@ def __getattr__(name: str) -> object:
     try:
         return getattr(import_module(f"leto_sim.{_MODULE_BY_NAME[name]}"), name)
     except ModuleNotFoundError as error:
+        from leto_sim.dependencies import missing_dependency_error  # noqa: PLC0415 - lazy import
+
         raise missing_dependency_error(error) from error
-
-
-def missing_dependency_error(error: ModuleNotFoundError) -> ModuleNotFoundError:
-    """Return an error that explains how to install a missing third-party package.
-
-    If the missing module is part of Leto, return `error` unchanged.
-    """
-    package = str(error.name).partition(".")[0]
-    if package in {"leto", "leto_sim"}:
-        return error
-    return ModuleNotFoundError(
-        f"the package {package} is missing: in a checkout of Leto, run"
-        " `pip install '.[sim]'` or `make .venv/test.stamp`",
-        name=package,
-    )

@@ -12,8 +12,8 @@ from importlib import import_module
 from io import TextIOWrapper
 from typing import Final, NoReturn, Protocol, cast
 
-from leto_sim import missing_dependency_error
 from leto_sim.commands import CommandLineError
+from leto_sim.dependencies import missing_dependency_error
 
 EXIT_USAGE = 2
 EXIT_INTERRUPTED = 128 + 2  # the shell's convention for SIGINT

@@ -6,18 +6,16 @@ needs it. See `docs/reference/simulation-library.md`.
 
 from __future__ import annotations
 
-import re
 import shlex
 import sys
-import zlib
 from contextlib import contextmanager
 from math import inf
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import pytest
 
-from leto_sim import missing_dependency_error
+from leto_sim.dependencies import missing_dependency_error
+from leto_sim.reports.artifacts import FOLDER, file_name
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
@@ -30,11 +28,9 @@ if TYPE_CHECKING:
 
 MARK = "leto"
 SECTION = "leto"
-FOLDER: Final = "leto-runs"
 _LETO_PACKAGES: Final = ("leto", "leto_sim")
 _STATS_PROPERTY: Final = "leto_experience"
 _TESTS_NAMED_MAX = 10
-_NAME_MAX = 120
 _OPTIONS: Final[dict[str, Any]] = {
     "events": 10_000,
     "keeps": "everysec",
@@ -257,26 +253,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         )
         for test in [*tests[:_TESTS_NAMED_MAX], *(["..."] if tests[_TESTS_NAMED_MAX:] else [])]:
             terminalreporter.write_line(f"  {test}")
-
-
-def file_name(test_id: str) -> str:
-    """Convert a test id into a file name that is safe and short enough for any file system."""
-    name = re.sub(r"[^\w.-]+", "-", test_id).strip("-")
-    if len(name) <= _NAME_MAX:
-        return name
-    return f"{name[:_NAME_MAX]}-{zlib.crc32(name.encode()):08x}"
-
-
-def write_artifact(file: Path, text: str) -> str:
-    """Write a file for a failed test. Return its path for display, or why writing failed."""
-    try:
-        if not file.parent.is_dir():
-            file.parent.mkdir(parents=True)
-            (file.parent / ".gitignore").write_text("*\n", encoding="utf-8")
-        file.write_text(text, encoding="utf-8")
-    except OSError as error:
-        return f"(not written: {error})"
-    return str(file.relative_to(Path.cwd()) if file.is_relative_to(Path.cwd()) else file)
 
 
 def _rerun_command(item: pytest.Item, cluster: SimulatedCluster | None) -> str:

@@ -26,7 +26,7 @@ from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.walk import InvalidWalk, WalkLevel
-from leto_sim.workloads import CommandWorkload
+from leto_sim.workloads import CommandWorkload, Workload
 from leto_sim.world.scenario import AnyScenario
 
 FORMAT: Final = 1
@@ -75,19 +75,10 @@ class SystemSpec:
     @classmethod
     def from_system(cls, system: SystemUnderTest, rerun_command: str) -> "SystemSpec":
         """Describe a system by import paths, and note the parts that have none."""
-        workload = system.workload if type(system.workload) is CommandWorkload else None
-        commands = () if workload is None else workload.commands
-        draws = _import_path_of(commands) if callable(commands) else ""
-        query = "" if workload is None else _import_path_of(workload.query)
-        model = "" if workload is None or workload.model is None else _class_path_of(workload.model)
         invariant_paths = [
             (invariant, _import_path_of(invariant.holds)) for invariant in system.invariants
         ]
-        is_workload_importable = workload is not None and (
-            (not callable(commands) or draws)
-            and (workload.query is None or query)
-            and (workload.model is None or model)
-        )
+        workload_fields, is_workload_importable = _describe_workload(system.workload)
         machine = _import_path_of(system.machine)
         unnamed = {
             "a machine that has no name in a module": not machine,
@@ -96,12 +87,7 @@ class SystemSpec:
         }
         return cls(
             machine=machine or repr(system.machine),
-            commands=()
-            if callable(commands)
-            else tuple(command.decode(_BYTES_ENCODING) for command in commands),
-            draws=draws,
-            query=query,
-            model=model,
+            **workload_fields,
             invariants=tuple(
                 NamedInvariant(name=invariant.name, holds=name, every=invariant.every)
                 for invariant, name in invariant_paths
@@ -141,6 +127,23 @@ class SystemSpec:
             ),
             compares_every_content=self.compares_every_content,
         )
+
+
+def _describe_workload(workload: Workload) -> tuple[dict[str, Any], bool]:
+    """Return the fields of `SystemSpec` for a workload, and whether they describe all of it."""
+    if type(workload) is not CommandWorkload:
+        return {}, False
+    paths: dict[str, str] = {}
+    commands: tuple[str, ...] = ()
+    if callable(workload.commands):
+        paths["draws"] = _import_path_of(workload.commands)
+    else:
+        commands = tuple(command.decode(_BYTES_ENCODING) for command in workload.commands)
+    if workload.query is not None:
+        paths["query"] = _import_path_of(workload.query)
+    if workload.model is not None:
+        paths["model"] = _class_path_of(workload.model)
+    return {"commands": commands, **paths}, all(paths.values())
 
 
 def _import_path_of(value: object) -> str:

@@ -11,7 +11,7 @@ from typing import Final, get_args, get_origin, get_type_hints
 
 import attrs
 
-from leto_sim import missing_dependency_error
+from leto_sim.dependencies import missing_dependency_error
 
 try:
     from hypothesis import strategies as st

@@ -16,7 +16,7 @@ import attrs
 from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.api.simulation import SimulatedResult
 from leto_sim.levels import level_of
-from leto_sim.pytest_plugin import write_artifact
+from leto_sim.reports.artifacts import write_artifact
 from leto_sim.reports.text import render
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.scenario_files import SystemNotFound, make_saved_scenario, write_scenario

@@ -5,7 +5,7 @@ during which a property is violated raises `SimulationFailed`.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias, TypeVar, overload
+from typing import Final, TypeVar, overload
 
 import attrs
 
@@ -16,6 +16,7 @@ from leto_sim.faults import Fault, ServerFault
 from leto_sim.levels import level_named, level_of
 from leto_sim.nemesis.cluster_view import ClusterView, NodeView
 from leto_sim.reports.view.document import build_document, render_page
+from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
 from leto_sim.runs.invariants import Invariant, ScheduledFault
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.workloads import CommandWorkload, Query
@@ -29,25 +30,6 @@ AnswerT = TypeVar("AnswerT")
 MachineT = TypeVar("MachineT", bound=StateMachine)
 MANUAL_WORKLOAD: Final = CommandWorkload(commands=())
 """A workload that generates no requests, but still numbers the commands that a test sends."""
-
-
-class NotApplied(Exception):
-    """Raised if a request was definitely not executed.
-
-    Attributes:
-        leader: The name of the node to try instead, if known.
-    """
-
-    def __init__(self, what: str, leader: str | None = None) -> None:
-        super().__init__(f"{what}; ask {leader or 'again, no leader is known'}")
-        self.leader = leader
-
-
-class MaybeApplied(Exception):
-    """Raised if a command's outcome is unknown: it may have been applied, or may be later."""
-
-
-Answer: TypeAlias = bytes | NotApplied | MaybeApplied
 
 
 @attrs.define(eq=False)

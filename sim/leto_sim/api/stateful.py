@@ -6,7 +6,7 @@ For an example, see `docs/how-to/test-your-own-state-machine.md`.
 from contextlib import suppress
 from typing import ClassVar
 
-from leto_sim import missing_dependency_error
+from leto_sim.dependencies import missing_dependency_error
 
 try:
     from hypothesis import strategies as st
@@ -17,14 +17,9 @@ except ModuleNotFoundError as error:
 
 from leto.machine import StateMachine
 from leto.raft.actions import RoleName
-from leto_sim.api.simulated_cluster import (
-    DidNotHappen,
-    MaybeApplied,
-    NotApplied,
-    Pending,
-    SimulatedCluster,
-)
+from leto_sim.api.simulated_cluster import DidNotHappen, Pending, SimulatedCluster
 from leto_sim.nemesis.cluster_view import NodeDown
+from leto_sim.runs.answers import MaybeApplied, NotApplied
 from leto_sim.workloads import Registers, encode_write
 from leto_sim.world.time import MS
 

@@ -4,7 +4,8 @@ The simulator calls the hooks of `Checkers` as things happen, and the first viol
 `PropertyViolated`. Linearizability is checked separately, at the end of a run
 (`leto_sim.lincheck.search`).
 
-- `observed_node`: the checkers' view of a node.
+- `observed_node`, `machine_state`: the checkers' view of a node, and of its machine.
+- `quorum`, `forced_recovery`: definitions that several checkers share.
 - `election`, `log`, `state_machine`, `configuration`: Raft's safety properties.
 - `leases`, `requests`: lease reads, and the answers that clients get.
 - `recovery`: forced recovery after a lost quorum.
@@ -45,6 +46,7 @@ from leto.raft.types import EntryId, Index, Micros, NodeId
 from leto_sim.checkers.configuration import ConfigurationChecker
 from leto_sim.checkers.coverage import CoverageCounter, CoveragePoint
 from leto_sim.checkers.election import ElectionChecker, TermChecker
+from leto_sim.checkers.forced_recovery import ForcedRecovery
 from leto_sim.checkers.leases import LeaseChecker
 from leto_sim.checkers.log import (
     CommittedLog,
@@ -55,7 +57,7 @@ from leto_sim.checkers.log import (
     check_monotonic,
 )
 from leto_sim.checkers.observed_node import ObservedNode
-from leto_sim.checkers.recovery import ForcedRecovery, ForcedRecoveryChecker
+from leto_sim.checkers.recovery import ForcedRecoveryChecker
 from leto_sim.checkers.requests import RequestChecker, RequestEvent
 from leto_sim.checkers.state_machine import DeterminismChecker, StateMachineSafety
 

@@ -8,21 +8,22 @@ Invariants:
 Quorum counting is reimplemented here, so that a bug in the code under test cannot hide itself.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import combinations
 from typing import TYPE_CHECKING, Final, Self
 
 from leto.raft.actions import RoleName, Write
-from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, Member, MemberRole
+from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, MemberRole
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
+from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.durable_log import DurableState, LogImage
 
 if TYPE_CHECKING:
     from leto.raft.entries import Entry, SnapshotMark
+    from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.checkers.log import CommittedLog
-    from leto_sim.checkers.recovery import ForcedRecovery
 
 QUORUMS_INTERSECT: Final = "quorums of successive configurations intersect"
 ONE_CHANGE_AT_A_TIME: Final = "configurations change one at a time"
@@ -32,21 +33,6 @@ SNAPSHOT_CONFIGURATION_MATCHES: Final = "a snapshot names the configuration as o
 PROMOTED_WHEN_CAUGHT_UP: Final = "a member has a vote once it has caught up"
 _VOTER: Final = MemberRole.VOTER  # cached for speed
 _LEADER: Final = RoleName.LEADER
-
-
-def has_quorum(configuration: Configuration, holds: Callable[[NodeId], bool]) -> bool:
-    """Return whether a majority of the voters satisfy the predicate `holds`.
-
-    A joint configuration needs a majority of both its old and its new voters (§4.3).
-    """
-    if not _is_majority(configuration.members, holds):
-        return False
-    return not configuration.outgoing or _is_majority(configuration.outgoing, holds)
-
-
-def _is_majority(members: Iterable[Member], predicate: Callable[[NodeId], bool]) -> bool:
-    votes = [predicate(member.node_id) for member in members if member.role is _VOTER]
-    return 2 * sum(votes) > len(votes)
 
 
 class ConfigurationChecker:

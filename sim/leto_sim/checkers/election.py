@@ -22,17 +22,17 @@ from leto.raft.messages import (
     TimeoutNow,
 )
 from leto.raft.types import BEFORE_LOG
-from leto_sim.checkers.configuration import has_quorum
 from leto_sim.checkers.log import BOOTSTRAP_ENTRY
 from leto_sim.checkers.memory import core_container_sizes
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
+from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.time import format_duration
 
 if TYPE_CHECKING:
     from leto.raft.entries import HardState
     from leto.raft.types import EntryId, Micros, NodeId, Term
+    from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.checkers.memory import ObservedCore
-    from leto_sim.checkers.recovery import ForcedRecovery
     from leto_sim.world.durable_log import DurableState
 
 ONE_LEADER: Final = "a term has at most one leader"

@@ -24,8 +24,9 @@ from leto.raft.messages import (
     TimeoutNow,
 )
 from leto.raft.types import Micros, NodeId, Term
-from leto_sim.checkers.configuration import ConfigurationChecker, has_quorum
+from leto_sim.checkers.configuration import ConfigurationChecker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
+from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.durable_log import DurableState
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Clock, format_duration

@@ -15,13 +15,13 @@ from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import Configuration
 from leto.raft.messages import AppendEntriesResponse, InstallSnapshotResponse
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId, Term
-from leto_sim.checkers.configuration import has_quorum
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
+from leto_sim.checkers.quorum import has_quorum
 
 if TYPE_CHECKING:
     from leto.raft.actions import Send
     from leto.raft.entries import Entry, HardState
-    from leto_sim.checkers.recovery import ForcedRecovery
+    from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.world.durable_log import DurableState, LogImage
 
 LOG_MATCHING: Final = "logs that share an entry are equal up to it"

@@ -6,14 +6,13 @@ A forced recovery starts a new history. Each checker that remembers entries or t
 
 from typing import TYPE_CHECKING, Final
 
-import attrs
-
 from leto.raft.actions import RoleName
 from leto.raft.configuration import Configuration
 from leto.raft.events import ConfigurationForced
-from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Term
-from leto_sim.checkers.configuration import has_quorum
+from leto.raft.types import NodeId, RequestId
+from leto_sim.checkers.forced_recovery import ForcedRecovery
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
+from leto_sim.checkers.quorum import has_quorum
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -24,23 +23,6 @@ if TYPE_CHECKING:
 ONLY_WITHOUT_QUORUM: Final = "a configuration is forced only where no quorum is alive"
 FORCED_AS_ORDERED: Final = "a forced configuration is the one that an operator ordered"
 SURVIVORS_LOSE_NOTHING: Final = "a forced configuration loses no entry of a survivor"
-
-
-@attrs.frozen(kw_only=True)
-class ForcedRecovery:
-    """A recovery from a lost quorum. A new history starts with the forced `entry`."""
-
-    at_us: Micros
-    entry: EntryId
-    configuration: Configuration
-    last_kept_index: Index  # the forced log matches the committed log up to here
-
-    def discards_index(self, index: Index) -> bool:
-        return index > self.last_kept_index
-
-    def discards_term(self, term: Term) -> bool:
-        """Return whether the old history's `term` is void, because the survivors will reuse it."""
-        return term >= self.entry.term
 
 
 class ForcedRecoveryChecker:

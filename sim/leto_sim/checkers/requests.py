@@ -21,15 +21,16 @@ from leto.raft.events import (
     TransferRequested,
 )
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Term
-from leto_sim.checkers.configuration import ConfigurationChecker, has_quorum
+from leto_sim.checkers.configuration import ConfigurationChecker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
+from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.time import format_duration
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.checkers.log import CommittedLog
-    from leto_sim.checkers.recovery import ForcedRecovery
     from leto_sim.checkers.state_machine import StateMachineSafety
 
 ONE_ANSWER: Final = "each request gets exactly one answer"

@@ -16,8 +16,8 @@ from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.world.result import PropertyViolated
 
 if TYPE_CHECKING:
+    from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.checkers.log import CommittedLog
-    from leto_sim.checkers.recovery import ForcedRecovery
 
 STATE_MACHINE_SAFETY: Final = "all nodes apply the same committed entries, in order"
 SAME_CONTENT: Final = "state machines that applied the same entries are equal"

@@ -138,6 +138,20 @@ class Search(Generic[CommandT, ResultT]):
         while True:
             yield verdict
 
+    def _prepare_operations(
+        self,
+    ) -> tuple[Sequence[Callable[[Hashable], Hashable]], Sequence[bool], Sequence[bool]]:
+        """Return each operation's step function, whether it may write, and whether it returned."""
+        return (
+            [self._model.prepare(operation) for operation in self.operations],
+            [self._model.may_change(operation) for operation in self.operations],
+            [operation.returned is not None for operation in self.operations],
+        )
+
+    def _record_order(self, order: Sequence[int], operation_at: Sequence[int]) -> None:
+        """Set `longest_order` to the operations at the given timeline positions."""
+        self.longest_order = [self.operations[operation_at[position]] for position in order]
+
     def _try_orders(  # noqa: PLR0915 - inlined, because function calls dominate the run time
         self, successors: Sequence[int], turns_max: float = inf
     ) -> Generator[Verdict, None, Verdict]:
@@ -147,12 +161,10 @@ class Search(Generic[CommandT, ResultT]):
         point: the untried choices, and the values needed to backtrack to it. The numbered rules
         are those of the module's docstring.
         """
-        timeline, operations = Timeline(self.operations), self.operations
+        timeline = Timeline(self.operations)
         following, is_return = timeline.following, timeline.is_return
         operation_at, unlink = timeline.operation_at, timeline.unlink
-        steps_of = [self._model.prepare(operation) for operation in operations]
-        may_change = [self._model.may_change(operation) for operation in operations]
-        has_returned = [operation.returned is not None for operation in operations]
+        steps_of, may_change, has_returned = self._prepare_operations()
         unplaced_count = fewest_unplaced = sum(has_returned)
         state = self._model.initial()
         placed = 0  # bit n is set once operation n has taken effect
@@ -180,7 +192,7 @@ class Search(Generic[CommandT, ResultT]):
                     unplaced_count -= 1
                 position = following[position]
             if not unplaced_count:
-                self.longest_order = [operations[operation_at[position]] for position in order]
+                self._record_order(order, operation_at)
                 return Verdict.LINEARIZABLE
             if required := successors[latest] & ~placed:  # rule 3
                 choices = [choice for choice in choices if required == 1 << operation_at[choice[0]]]
@@ -197,7 +209,7 @@ class Search(Generic[CommandT, ResultT]):
                 yield Verdict.UNKNOWN
             if not choices and unplaced_count < fewest_unplaced:
                 fewest_unplaced = unplaced_count
-                self.longest_order = [operations[operation_at[position]] for position in order]
+                self._record_order(order, operation_at)
             while frames and not frames[-1][0]:
                 frames.pop()
             if not frames:
@@ -249,14 +261,24 @@ def find_required_successors(
                 break
             reader, observed = writer, model.found_before(operations[writer], observed)
     spans = sorted(span for span in zip(since, until, strict=True) if span[0] < span[1])
+    return successors if _can_states_persist(spans, model, operations) else None
+
+
+def _can_states_persist(
+    spans: Sequence[tuple[float, float]],
+    model: Model[CommandT, ResultT],
+    operations: Sequence[Operation[CommandT, ResultT]],
+) -> bool:
+    """Return whether the state can stay unchanged during each of the sorted time spans."""
     if any(begins < ended for (_, ended), (begins, _) in pairwise(spans)):
-        return None  # two different states would have to hold at once
-    for index, operation in enumerate(operations):
+        return False  # two different states would have to hold at once
+    for operation in operations:
+        returned = inf if operation.returned is None else operation.returned
         span_index = bisect_left(spans, (operation.invoked, -inf))
-        is_within = span_index > 0 and returns[index] < spans[span_index - 1][1]
+        is_within = span_index > 0 and returned < spans[span_index - 1][1]
         if is_within and model.may_change(operation):
-            return None
-    return successors
+            return False
+    return True
 
 
 def _find_writers(

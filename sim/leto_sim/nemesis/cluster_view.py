@@ -6,17 +6,15 @@ advances virtual time; the run or `simulated_cluster` does that.
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 from leto.machine import StateMachine
 from leto.raft.actions import RoleName
 from leto.raft.configuration import MemberRole
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, Term
-
-if TYPE_CHECKING:
-    from leto_sim.nemesis.nemesis import Nemesis
-    from leto_sim.nemesis.operator import MachineState
+from leto_sim.checkers.machine_state import MachineState
+from leto_sim.nemesis.operator import Cluster, Machine, Operator
 
 MachineT = TypeVar("MachineT", bound=StateMachine)
 Link: TypeAlias = tuple[str, str]  # a directed link: (source name, target name)
@@ -33,7 +31,7 @@ class NodeView:
     `NodeDown` while the node is not running.
     """
 
-    def __init__(self, name: str, now: "Callable[[], MachineState]") -> None:
+    def __init__(self, name: str, now: Callable[[], MachineState]) -> None:
         self._name = name
         self._get_state = now
 
@@ -126,6 +124,32 @@ class NodeView:
         return status
 
 
+class FaultInjector(Protocol):
+    """The operations of a `ClusterView` that each simulation level implements in its nemesis."""
+
+    cluster: Cluster
+    operator: Operator[Any]
+    link_healers: list[Callable[[], None]]
+
+    @property
+    def machines(self) -> Sequence[Machine]: ...
+    @property
+    def process(self) -> Callable[[str], Any]: ...
+    @property
+    def machine(self) -> Callable[[str], Any]: ...
+    def node(self, name: str) -> NodeView: ...
+    def endpoints_of(self, links: Iterable[Link]) -> Sequence[tuple[object, object]]: ...
+    def crash(self, name: str, *, with_power: bool = True) -> None: ...
+    def run_clock(self, name: str, rate: int) -> None: ...
+    def take_snapshot(self, name: str) -> None: ...
+    def fail_disk(self, name: str) -> None: ...
+    def fail_reads(self, name: str, starts: int) -> None: ...
+    def stall_disk(self, name: str, for_us: Micros) -> None: ...
+    def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None: ...
+    def heal_node(self, name: str) -> None: ...
+    def transfer_leadership(self, to: str | None = None) -> None: ...
+
+
 class ClusterView:
     """A simulated cluster: its nodes, and methods that inject and heal faults.
 
@@ -133,7 +157,7 @@ class ClusterView:
     method advances virtual time.
     """
 
-    def __init__(self, nemesis: "Nemesis[Any]") -> None:
+    def __init__(self, nemesis: FaultInjector) -> None:
         self._nemesis = nemesis
 
     @property

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import product
 from random import Random
-from typing import Any, Final, Generic, Protocol, TypeVarTuple, assert_never
+from typing import Any, Final, Generic, TypeVarTuple, assert_never
 
 import attrs
 
@@ -18,7 +18,7 @@ from leto.raft.types import Micros
 from leto_sim import faults as f
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.nemesis.cluster_view import ClusterView, Link, NodeView
-from leto_sim.nemesis.operator import Machine, MachineT, Operator, World
+from leto_sim.nemesis.operator import Cluster, MachineT, Operator
 from leto_sim.world.randomness import Draws, exponential_us
 from leto_sim.world.time import MS, TRUE_RATE
 
@@ -28,20 +28,6 @@ _RETRY_INTERVAL_US: Final = 20 * MS
 _JOIN_POLL_INTERVAL_US: Final = 5 * MS  # shorter than a promotion, which takes two heartbeats
 _STARVED_LEADER_PROBABILITY: Final = 0.3  # probability; see `Nemesis.heal_quorum`
 _FULL_LEADER_PROBABILITY: Final = 0.5  # probability that an unhealed leader gets a full disk
-
-
-class Cluster(World, Protocol):
-    """The interface that the nemesis needs from a simulated cluster."""
-
-    network: Any  # its links connect the endpoints that `Nemesis.endpoints_of` returns
-
-    @property
-    def leader(self) -> Machine | None: ...
-
-    @property
-    def start(self) -> Callable[[Any], None]: ...
-
-    def log_event(self, text: str, describe: Callable[[], str] | None = None) -> None: ...
 
 
 class Nemesis(ClusterView, ABC, Generic[MachineT]):
@@ -76,33 +62,15 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     def _inject_common(self, fault: f.CommonFault) -> None:
         """Inject a fault that both simulation levels support."""
         match fault:
-            case f.CutLinks(left, right, one_way, for_us):
-                links = self._links_between(left, right)
-                self._cut_for(links if one_way else _both_ways(links), for_us)
-            case f.CutRing(for_us):
-                names = self._names
-                non_adjacent_steps = range(2, len(names) - 1)
-                chords = [
-                    (a, (n + step) % len(names))
-                    for n, a in enumerate(names)
-                    for step in non_adjacent_steps
-                ]
-                self._cut_for([(name, names[index]) for name, index in chords], for_us)
-            case f.FlapLinks(left, right, one_way, period_us, times):
-                cut = f.CutLinks(left, right, one_way, period_us)
-                for index in range(times):
-                    self.after(2 * index * period_us, self._inject_common, cut)
-            case f.Swizzle(victims, healed, step_us):
-                for index, victim in enumerate(victims):
-                    steps = len(victims) - index + [*healed, victim].index(victim) % len(victims)
-                    isolate = f.Isolate(victim, f.Direction.BOTH, steps * step_us)
-                    self.after(index * step_us, self._inject_common, isolate)
-            case f.ClogLinks(left, right, mean_us):
-                draws = Draws(self.cluster.scenario.seed, "clog", self.now_us)
-                for index, link in enumerate(_both_ways(self._links_between(left, right))):
-                    self.clog(*link, exponential_us(mean_us, draws.roll(index)[0]))
-            case f.SlowLinks(left, right, factor, for_us):
-                self.after(for_us, self.slow_links(self._links_between(left, right), factor))
+            case (
+                f.CutLinks()
+                | f.CutRing()
+                | f.FlapLinks()
+                | f.Swizzle()
+                | f.ClogLinks()
+                | f.SlowLinks()
+            ):
+                self._inject_on_links(fault)
             case f.Freeze(left, for_us):
                 for name in _select_by_mask(self._names, left):
                     self._inject_on_node(f.Pause(0, for_us), name)
@@ -125,6 +93,39 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self.lose_quorum(victim_names, best_first=best_first)
             case _:
                 self._with_victim(fault.victim, partial(self._inject_on_node, fault))
+
+    def _inject_on_links(self, fault: f.LinkFault) -> None:
+        """Inject a network fault, and schedule its end."""
+        match fault:
+            case f.CutLinks(left, right, one_way, for_us):
+                links = self._links_between(left, right)
+                self._cut_for(links if one_way else _both_ways(links), for_us)
+            case f.CutRing(for_us):
+                names = self._names
+                non_adjacent_steps = range(2, len(names) - 1)
+                chords = [
+                    (a, (n + step) % len(names))
+                    for n, a in enumerate(names)
+                    for step in non_adjacent_steps
+                ]
+                self._cut_for([(name, names[index]) for name, index in chords], for_us)
+            case f.FlapLinks(left, right, one_way, period_us, times):
+                cut = f.CutLinks(left, right, one_way, period_us)
+                for index in range(times):
+                    self.after(2 * index * period_us, self._inject_on_links, cut)
+            case f.Swizzle(victims, healed, step_us):
+                for index, victim in enumerate(victims):
+                    steps = len(victims) - index + [*healed, victim].index(victim) % len(victims)
+                    isolate = f.Isolate(victim, f.Direction.BOTH, steps * step_us)
+                    self.after(index * step_us, self._inject_common, isolate)
+            case f.ClogLinks(left, right, mean_us):
+                draws = Draws(self.cluster.scenario.seed, "clog", self.now_us)
+                for index, link in enumerate(_both_ways(self._links_between(left, right))):
+                    self.clog(*link, exponential_us(mean_us, draws.roll(index)[0]))
+            case f.SlowLinks(left, right, factor, for_us):
+                self.after(for_us, self.slow_links(self._links_between(left, right), factor))
+            case _:
+                assert_never(fault)
 
     def _with_victim(self, victim: f.Victim, inject: Callable[[str], None]) -> None:
         """Call `inject` with the name of the node that `victim` refers to.

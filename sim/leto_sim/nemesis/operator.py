@@ -15,23 +15,20 @@ Invariants:
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import combinations
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 import attrs
 
-from leto.machine import StateMachine
 from leto.raft.actions import RoleName
 from leto.raft.configuration import Configuration, MemberRole
-from leto.raft.status import Status
 from leto.raft.types import EntryId, Index, Micros, NodeId
 from leto_sim.checkers import Checkers
-from leto_sim.checkers.observed_node import ObservedNode
+from leto_sim.checkers.machine_state import MachineState
 from leto_sim.reports.trace import Journal
 from leto_sim.reports.view.recording import Recording
-from leto_sim.world.durable_log import DurableState, LogImage
 from leto_sim.world.randomness import stream
 from leto_sim.world.scenario import AnyScenario
 from leto_sim.world.time import Scheduler
@@ -71,43 +68,18 @@ class Machine(Protocol):
 MachineT = TypeVar("MachineT", bound=Machine)
 
 
-@attrs.frozen(kw_only=True, eq=False)
-class MachineState:
-    """The state of one simulated machine, in a form that is the same at both levels."""
+class Cluster(World, Protocol):
+    """The interface that the nemesis needs from a simulated cluster."""
 
-    name: str
-    node_id: NodeId | None  # None until the node has an identity on its disk
-    durable_state: DurableState
-    node: ObservedNode | None  # None unless the Raft node is running
-    is_up: bool
-    is_paused: bool
-    is_damaged: bool  # the disk has lost or corrupted synced data
-    incarnation_count: int = 0  # the number of times that the node has started
-    machine: StateMachine | None = None  # the user's state machine, if one is running
+    network: Any  # its links connect the endpoints that `Nemesis.endpoints_of` returns
 
     @property
-    def status(self) -> Status | None:
-        return None if self.node is None else self.node.status
+    def leader(self) -> Machine | None: ...
 
     @property
-    def memory_log(self) -> LogImage | None:
-        return None if self.node is None else self.node.memory_log
+    def start(self) -> Callable[[Any], None]: ...
 
-    @property
-    def last_entry(self) -> EntryId:
-        """The ID of the last log entry: in memory if the node is running, otherwise on disk."""
-        return self.durable_state.last if self.memory_log is None else self.memory_log.last
-
-    def configurations(self) -> Iterator[Configuration]:
-        """Yield every configuration that the node may use now or after a restart or truncation."""
-        for log in (self.durable_state.log, self.memory_log):
-            for entry in () if log is None else log.entries:
-                if isinstance(entry.payload, Configuration):
-                    yield entry.payload
-        if self.durable_state.snapshot is not None:
-            yield self.durable_state.snapshot.configuration
-        if self.status is not None:
-            yield self.status.configuration
+    def log_event(self, text: str, describe: Callable[[], str] | None = None) -> None: ...
 
 
 @attrs.frozen

@@ -27,8 +27,9 @@ from leto.raft.events import ChangeRequested, ConfigurationForced, ReadRequested
 from leto.raft.leases import LEASE_MAX_US
 from leto.raft.types import Micros, NodeId
 from leto_sim.checkers.coverage import CoveragePoint
+from leto_sim.checkers.machine_state import MachineState
 from leto_sim.faults import Impossible, Victim
-from leto_sim.nemesis.operator import MEMBERS_MAX, MachineState, Operator, Survivor, can_lead
+from leto_sim.nemesis.operator import MEMBERS_MAX, Operator, Survivor, can_lead
 from leto_sim.node_level.cluster import Cluster, Host, make_member
 from leto_sim.node_level.faults import Reshape
 from leto_sim.world.result import PropertyViolated

@@ -8,7 +8,7 @@ delays.
 import zlib
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
 from leto.machine import StateMachine
 from leto.raft import Node
@@ -30,19 +30,20 @@ from leto.raft.events import (
 from leto.raft.messages import Message
 from leto.raft.traces import describe
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId
+from leto_sim.checkers import Checkers
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.observed_node import node_violation
 from leto_sim.checkers.requests import RequestEvent
 from leto_sim.checkers.state_machine import call_checked, restore_checked
-from leto_sim.node_level.disk import Disk
-from leto_sim.reports.trace import canonical, describe_event
+from leto_sim.node_level.disk import Disk, DiskSpeed
+from leto_sim.node_level.network import DatagramNetwork
+from leto_sim.node_level.scenario import Scenario
+from leto_sim.reports.trace import Journal, canonical, describe_event
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.world.durable_log import DurableState, LogImage
 from leto_sim.world.randomness import Draws, exponential_us, stream
 from leto_sim.world.result import PropertyViolated, describe_exception
-from leto_sim.world.time import NEVER, Clock, Processor
-
-if TYPE_CHECKING:
-    from leto_sim.node_level.cluster import Cluster
+from leto_sim.world.time import NEVER, Clock, Processor, Scheduler
 
 BACKLOG_MAX = 2_000  # messages queued for a busy process, like a socket buffer
 CORE_ASSERTIONS_HOLD = "the core keeps its own invariants"
@@ -58,11 +59,30 @@ def ignore_outcome(_: act.Outcome | None) -> None:
     """Discard an outcome; this is the listener for requests whose result does not matter."""
 
 
+class Environment(Protocol):
+    """The parts of the simulated cluster that a process uses."""
+
+    scenario: Scenario
+    system: SystemUnderTest
+    seed: int
+    scheduler: Scheduler
+    journal: Journal
+    checker_set: Checkers
+    network: DatagramNetwork
+    disk_speed: DiskSpeed
+    traps: dict[NodeId, Trap]
+    on_elected: "Callable[[Process], None]"
+
+    def name_of(self, node_id: NodeId) -> str: ...
+
+    def fire_trap_if_matched(self, source: NodeId, message: Message) -> None: ...
+
+
 class Process:
     """The driver of one `Node`, with a simulated clock, timer, disk and state machine."""
 
     def __init__(
-        self, cluster: "Cluster", name: str, restored: Restored, durable_state: DurableState
+        self, cluster: Environment, name: str, restored: Restored, durable_state: DurableState
     ) -> None:
         identity, scenario = (restored.node_id, restored.incarnation), cluster.scenario
         self.name = name
@@ -281,7 +301,7 @@ class Process:
 class MachineRunner:
     """A node's state machine, whose actions complete asynchronously after random delays."""
 
-    def __init__(self, process: "Process", cluster: "Cluster", draws: Draws) -> None:
+    def __init__(self, process: "Process", cluster: Environment, draws: Draws) -> None:
         system, scenario = cluster.system, cluster.scenario
         self.machine: StateMachine = system.machine()
         self.index: Index = 0  # the last applied log index

@@ -10,7 +10,6 @@ from leto.machine import StateMachine
 from leto.raft.actions import Committed, Outcome, Readable, Refused
 from leto.raft.events import CommandsProposed, Proposal, ReadPolicy, ReadRequested
 from leto.raft.types import NodeId
-from leto_sim.api.simulated_cluster import Answer, MaybeApplied, NotApplied
 from leto_sim.checkers.liveness import LivenessChecker, has_converged
 from leto_sim.checkers.memory import IdleMemoryCheck, check_busy_memory, make_idle_check
 from leto_sim.faults import LEADER, Reshape
@@ -21,6 +20,7 @@ from leto_sim.node_level.network import CALM_NETWORK
 from leto_sim.node_level.operator import NodeOperator
 from leto_sim.node_level.process import OutcomeListener, Process
 from leto_sim.node_level.scenario import Scenario, draw_scenario
+from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
 from leto_sim.runs.run import WorkloadRun
 from leto_sim.runs.system_under_test import REGISTERS, SystemUnderTest
 from leto_sim.workloads import HistoryEntry, Propose, Query

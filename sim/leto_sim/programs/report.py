@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto_sim.programs.calls import Call, CallTracker
 from leto_sim.programs.real_world import RealWorld
-from leto_sim.pytest_plugin import FOLDER, file_name, write_artifact
+from leto_sim.reports.artifacts import FOLDER, file_name, write_artifact
 
 if TYPE_CHECKING:
     import pytest

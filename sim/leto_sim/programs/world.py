@@ -26,6 +26,21 @@ __all__ = ["Program", "RealWorld", "World", "test"]
 _VICTIMS: Final = get_args(Victim)
 
 
+def _choose_victims(
+    kill: Victim | Sequence[Victim], keeps: str, server: str | None
+) -> tuple[Victim, ...]:
+    """Validate the arguments of `test`, and return the victims of its faults."""
+    victims: tuple[Victim, ...] = (kill,) if isinstance(kill, str) else tuple(kill)
+    for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
+        if value not in allowed:
+            raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
+    if server is not None:
+        if {"program", "pause"} & set(victims):
+            raise ValueError("of a real program only the connections are broken")
+        victims = ("node",)
+    return victims
+
+
 def test(
     *,
     nodes: int = 3,
@@ -53,14 +68,7 @@ def test(
     Raises:
         ValueError: `kill` or `keeps` is invalid, or `kill` names a program together with `server`.
     """
-    victims: tuple[Victim, ...] = (kill,) if isinstance(kill, str) else tuple(kill)
-    for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
-        if value not in allowed:
-            raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
-    if server is not None:
-        if {"program", "pause"} & set(victims):
-            raise ValueError("of a real program only the connections are broken")
-        victims = ("node",)
+    victims = _choose_victims(kill, keeps, server)
 
     def new_world(trial: Trial, *, recorded: bool) -> World | RealWorld:
         if server is not None:

@@ -1,1 +1,5 @@
-"""Reports of a run: its journal (`trace`), `text` for terminals, and the HTML `view`."""
+"""Reports of a run.
+
+`trace` is its journal, `text` formats it for terminals, `view` draws it on an HTML page, and
+`artifacts` writes the files of a failed test.
+"""

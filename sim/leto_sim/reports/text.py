@@ -8,7 +8,7 @@ is down, and the prefix `z` marks a paused one.
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 from textwrap import wrap
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import attrs
 
@@ -18,12 +18,10 @@ from leto.raft.entries import Command, Entry, Payload, SnapshotMark
 from leto.raft.status import FollowerStatus, Status
 from leto.raft.traces import NameOf
 from leto.raft.types import Index, Micros, NodeId, Term
+from leto_sim.checkers.machine_state import MachineState
 from leto_sim.workloads import HistoryEntry, Workload
+from leto_sim.world.durable_log import LogImage
 from leto_sim.world.result import Evidence, RunResult, TraceLine, Violation
-
-if TYPE_CHECKING:
-    from leto_sim.nemesis.operator import MachineState
-    from leto_sim.world.durable_log import LogImage
 
 COLUMNS = 80
 LISTED_ENTRIES_MAX = 20
@@ -132,7 +130,7 @@ def _truncate(row: str, columns: int) -> str:
     return row if len(row) <= columns else row[: columns - 1] + "…"
 
 
-def describe_node(machine: "MachineState", name_of: NameOf) -> Sequence[str]:
+def describe_node(machine: MachineState, name_of: NameOf) -> Sequence[str]:
     """Describe a node in lines of text: its Raft state if it is running, and its durable state."""
     hard_state, log = machine.durable_state.hard_state, machine.durable_state.log
     log_range = f"{log.entries[0].id} to {log.last}" if log.entries else f"nothing after {log.last}"
@@ -166,7 +164,7 @@ def describe_node(machine: "MachineState", name_of: NameOf) -> Sequence[str]:
     ]
 
 
-def describe_stall(machines: Iterable["MachineState"], name_of: NameOf) -> str:
+def describe_stall(machines: Iterable[MachineState], name_of: NameOf) -> str:
     """Explain a lack of progress: each leader's replication state, or else all nodes' roles."""
     nodes = [(machine.name, machine.status) for machine in machines]
     leaders = [
@@ -257,7 +255,7 @@ class NodeSummary(NamedTuple):
     on_disk: tuple[Index, TermRuns] = (0, ())  # the same for the durable log
 
 
-def summarize_node(machine: "MachineState", name_of: NameOf) -> NodeSummary:
+def summarize_node(machine: MachineState, name_of: NameOf) -> NodeSummary:
     summary = NodeSummary(
         machine.name,
         machine.is_up,
@@ -277,7 +275,7 @@ def summarize_node(machine: "MachineState", name_of: NameOf) -> NodeSummary:
     )
 
 
-def _term_runs(log: "LogImage") -> tuple[Index, TermRuns]:
+def _term_runs(log: LogImage) -> tuple[Index, TermRuns]:
     """Return the index before the log's first entry, and its terms, run-length encoded."""
     terms = groupby(entry.id.term for entry in log.entries)
     return log.before_log.index, tuple((term, sum(1 for _ in group)) for term, group in terms)

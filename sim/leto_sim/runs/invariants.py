@@ -4,17 +4,15 @@ Both work on a `ClusterView`. Leto's built-in faults are in `leto_sim.faults`.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import attrs
 
 from leto.raft.types import Micros
+from leto_sim.nemesis.cluster_view import ClusterView
+from leto_sim.nemesis.operator import World
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
-
-if TYPE_CHECKING:
-    from leto_sim.nemesis.cluster_view import ClusterView
-    from leto_sim.nemesis.operator import World
 
 
 @attrs.frozen
@@ -32,14 +30,14 @@ class Invariant:
     """
 
     name: str
-    holds: "Callable[[ClusterView], bool | str | None]"
+    holds: Callable[[ClusterView], bool | str | None]
     every: int = 1
 
 
 class InvariantChecker:
     """A checker of the user's invariants, each at its own interval."""
 
-    def __init__(self, invariants: Sequence[Invariant], cluster: "ClusterView") -> None:
+    def __init__(self, invariants: Sequence[Invariant], cluster: ClusterView) -> None:
         self._cluster = cluster
         # For each invariant, the first event at which it is checked again.
         self._next_check_event = dict.fromkeys(invariants, 0)
@@ -57,7 +55,7 @@ class InvariantChecker:
             check_invariant(invariant, self._cluster)
 
 
-def check_invariant(invariant: Invariant, cluster: "ClusterView") -> None:
+def check_invariant(invariant: Invariant, cluster: ClusterView) -> None:
     """Evaluate an invariant, and raise `PropertyViolated` if it does not hold."""
     try:
         verdict = invariant.holds(cluster)
@@ -70,10 +68,10 @@ def check_invariant(invariant: Invariant, cluster: "ClusterView") -> None:
 class CustomFault(Protocol):
     """The protocol for a fault of your own. Traces show it as `str(fault)`."""
 
-    def strike(self, cluster: "ClusterView") -> None:
+    def strike(self, cluster: ClusterView) -> None:
         """Inject the fault into `cluster`."""
 
-    def mend(self, cluster: "ClusterView") -> None:
+    def mend(self, cluster: ClusterView) -> None:
         """Undo the fault. Called when its duration or the run's fault phase ends."""
 
 
@@ -98,7 +96,7 @@ class CustomFaultRunner:
     """A scheduler that injects each of the user's faults on time, and undoes it afterwards."""
 
     def __init__(
-        self, scheduled_faults: Sequence[ScheduledFault], cluster: "World", view: "ClusterView"
+        self, scheduled_faults: Sequence[ScheduledFault], cluster: World, view: ClusterView
     ) -> None:
         self._cluster = cluster
         self._view = view

@@ -17,19 +17,21 @@ from contextlib import suppress
 from heapq import heappop
 from itertools import pairwise
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 
-from leto.raft.configuration import MemberRole
+from leto.machine import StateMachine
+from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.resp import Reply
+from leto_sim.checkers.forced_recovery import ForcedRecovery
+from leto_sim.checkers.machine_state import MachineState
 from leto_sim.checkers.memory import IdleMemoryCheck
-from leto_sim.checkers.recovery import ForcedRecovery
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.nemesis.nemesis import Nemesis
-from leto_sim.nemesis.operator import MachineState, Operator, World, can_lead
+from leto_sim.nemesis.operator import Operator, World, can_lead
 from leto_sim.reports.text import (
     ClientOperation,
     NodeSummary,
@@ -40,6 +42,7 @@ from leto_sim.reports.text import (
 )
 from leto_sim.reports.trace import Halted
 from leto_sim.reports.view.recording import Recording
+from leto_sim.runs.answers import Answer, NotApplied
 from leto_sim.runs.invariants import CustomFaultRunner, InvariantChecker
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, sent_requests
@@ -47,10 +50,6 @@ from leto_sim.workloads.client import Client
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import Evidence, PropertyViolated, RunResult, Violation
 from leto_sim.world.time import MS, detect_stalled_time, format_duration
-
-if TYPE_CHECKING:
-    from leto.machine import StateMachine
-    from leto_sim.api.simulated_cluster import Answer, NotApplied
 
 PROGRESS: Final = "progress after the storm"
 SAME_CONTENT: Final = "state machines agree in the end"
@@ -215,12 +214,12 @@ class Run(ABC):
 
     # --- Manual requests (`leto_sim.api.simulated_cluster`); they may never be answered --------
 
-    def propose(self, name: str, command: bytes, on_result: "Callable[[Answer], None]") -> None:
+    def propose(self, name: str, command: bytes, on_result: Callable[[Answer], None]) -> None:
         """Propose a command on the node `name`. Only runs with a state machine support this."""
         del name, command, on_result
         raise ValueError("keys and values are asked by command(...); propose to your machine")
 
-    def read(self, name: str, on_result: "Callable[[StateMachine | NotApplied], None]") -> None:
+    def read(self, name: str, on_result: Callable[[StateMachine | NotApplied], None]) -> None:
         """Pass the node's state machine to `on_result` once a linearizable read is allowed.
 
         Only runs with a state machine support this.
@@ -288,11 +287,7 @@ class Run(ABC):
         logs = [machine.durable_state.log for machine in machines]
         logs += [machine.memory_log for machine in machines if machine.memory_log is not None]
         configurations = checkers.configurations.committed_and_pending(logs)
-        is_changing = any(
-            configuration.is_joint
-            or any(member.role is MemberRole.JOINING for member in configuration.members)
-            for configuration in configurations
-        )
+        is_changing = any(map(_is_transitional, configurations))
         undamaged = [machine for machine in machines if not machine.is_damaged]
         rng.shuffle(undamaged)
 
@@ -500,6 +495,13 @@ class WorkloadRun(Run):
     def _commands_in(self, data: bytes) -> Sequence[bytes]:
         """Return the workload's commands in the data of a log entry."""
         return (data,)
+
+
+def _is_transitional(configuration: Configuration) -> bool:
+    """Return whether the leader will replace this configuration by itself."""
+    return configuration.is_joint or any(
+        member.role is MemberRole.JOINING for member in configuration.members
+    )
 
 
 def split_at_recoveries(

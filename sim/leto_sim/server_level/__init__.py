@@ -3,8 +3,8 @@ streams.
 
 Start with `scenario` and `run`. `level` chooses the kind of run: `key_value_run`, `program_runs` or
 `sharding`. `cluster` has the machines, and `process`, `disk` and `network` simulate their I/O.
-`nemesis` injects the `faults`, `operator` administers the cluster, and `old_versions` simulates an
-upgrade.
+`nemesis` injects the `faults`, `damage` corrupts files, `operator` administers the cluster, and
+`old_versions` simulates an upgrade.
 
 The Redis clients are in `redis_client`, `workloads` and `applications`. Programs that embed a
 server are in `program_clients`, `user_machine` and `objects`.

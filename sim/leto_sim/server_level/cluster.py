@@ -18,7 +18,8 @@ from leto_sim.checkers import Checkers
 from leto_sim.reports.trace import DOWN, Journal, StateLabels, format_state_label
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.server_level.disk import DiskQueue, FreeSpace, InjectedDamage, SimulatedDirectory
+from leto_sim.server_level.damage import InjectedDamage
+from leto_sim.server_level.disk import DiskQueue, FreeSpace, SimulatedDirectory
 from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.server_level.network import StreamNetwork
 from leto_sim.server_level.observer import ServerIncarnation

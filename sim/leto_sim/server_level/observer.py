@@ -5,7 +5,7 @@ peers. Only its status and its applied entries are taken from inside the server.
 """
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol, TypeVar
 
 from leto.raft.actions import Send, Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
@@ -13,22 +13,27 @@ from leto.raft.entries import Entry, HardState, SnapshotMark
 from leto.raft.messages import InstallSnapshotResponse, Message
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
+from leto.resp import Reply, Request
 from leto.server import Server, WriteMode, world
 from leto.wal import Record, SegmentReader, disk_ops, has_file, segment_number
 from leto.wire import FrameReader, decode
+from leto_sim.checkers import Checkers
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.log import check_hard_state_written
 from leto_sim.checkers.observed_node import node_violation
+from leto_sim.reports.trace import Journal
 from leto_sim.server_level.client_sockets import ClientConnectionChecker
-from leto_sim.server_level.disk import check_damage_detected
+from leto_sim.server_level.damage import DamageableMachine, check_damage_detected
 from leto_sim.server_level.key_comparison import ReplyComparer
-from leto_sim.server_level.process import Process
+from leto_sim.server_level.old_versions import CommandLevelChecker
+from leto_sim.server_level.process import HostClock, Process
+from leto_sim.server_level.reply_checker import ReplyChecker
+from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import read_record
+from leto_sim.server_level.trace import EventRecorder
 from leto_sim.server_level.user_machine import UserMachine
 from leto_sim.world.durable_log import DurableState, ImpossibleWrite, LogImage
-
-if TYPE_CHECKING:
-    from leto_sim.server_level.cluster import ServerCluster, ServerMachine
+from leto_sim.world.time import Scheduler
 
 WIPED_NODE_REJECTED: Final = (
     "a server that has lost its data joins only after the old member has left"
@@ -37,8 +42,47 @@ ONE_CLUSTER: Final = "empty machines found no second cluster"
 _UNKNOWN_NODE_ID: Final = NodeId(0)
 
 
+class ObservedMachine(DamageableMachine, Protocol):
+    """The parts of a simulated machine that its observer uses."""
+
+    clock: HostClock
+    process: Process | None
+    lost_id: NodeId | None
+    entry_us: Micros
+
+    @property
+    def node_id(self) -> NodeId | None: ...
+
+
+MachineT = TypeVar("MachineT", bound=ObservedMachine)
+
+
+class ObservedCluster(Protocol[MachineT]):
+    """The parts of the simulated cluster that an observer reports to."""
+
+    scenario: ServerScenario
+    scheduler: Scheduler
+    journal: Journal
+    event_recorder: EventRecorder
+    checker_set: Checkers
+    reply_checker: ReplyChecker
+    command_level_checker: CommandLevelChecker
+    cluster_id: int | None
+    latest_unix_ms: int
+
+    def machine_at(self, host: str) -> MachineT | None: ...
+
+    def has_shard(self, cluster_id: int) -> bool: ...
+
+    def record_reply(self, request: Request, reply: Reply) -> None: ...
+
+    def on_server_stopped(self, machine: MachineT, stop: world.Stop) -> None: ...
+
+    def upgrade(self) -> None: ...
+
+
 class ServerIncarnation:
-    """The observer of one server process, which implements `checkers.observed.ObservedNode`.
+    """The observer of one server process, which implements `ObservedNode`.
 
     All times are by the machine's own clock.
     """
@@ -47,8 +91,8 @@ class ServerIncarnation:
 
     def __init__(
         self,
-        cluster: "ServerCluster",
-        machine: "ServerMachine",
+        cluster: ObservedCluster[MachineT],
+        machine: MachineT,
         user_machine: UserMachine | None = None,
     ) -> None:
         checkers = cluster.checker_set
@@ -59,8 +103,8 @@ class ServerIncarnation:
         self.reply_comparer = ReplyComparer()  # used without a user's state machine
         self.chunks_received = 0  # of the snapshot that is being received
         self.node_id = _UNKNOWN_NODE_ID  # until it is read from the disk
-        self._cluster = cluster
-        self._machine = machine
+        self._cluster: ObservedCluster[Any] = cluster
+        self._machine: ObservedMachine = machine
         self._now: Micros = 0
         self._disk = machine.disk
         self._checkers = checkers

@@ -5,7 +5,7 @@ data would diverge.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import attrs
 
@@ -14,13 +14,11 @@ from leto.kv import command_for, required_command_level, unwrap_envelope
 from leto.levels import COMMAND_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
+from leto.raft.types import NodeId
 from leto.resp import ErrorReply
 from leto.wire import FrameReader, Hello, decode, encode
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.world.result import PropertyViolated
-
-if TYPE_CHECKING:
-    from leto_sim.server_level.cluster import ServerMachine
 
 COMMANDS_KNOWN_TO_ALL: Final = "the log holds only commands that every member knows"
 
@@ -33,11 +31,24 @@ def rewrite_hello_level(level: int, data: bytes) -> bytes:
     return encode(attrs.evolve(hello, command_level=level)) + data[len(encode(hello)) :]
 
 
+class VersionedMachine(Protocol):
+    """A simulated machine whose server advertises a command level."""
+
+    name: str
+    command_level: int
+
+    @property
+    def node_id(self) -> NodeId | None: ...
+
+    @property
+    def is_leader(self) -> bool: ...
+
+
 @attrs.define(eq=False)
 class CommandLevelChecker:
     """A checker that the log has only commands that every member knows."""
 
-    _machines: Sequence["ServerMachine"]
+    _machines: Sequence[VersionedMachine]
     _committed: Callable[[], Configuration | None]
     _checked_index: int = 0  # the last log index that was checked
     _is_log_unused: bool = True  # the log has no client command yet

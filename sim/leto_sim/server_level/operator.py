@@ -21,10 +21,11 @@ from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.world import Stop
 from leto_sim.checkers.coverage import CoveragePoint
+from leto_sim.checkers.machine_state import MachineState
 from leto_sim.faults import DiskDamage
-from leto_sim.nemesis.operator import MachineState, Operator, Survivor
+from leto_sim.nemesis.operator import Operator, Survivor
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
-from leto_sim.server_level.disk import inject_damage
+from leto_sim.server_level.damage import inject_damage
 from leto_sim.server_level.redis_client import ClientBehaviour, ClientRequest, request_outcome_of
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.world.randomness import stream

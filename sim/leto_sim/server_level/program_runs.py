@@ -10,8 +10,8 @@ from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
 from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
-from leto_sim.api.simulated_cluster import Answer, MaybeApplied, NotApplied
 from leto_sim.faults import LEADER
+from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
 from leto_sim.runs.run import WorkloadRun
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.objects import Callers, ReferenceObject

@@ -4,9 +4,10 @@ import pytest
 
 from leto.resp import ErrorReply, Simple
 from leto_sim import Query
-from leto_sim.api.simulated_cluster import DidNotHappen, MaybeApplied, NotApplied, SimulatedCluster
+from leto_sim.api.simulated_cluster import DidNotHappen, SimulatedCluster
 from leto_sim.levels import LEVELS, UnknownLevel, level_named
 from leto_sim.node_level.faults import CrashWhileWriting
+from leto_sim.runs.answers import MaybeApplied, NotApplied
 from leto_sim.runs.invariants import Invariant
 from leto_sim.server_level.faults import StopServer
 from leto_sim.world.result import SimulationFailed

@@ -9,16 +9,15 @@ from hypothesis import strategies as st
 
 from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, WriteAt
+from leto_sim.faults import DiskDamage
+from leto_sim.server_level.damage import check_damage_detected, inject_damage
 from leto_sim.server_level.disk import (
     RETRY_US,
     SECTOR_BYTES,
-    DiskDamage,
     DiskQueue,
     DiskTiming,
     FreeSpace,
     SimulatedDirectory,
-    check_damage_detected,
-    inject_damage,
 )
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Scheduler

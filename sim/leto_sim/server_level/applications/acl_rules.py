@@ -13,7 +13,6 @@ import attrs
 
 from leto.kv import KeyValueMachine
 from leto.resp import OK, RESP2, RESP3, ErrorReply, Reply, Request, encode_reply
-from leto_sim.server_level.applications.blocking_workers import World
 from leto_sim.server_level.applications.command_fuzzer import (
     BURST_SIZE,
     COMMANDS_BY_NAME,
@@ -21,6 +20,7 @@ from leto_sim.server_level.applications.command_fuzzer import (
     is_allowed_in,
 )
 from leto_sim.server_level.applications.grammar import LIBRARY, CommandSyntax
+from leto_sim.server_level.applications.world import World
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.redis_client import ClientRequest

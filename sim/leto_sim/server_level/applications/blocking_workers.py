@@ -11,20 +11,16 @@ Invariants:
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final
 
 from leto.resp import OK, ErrorReply, Push, Reply, Request
 from leto_sim.server_level.applications.transcript_replay import INVALIDATED_IN_TIME
+from leto_sim.server_level.applications.world import World
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.redis_client import ClientRequest, request_outcome_of, strings_in
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
-
-if TYPE_CHECKING:
-    from leto_sim.server_level.key_value_run import KeyValueRun
-
-World: TypeAlias = "KeyValueRun"
 
 POPPED_ONCE: Final = "what is pushed to a queue is popped once, or is still there"
 BLOCKED_CLIENT_SERVED: Final = "a client that waits is given what is there"
@@ -284,11 +280,19 @@ class WorkerRound:
 
     def _find_violation(self, was_sent: Callable[[bytes], bool]) -> PropertyViolated | None:
         """Return a violation if a message or job was lost or duplicated, or a worker is stuck."""
+        return self._find_message_violation() or self._find_job_violation(was_sent)
+
+    def _find_message_violation(self) -> PropertyViolated | None:
+        """Return a violation unless the subscriber has received each message exactly once."""
         for job in self._subscriber.expected or ():
             if (times := self._subscriber.received.count(job)) != 1:
                 return PropertyViolated(
                     SUBSCRIBER_RECEIVES, f"{job!r} is published, and heard {times} times"
                 )
+        return None
+
+    def _find_job_violation(self, was_sent: Callable[[bytes], bool]) -> PropertyViolated | None:
+        """Return a violation if a worker is stuck, or a job was lost or duplicated."""
         lists = (*self._lists.values(), *[worker.own_list for worker in self._workers])
         jobs_by_list = {
             key: jobs_in(self._world.execute((b"LRANGE", key, b"0", b"-1"))) for key in lists
@@ -310,6 +314,15 @@ class WorkerRound:
             elif worker.has_known_outcome and received != jobs_by_list[worker.own_list]:
                 message = f"{request_text!r} is answered {received}, and has moved {jobs_by_list[worker.own_list]}"
                 return PropertyViolated(POPPED_ONCE, message)
+        if miscounted := self._miscounted_jobs(accounted_jobs, was_sent):
+            message = f"(job, times delivered or queued): {miscounted}; the lists: {jobs_by_list}"
+            return PropertyViolated(POPPED_ONCE, message)
+        return None
+
+    def _miscounted_jobs(
+        self, accounted_jobs: Sequence[bytes], was_sent: Callable[[bytes], bool]
+    ) -> list[tuple[bytes, int]]:
+        """Return the duplicated and the lost jobs, each with its count in `accounted_jobs`."""
         counts = [(job, accounted_jobs.count(job)) for job in self._pushed]
         miscounted = [job_count for job_count in counts if job_count[1] > 1]
         missing = [
@@ -322,13 +335,7 @@ class WorkerRound:
             for worker in self._workers
             if not (worker.is_blocked or worker.has_left or worker.has_known_outcome)
         ]
-        miscounted += missing if len(missing) > len(unknown_workers) else ()
-        if miscounted:
-            message = (
-                f"jobs were told to workers or are there {miscounted} times, beside {jobs_by_list}"
-            )
-            return PropertyViolated(POPPED_ONCE, message)
-        return None
+        return miscounted + missing if len(missing) > len(unknown_workers) else miscounted
 
     def _find_reader_violation(self) -> PropertyViolated | None:
         """If the stream's reader is still blocked, delete the stream and return a violation.

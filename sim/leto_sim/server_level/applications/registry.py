@@ -11,7 +11,7 @@ from leto.resp import Reply
 from leto.server import WriteMode
 from leto_sim.server_level.applications.acl_revocation import GuestRequests, Owner
 from leto_sim.server_level.applications.acl_rules import RestrictedUserFuzzer
-from leto_sim.server_level.applications.blocking_workers import WorkerRound, World, jobs_in
+from leto_sim.server_level.applications.blocking_workers import WorkerRound, jobs_in
 from leto_sim.server_level.applications.command_fuzzer import BURST_SIZE, CommandFuzzer
 from leto_sim.server_level.applications.consumers import ConsumerRequests, DeliveryChecker
 from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryRequests
@@ -21,6 +21,7 @@ from leto_sim.server_level.applications.transcript_replay import (
     TranscriptReplay,
     TranscriptRequests,
 )
+from leto_sim.server_level.applications.world import World
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.redis_client import ClientBehaviour, RequestSource
 from leto_sim.world.randomness import stream
@@ -241,7 +242,7 @@ class Applications:
         for name in world.node_names:
             world.start_client(f"expiry-{name}", name, client)
         for after_ms in (100, 200, 300):
-            world.scheduler.after(after_ms * MS, world.nemesis.transfer_leadership)
+            world.scheduler.after(after_ms * MS, world.view.transfer_leadership)
         world.run_briefly()
         world.run_briefly()  # now with a stable leader
         client.is_over = True

@@ -95,6 +95,7 @@ class _ShardIncarnation(ServerIncarnation):
     """A server's observer that reports to its current shard's checkers, and follows splits."""
 
     _cluster: ShardedCluster
+    _machine: ServerMachine
 
     def __init__(self, cluster: ShardedCluster, machine: ServerMachine) -> None:
         super().__init__(cluster, machine)

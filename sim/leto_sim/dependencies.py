@@ -1,0 +1,16 @@
+"""The error for a missing third-party package, which only `leto[sim]` installs."""
+
+
+def missing_dependency_error(error: ModuleNotFoundError) -> ModuleNotFoundError:
+    """Return an error that explains how to install a missing third-party package.
+
+    If the missing module is part of Leto, return `error` unchanged.
+    """
+    package = str(error.name).partition(".")[0]
+    if package in {"leto", "leto_sim"}:
+        return error
+    return ModuleNotFoundError(
+        f"the package {package} is missing: in a checkout of Leto, run"
+        " `pip install '.[sim]'` or `make .venv/test.stamp`",
+        name=package,
+    )

@@ -1,0 +1,120 @@
+"""Corruption of a server's synced files, and the check that the server detects it."""
+
+from random import Random
+from typing import Protocol
+
+import attrs
+
+from leto.raft.status import Status
+from leto.wal import SegmentReader, has_file, segment_number, snapshot_name
+from leto_sim.faults import DiskDamage
+from leto_sim.server_level.disk import SECTOR_BYTES, SimulatedDirectory, SimulatedFile
+from leto_sim.server_level.server_log import DurableLog
+from leto_sim.world.result import PropertyViolated
+
+
+@attrs.frozen(eq=False)
+class InjectedDamage:
+    """A record of bytes that the nemesis has corrupted in a file."""
+
+    name: str
+    file: SimulatedFile
+    offset: int
+    damaged_bytes: bytes
+    incarnation: int  # the server incarnation during which it was injected
+
+    def is_present_in(self, directory: SimulatedDirectory) -> bool:
+        """Return whether the corrupted bytes are still in a durable file of the directory."""
+        if directory.durable_files.get(self.name) is not self.file:
+            return False
+        return (
+            self.file.synced_content(self.offset)[: len(self.damaged_bytes)] == self.damaged_bytes
+        )
+
+    def __str__(self) -> str:
+        return f"{len(self.damaged_bytes)} bytes of {self.name} at offset {self.offset}"
+
+
+class DamageableMachine(Protocol):
+    """The parts of a simulated machine that are needed to corrupt its files."""
+
+    name: str
+    directory: SimulatedDirectory
+    disk: DurableLog
+    damages: list[InjectedDamage]
+    incarnation_count: int
+
+
+def inject_damage(
+    damage: DiskDamage, machine: DamageableMachine, rng: Random
+) -> InjectedDamage | None:
+    """Corrupt a random part of a file whose integrity the server must verify at startup.
+
+    Return None if there is no such file, the chosen file is already damaged, or no byte would
+    change.
+    """
+    files, candidates = machine.directory.durable_files, _damageable_files(machine)
+    if not candidates:
+        return None
+    # Prefer the last candidate, which is the snapshot or the newest segment.
+    name, size_bytes = rng.choice((candidates[-1], rng.choice(candidates)))
+    file, content = files[name], files[name].synced_content()
+    if damage is DiskDamage.FLIPPED:
+        offset = rng.randrange(size_bytes)
+        new_bytes = bytes([content[offset] ^ 1 << rng.randrange(8)])
+    else:
+        offset = SECTOR_BYTES * rng.randrange(-(-size_bytes // SECTOR_BYTES))
+        damaged_bytes = min(SECTOR_BYTES, size_bytes - offset)
+        source_content = (
+            files[rng.choice(sorted(files))].synced_content()
+            if damage is DiskDamage.ASTRAY
+            else b""
+        )
+        sector = SECTOR_BYTES * rng.randrange(-(-len(source_content) // SECTOR_BYTES) or 1)
+        new_bytes = source_content[sector : sector + damaged_bytes].ljust(damaged_bytes, b"\0")
+    is_already_damaged = any(earlier.file is file for earlier in machine.damages)
+    if is_already_damaged or content[offset : offset + len(new_bytes)] == new_bytes:
+        return None
+    file.damage(offset, new_bytes)
+    machine.damages.append(InjectedDamage(name, file, offset, new_bytes, machine.incarnation_count))
+    return machine.damages[-1]
+
+
+def check_damage_detected(machine: DamageableMachine, status: Status) -> None:
+    """Check that a running server has not loaded a file that was damaged before it started."""
+    snapshot = machine.disk.durable_state.snapshot
+    has_restored = snapshot is not None and status.last_applied >= snapshot.last_included.index
+    restored = (
+        snapshot_name(snapshot.last_included) if snapshot is not None and has_restored else ""
+    )
+    for damage in machine.damages:
+        is_read = segment_number(damage.name) is not None or damage.name == restored
+        if (
+            damage.incarnation < machine.incarnation_count
+            and is_read
+            and damage.is_present_in(machine.directory)
+        ):
+            message = f"{machine.name} has restored {damage}"
+            raise PropertyViolated("nothing damaged is restored", message, node=machine.name)
+
+
+def _damageable_files(machine: DamageableMachine) -> list[tuple[str, int]]:
+    """Return the name and damageable length of each file in which corruption must be detected."""
+    # Exclude the frames after the last sync marker: damage there looks like a torn write.
+    candidates: list[tuple[str, int]] = []
+    synced, files = machine.disk.reader.furthest_synced, machine.directory.durable_files
+    for name in sorted(files):
+        segment = segment_number(name)
+        if segment is not None and segment <= synced.segment:
+            reader = SegmentReader(segment)
+            reader.feed(files[name].synced_content() if segment < synced.segment else b"")
+            is_last = segment == synced.segment
+            candidates.append((name, synced.offset if is_last else reader.end.offset))
+    snapshot = machine.disk.durable_state.snapshot
+    if (
+        snapshot is not None
+        and has_file(snapshot)
+        and snapshot_name(snapshot.last_included) in files
+    ):
+        candidates.append((snapshot_name(snapshot.last_included), snapshot.size_bytes))
+    return [candidate for candidate in candidates if candidate[1]]
