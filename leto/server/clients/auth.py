@@ -272,7 +272,7 @@ class AccessControl:
             if denial.reason != "option" and connection.has_passed_barrier:
                 self.log_denial(connection, denial.reason, denial.name)
             return denial.error, request
-        if runs_script(request):
+        if runs_script(request) and command.subcommand_of(request).runs_in_machine:
             if self._uses_boot_acl:  # the state machine would check the script against stale users
                 return LOADING, request
             return command, (AS_USER, connection.identity.name, *request)

@@ -1,0 +1,36 @@
+"""The checks that a single request passes before it is served."""
+
+import pytest
+
+from leto.resp import OK, ErrorReply
+
+
+def restricted_client(world, machine, name="app"):
+    """Log in as a new user whose requests need an ACL check."""
+    client = world.client(machine)
+    assert OK == client.execute(f"ACL SETUSER {name} on >pw ~app:* +@all")
+    assert OK == client.execute(f"AUTH {name} pw")
+    return client
+
+
+@pytest.mark.plain
+def test_a_restricted_user_needs_the_same_command_level_as_others(world, monkeypatch):
+    command = f"SCRIPT SHOW {40 * 'a'}"
+    with monkeypatch.context() as patch:
+        patch.setattr("leto.kv.KeyValueMachine.newest_level", 2)
+        machine = world.founded()
+        client = restricted_client(world, machine)
+    rejection = world.client(machine).execute(command)
+    assert isinstance(rejection, ErrorReply)
+    assert "RAFT UPGRADE" in rejection.message
+
+    assert rejection == client.execute(command)
+
+
+@pytest.mark.parametrize("name", ["app", "debug"])
+@pytest.mark.parametrize("command", ["SCRIPT DEBUG NO", "SCRIPT EXISTS a", "SCRIPT LOAD return"])
+def test_a_restricted_user_gets_the_subcommand_that_it_names(world, name, command):
+    machine = world.founded()
+    client = restricted_client(world, machine, name)
+
+    assert world.client(machine).execute(command) == client.execute(command)
