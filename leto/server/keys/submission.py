@@ -131,11 +131,12 @@ class Submitter:
             inner_requests: The commands of a transaction.
         """
         admission = self._admission
+        command_name = "exec" if request[2] == TRANSACTION else "acl"
         rejection = (
             admission.check_write(force_forward=True)
             if force_forward
             else self._check_write(connection)
-        ) or self._upgrade.require(level, "exec" if request[2] == TRANSACTION else "acl")
+        ) or self._upgrade.require(level, command_name, force_forward=force_forward)
         body = encode_long_requests([request])
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
