@@ -33,9 +33,13 @@ from leto.server.host.timers import Timers
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.member import LocalMember
-from leto.wire import AdminCommandResponse, ForwardedAdminCommand
+from leto.wire import FRAME_BYTES_MAX, AdminCommandResponse, ForwardedAdminCommand
 
 _RESPONSE_TIMEOUT_US: Final = 5_000_000
+_RESPONSE_BYTES_MAX: Final = FRAME_BYTES_MAX - 1024  # a larger frame would make the peer disconnect
+_RESPONSE_TOO_LARGE: Final = ErrorReply(
+    "ERR the leader has executed the command, but its reply is too large to pass to this node"
+)
 
 
 @attrs.define(eq=False)
@@ -114,9 +118,10 @@ class LeaderCommands:
         (request,) = parser.take(1)
 
         def respond(reply: Reply) -> None:
-            node.links.send(
-                sender, AdminCommandResponse(message.request_id, encode_reply(reply, RESP3))
-            )
+            encoded = encode_reply(reply, RESP3)
+            if len(encoded) > _RESPONSE_BYTES_MAX:
+                encoded = encode_reply(_RESPONSE_TOO_LARGE, RESP3)
+            node.links.send(sender, AdminCommandResponse(message.request_id, encoded))
 
         rejection = self._admission.check_leader_command()
         if request[0] == PUBSUB_COMMAND:  # every node reports its own subscribers

@@ -133,6 +133,7 @@ class LeaderProxy:
                 reader, [client_request], self._turn.now, is_local=False
             )
             pending.transform = partial(report_reply, on_reply)
+            reader.unbatched_reads.append(pending)  # or it would count as part of a write batch
             self._reads.add(pending)
         self._deadlines.add_pending(pending)
 

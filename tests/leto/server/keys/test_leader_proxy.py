@@ -139,3 +139,26 @@ def test_a_lost_leader_does_not_add_up_the_timeouts_of_a_pipeline(world, machine
     world.run(4_500)
 
     assert 3 == len(client.received())
+
+
+def test_a_read_with_a_long_reply_is_answered(world, machines):
+    leader, follower = machines
+    elements = [b"%d" % number for number in range(5_000)]
+    assert 5_000 == world.client(leader).execute(b" ".join([b"RPUSH list", *elements]))
+    assert OK == world.client(leader).execute(b"SET long " + b"x" * 2_000_000)
+
+    replies = ask(world, world.client(follower), "LRANGE list 0 -1", "GET long", "GET a")
+
+    assert [tuple(elements), b"x" * 2_000_000, b"old"] == replies
+
+
+@pytest.mark.plain
+def test_a_reply_that_fits_no_frame_becomes_an_error(world, machines, monkeypatch):
+    leader, follower = machines
+    monkeypatch.setattr("leto.server.admin.leader_commands._RESPONSE_BYTES_MAX", 1_000)
+    assert OK == world.client(leader).execute("SET long " + "x" * 1_000)
+
+    error, value = ask(world, world.client(follower), "GET long", "GET a")
+
+    assert "its reply is too large" in error.message
+    assert b"old" == value
