@@ -87,11 +87,16 @@ class ScriptEffects:
         # Why the current transaction must be discarded.
         self._abort_reason: ErrorReply | None = None
 
-    def rewrite_requests(self, requests: Iterable[Request]) -> Steps[list[Request]]:
-        """Run requests on the fork, and return them with each script replaced by its effects."""
+    def rewrite_requests(
+        self, requests: Iterable[Request], growth_error: ErrorReply | None = None
+    ) -> Steps[list[Request]]:
+        """Run requests on the fork, and return them with each script replaced by its effects.
+
+        `growth_error` restricts every script as a `DENY_GROWTH` prefix with this error would.
+        """
         rewritten: list[Request] = []
         for request in requests:
-            resolved = yield from self._resolve_request(request)
+            resolved = yield from self._resolve_request(request, growth_error)
             rewritten.append(resolved)
         return rewritten
 
@@ -99,7 +104,7 @@ class ScriptEffects:
         """Return the digest that the machine's state will have after the entry is applied."""
         return self._fork.digest()
 
-    def _resolve_request(self, request: Request) -> Steps[Request]:
+    def _resolve_request(self, request: Request, growth_error: ErrorReply | None) -> Steps[Request]:
         """Run one request on the fork, and return the request that the log gets in its place.
 
         A request without a script is returned unchanged.
@@ -123,13 +128,16 @@ class ScriptEffects:
                 # The session is left out, because it must not remember this answer.
                 return _outcome_command(rejection)
         if inner[0] == TRANSACTION:
-            return (yield from self._resolve_transaction(inner))
-        growth_error: ErrorReply | None = None
+            return (yield from self._resolve_transaction(inner, growth_error))
         if inner[0] == DENY_GROWTH:
-            growth_error, inner = ErrorReply(inner[1].decode()), inner[2:]
+            if growth_error is None or not inner[1].startswith(b"OOM "):  # a full disk is stricter
+                growth_error = ErrorReply(inner[1].decode())
+            inner = inner[2:]
         return (yield from self._run_script((DATABASE, db_index, *inner), growth_error))
 
-    def _resolve_transaction(self, request: Request) -> Steps[Request]:
+    def _resolve_transaction(
+        self, request: Request, growth_error: ErrorReply | None
+    ) -> Steps[Request]:
         """Run a transaction that contains scripts, and return the request to log in its place.
 
         If a watched key has changed, the commands are dropped. If a rejected script discards the
@@ -141,7 +149,7 @@ class ScriptEffects:
             return control_command(name, watched, b"", *rest)
         applied_count, bytes_left = len(self._applied_requests), self._bytes_left
         self._take_abort_reason()  # clear a reason left by a script before the transaction
-        rewritten = yield from self.rewrite_requests(decode_requests(commands))
+        rewritten = yield from self.rewrite_requests(decode_requests(commands), growth_error)
         reason = self._take_abort_reason()
         if reason is None:
             return control_command(name, watched, encode_requests(rewritten), *rest)

@@ -9,7 +9,7 @@ from typing import Protocol, TypeAlias
 
 from leto.raft.errors import LetoError
 from leto.raft.types import Index
-from leto.resp import Reply, Request
+from leto.resp import ErrorReply, Reply, Request
 from leto.steps import Incremental, Steps
 
 Execute: TypeAlias = Callable[[Request, int], Reply | Incremental[Reply]]
@@ -30,8 +30,13 @@ class CannotApply(LetoError):
 class Preparation(Protocol):
     """The leader's rewriting of one entry's requests, such as scripts, before it proposes them."""
 
-    def rewrite_requests(self, requests: Iterable[Request], /) -> Steps[list[Request]]:
-        """Return the requests to store in the entry instead of `requests`, working in steps."""
+    def rewrite_requests(
+        self, requests: Iterable[Request], growth_error: ErrorReply | None, /
+    ) -> Steps[list[Request]]:
+        """Return the requests to store in the entry instead of `requests`, working in steps.
+
+        If `growth_error` is given, the commands of scripts that may add data fail with it.
+        """
         ...
 
 

@@ -237,12 +237,17 @@ class Proposer:
     def _run_scripts_and_propose(
         self, draft: EntryDraft, batches: list[Body], stamp_ms: int
     ) -> Steps[None]:
-        """Run the entry's scripts, replace them with the writes that they made, and propose it."""
+        """Run the entry's scripts, replace them with the writes that they made, and propose it.
+
+        The forwarded batches come first. Their senders may not know that this node is out of space.
+        """
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
         rewritten: list[Rope] = []
-        for batch in batches:
+        for position, batch in enumerate(batches):
+            is_forwarded = position < len(draft.forwarded_batches)
+            growth_error = self._admission.check_space() if is_forwarded else None
             data = batch.joined() if isinstance(batch, Rope) else batch
-            requests = yield from preparation.rewrite_requests(decode_requests(data))
+            requests = yield from preparation.rewrite_requests(decode_requests(data), growth_error)
             rewritten.append(replace_requests(data, requests))
         yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, rewritten), stamp_ms)
 

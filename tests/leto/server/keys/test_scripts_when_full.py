@@ -168,3 +168,17 @@ def test_a_session_repeats_a_script_that_a_full_disk_has_undone(queue):
     queue.make_room()
     assert [1, 1] == [queue.execute(*move), queue.execute(*move)]
     assert MOVED == queue.lengths()
+
+
+@pytest.mark.parametrize("is_in_transaction", [False, True])
+def test_a_forwarded_script_cannot_use_the_reserve_of_the_leaders_disk(world, is_in_transaction):
+    queue = Queue(world, at_follower=True)
+    leader = queue.machines[0]
+    leader.tell(DiskSpaceMeasured(leader.settings.limits.disk_reserve_bytes // 2))
+
+    reply = queue.transact(("EVAL", MOVE, "0")) if is_in_transaction else queue.eval(MOVE)
+
+    assert isinstance(reply, ErrorReply)
+    assert errors.DISK_FULL.message in reply.message
+    assert UNMOVED == queue.lengths()
+    assert b"job" == queue.eval(f"return {POP}")
