@@ -227,7 +227,7 @@ def _add(value: bytes | None, increment: int | None) -> tuple[bytes | None, KeyR
 
 def _as_integer(value: bytes) -> int | None:
     """Parse a value as Redis does, as a canonical 64-bit decimal integer; None if it is not."""
-    if len(value) > _INTEGER_DIGITS_MAX or not value.lstrip(b"-").isdigit():
+    if len(value) > _INTEGER_DIGITS_MAX or not value.removeprefix(b"-").isdigit():
         return None
     number = int(value)
     canonical = b"%d" % number == value and _INT64_MIN <= number <= _INT64_MAX

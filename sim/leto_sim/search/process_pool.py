@@ -24,7 +24,9 @@ class WorkerPool(ProcessPoolExecutor):
 
     def __init__(self, jobs: int) -> None:
         # Spawned workers share nothing with this process, not even the hash seed.
-        super().__init__(jobs, mp_context=get_context("spawn"), initializer=_init_worker)
+        # An interrupt while a semaphore is being created would leak it.
+        with _defer_interrupts():
+            super().__init__(jobs, mp_context=get_context("spawn"), initializer=_init_worker)
         self._unrelated_children = set(active_children())
 
     def submit(

@@ -167,6 +167,21 @@ def test_the_end_waits_until_a_worker_knows_what_to_do(monkeypatch):
     assert [int] == told
 
 
+def test_an_interrupt_waits_until_the_pool_has_registered_its_semaphores(monkeypatch):
+    initialize, finished = ProcessPoolExecutor.__init__, []
+
+    def interrupted(executor, *args, **kwargs):
+        signal.raise_signal(signal.SIGTERM)
+        initialize(executor, *args, **kwargs)
+        finished.append(executor)
+
+    monkeypatch.setattr(ProcessPoolExecutor, "__init__", interrupted)
+    with sigterm_as_interrupt(), pytest.raises(KeyboardInterrupt):
+        WorkerPool(1)
+
+    assert 1 == len(finished)
+
+
 PARENT = """
 import os, time
 from leto_sim.search.process_pool import WorkerPool
