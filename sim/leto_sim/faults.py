@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.raft.types import Micros
+from leto_sim.aliases import accepts_old_fields, renamed_from
 from leto_sim.world.time import format_duration
 
 Victim: TypeAlias = int
@@ -81,7 +82,7 @@ class Freeze:
 
 
 @attrs.frozen
-class Revolt:
+class IsolateLeaderAndRestart:
     """An isolation of the leader, while other nodes restart and lose their volatile state."""
 
     left: int
@@ -183,12 +184,14 @@ class FailDisk(EndsProcess):
     """A failure of the next sync. The process later restarts from whatever is on the disk."""
 
 
+@accepts_old_fields
 @attrs.frozen
 class FillDisk(OnNode):
     """A disk that is full for `for_us`."""
 
     for_us: Micros
-    to_the_brim: bool = False  # also fill the reserved space (server level)
+    # Also fill the reserved space (server level).
+    including_reserve: bool = attrs.field(default=False, metadata=renamed_from("to_the_brim"))
 
 
 @attrs.frozen
@@ -217,7 +220,7 @@ class RemoveNode(OnNode):
     """The removal of a node from the cluster."""
 
 
-class Secede(ForAWhile):
+class IsolateLeaderWithJoiner(ForAWhile):
     """The addition of a node that is cut off together with the leader before its promotion."""
 
 
@@ -233,7 +236,7 @@ class LoseQuorum:
     best_first: bool = False  # instead lose the longest logs, preferably while others lag
 
 
-class ForceInVain(OnNode):
+class AttemptNeedlessRecovery(OnNode):
     """A forced recovery requested from a node that knows a leader or leads. It must refuse."""
 
 
@@ -264,26 +267,28 @@ class TakeSnapshotWhileBusy(OnNode):
     """A snapshot request that arrives as soon as the node's state machine is busy."""
 
 
-class Oust(ForAWhile):
+class IsolateDuringTransfer(ForAWhile):
     """A leadership transfer whose leader is cut off as it sends TimeoutNow. Clients reach it."""
 
 
-class AskInVain(ForAWhile):
+class PauseTransferTarget(ForAWhile):
     """A leadership transfer whose target is paused when TimeoutNow is sent, and resumes later."""
 
 
+@accepts_old_fields
 @attrs.frozen
-class Ambush:
+class CrashNewLeaders:
     """A crash of each of the next `leaders` leaders, `delay_us` after its election (figure 3.7)."""
 
     leaders: int
     delay_us: Micros
     down_us: Micros
-    unheard: bool = False  # also drop everything that they sent as leaders
+    # Also drop everything that they sent as leaders.
+    drops_messages: bool = attrs.field(default=False, metadata=renamed_from("unheard"))
 
 
 @attrs.frozen
-class AskLeaders:
+class ReadFromLeaders:
     """A series of `times` reads on every node that believes itself to be the leader."""
 
     every_us: Micros
@@ -292,7 +297,7 @@ class AskLeaders:
     by_lease: bool
 
 
-class BareQuorum(ForAWhile):
+class AddSlowVoter(ForAWhile):
     """The addition of a voter with a slow disk, which the only remaining quorum needs at once."""
 
 
@@ -310,12 +315,12 @@ class StopClock(OnNodeForAWhile):
     """A stop of the node's clock."""
 
 
-class Strand(ForAWhile):
+class IsolateWithStoppedClock(ForAWhile):
     """An isolation of the leader with its clock stopped, so that it never steps down."""
 
 
 @attrs.frozen
-class Storm:
+class DegradeNetwork:
     """A period in which messages are lost, duplicated and delayed."""
 
     loss: float
@@ -329,7 +334,7 @@ class StallMachine(OnNodeForAWhile):
 
 
 @attrs.frozen
-class SpoilChunks(OnNode):
+class CorruptChunks(OnNode):
     """A corruption of the next `chunks` snapshot chunks that the node reads from its disk."""
 
     chunks: int
@@ -340,7 +345,7 @@ class CorruptDisk(OnNode):
 
 
 @attrs.frozen
-class Reshape:
+class ChangeMembers:
     """A joint change that adds, removes, moves, promotes and demotes several members at once."""
 
     joining: int
@@ -351,7 +356,7 @@ class Reshape:
     moving: tuple[Victim, ...] = ()  # members that get a new address
 
 
-class Impossible(Enum):
+class InvalidChange(Enum):
     """The ways in which a configuration change can be invalid."""
 
     NO_VOTERS = "no voters"
@@ -363,10 +368,10 @@ class Impossible(Enum):
 
 
 @attrs.frozen
-class Blunder:
+class RequestInvalidChange:
     """An invalid configuration change, which the leader must refuse. No seed generates it."""
 
-    impossible: Impossible
+    impossible: InvalidChange
 
 
 @attrs.frozen
@@ -399,8 +404,11 @@ class DiskDamage(Enum):
     """The ways in which a disk can corrupt synced data."""
 
     FLIPPED = "flipped"  # a flipped bit
-    ASTRAY = "astray"  # a misdirected write
+    MISDIRECTED = "astray"  # a write to the wrong sector
     LOST = "lost"  # a lost write
+
+    # Names from earlier releases.
+    ASTRAY = "astray"  # noqa: PIE796 - an alias
 
 
 @attrs.frozen
@@ -411,7 +419,7 @@ class DamageDisk(OnNode):
     dies: bool  # whether the process also crashes, and restarts immediately
 
 
-class ResetStreams(OnNode):
+class ResetConnections(OnNode):
     """A reset of all connections of the machine."""
 
 
@@ -422,19 +430,19 @@ class JumpClock(OnNode):
     by_ms: int
 
 
-class ChangeKey(OnNode):
+class CorruptKey(OnNode):
     """A silent change of one key's value on this node only, as after a memory error."""
 
 
 @attrs.frozen
-class PassHours:
+class AdvanceAllClocks:
     """A jump of all wall clocks to `by_ms` past the log's time; the leader stops gracefully."""
 
     by_ms: int
 
 
 @attrs.frozen
-class TypeCommand:
+class SendCommand:
     """A command that an operator sends to one server after another, until one accepts it."""
 
     words: tuple[str, ...]
@@ -444,21 +452,36 @@ class TypeCommand:
 
 ProcessFault: TypeAlias = Crash | Pause | SlowDown | DriftClock | TakeSnapshotNow
 DiskFault: TypeAlias = StallDisk | FailDisk | FillDisk | FailReads | LoseDisk
-MemberFault: TypeAlias = RemoveNode | TransferLeadership | ForceInVain
+MemberFault: TypeAlias = RemoveNode | TransferLeadership | AttemptNeedlessRecovery
 NodeFault: TypeAlias = ProcessFault | DiskFault | MemberFault | Isolate
 """The faults that affect one node, at either level."""
 LinkFault: TypeAlias = CutLinks | CutRing | FlapLinks | Swizzle | ClogLinks | SlowLinks
-CommonFault: TypeAlias = NodeFault | LinkFault | Freeze | Revolt | AddNode | Secede | LoseQuorum
+CommonFault: TypeAlias = (
+    NodeFault
+    | LinkFault
+    | Freeze
+    | IsolateLeaderAndRestart
+    | AddNode
+    | IsolateLeaderWithJoiner
+    | LoseQuorum
+)
 
 TriggeredFault: TypeAlias = (
     CrashWhileWriting | CrashWhenSending | CutOffWhenSending | TakeSnapshotWhileBusy
 )
-CoreFault: TypeAlias = TriggeredFault | AdvanceClock | StopClock | StallMachine | SpoilChunks
+CoreFault: TypeAlias = TriggeredFault | AdvanceClock | StopClock | StallMachine | CorruptChunks
 """The node-level faults that affect one running Raft core."""
-CompoundFault: TypeAlias = Oust | AskInVain | Ambush | AskLeaders | BareQuorum | Strand
-ConfigurationFault: TypeAlias = Reshape | Blunder | SetLease
+CompoundFault: TypeAlias = (
+    IsolateDuringTransfer
+    | PauseTransferTarget
+    | CrashNewLeaders
+    | ReadFromLeaders
+    | AddSlowVoter
+    | IsolateWithStoppedClock
+)
+ConfigurationFault: TypeAlias = ChangeMembers | RequestInvalidChange | SetLease
 Fault: TypeAlias = (
-    CommonFault | CoreFault | CompoundFault | ConfigurationFault | Storm | CorruptDisk
+    CommonFault | CoreFault | CompoundFault | ConfigurationFault | DegradeNetwork | CorruptDisk
 )
 """All faults of the node level."""
 
@@ -468,12 +491,12 @@ MachineFault: TypeAlias = (
     | StopServer
     | MoveServer
     | DamageDisk
-    | ResetStreams
+    | ResetConnections
     | JumpClock
-    | ChangeKey
+    | CorruptKey
 )
 """The server-level faults that affect one machine."""
-ServerFault: TypeAlias = CommonFault | MachineFault | PassHours | TypeCommand
+ServerFault: TypeAlias = CommonFault | MachineFault | AdvanceAllClocks | SendCommand
 """All faults of the server level."""
 
 
@@ -519,3 +542,30 @@ def _describe_field(name: str, value: object) -> str:
             return f"{name}={{{', '.join(node_numbers)}}}"
         case _:
             return f"{name}={value}"
+
+
+# Names from earlier releases. Scenario files store the faults under these names.
+Ambush = CrashNewLeaders
+AskInVain = PauseTransferTarget
+AskLeaders = ReadFromLeaders
+BareQuorum = AddSlowVoter
+Blunder = RequestInvalidChange
+ChangeKey = CorruptKey
+ForceInVain = AttemptNeedlessRecovery
+Impossible = InvalidChange
+Oust = IsolateDuringTransfer
+PassHours = AdvanceAllClocks
+ResetStreams = ResetConnections
+Reshape = ChangeMembers
+Revolt = IsolateLeaderAndRestart
+Secede = IsolateLeaderWithJoiner
+SpoilChunks = CorruptChunks
+Storm = DegradeNetwork
+Strand = IsolateWithStoppedClock
+TypeCommand = SendCommand
+
+
+def stored_fault_name(fault_class: type) -> str:
+    """Return the name that a fault has in scenario files: its alias above, if it has one."""
+    names = [name for name, value in globals().items() if value is fault_class]
+    return names[-1]

@@ -21,6 +21,8 @@ import attrs
 import tomli_w
 
 from leto.raft.errors import LetoError
+from leto_sim.aliases import stored_field_name
+from leto_sim.faults import stored_fault_name
 from leto_sim.levels import LEVELS, WALKS, AnyLevel, any_level_named, level_of
 from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.system_under_test import SystemUnderTest
@@ -346,6 +348,8 @@ def _parse_fields(value: object, cls: type, path: str, errors: list[str]) -> obj
     if not isinstance(value, dict):
         errors.append(f"{path}: must be a table of {names}, not {value!r}")
         return None
+    current_names = {stored_field_name(field): name for name, field in fields.items()}
+    value = {current_names.get(key, key): item for key, item in cast("_Table", value).items()}
     if unknown := sorted(set(value) - {*fields, *_OBSOLETE_KEYS}):
         errors.append(f"{path}: no such key: {', '.join(unknown)}; there are {names}")
     types, kwargs = get_type_hints(cls), dict[str, object]()
@@ -366,6 +370,8 @@ def _parse_planned_fault(value: object, cls: type, path: str, errors: list[str])
     fault_classes = {
         fault_class.__name__: fault_class for fault_class in get_args(get_type_hints(cls)["fault"])
     }
+    names = ", ".join(fault_classes)
+    fault_classes |= {stored_fault_name(known): known for known in fault_classes.values()}
     table = dict(value) if isinstance(value, dict) else {}
     at_us, name = table.pop("at_us", None), table.pop("fault", None)
     if not isinstance(value, dict):
@@ -373,7 +379,7 @@ def _parse_planned_fault(value: object, cls: type, path: str, errors: list[str])
     elif type(at_us) is not int:
         errors.append(f"{path}: at_us must be a whole number, not {at_us!r}")
     elif not isinstance(name, str) or name not in fault_classes:
-        errors.append(f"{path}: fault must be one of {', '.join(fault_classes)}, not {name!r}")
+        errors.append(f"{path}: fault must be one of {names}, not {name!r}")
     else:
         return cls(at_us, _parse_fields(table, fault_classes[name], path, errors))
     return None
@@ -390,8 +396,8 @@ def _to_toml_value(value: object) -> Any:  # noqa: ANN401
     for field in attrs.fields(cls):
         factory, field_value = getattr(field.default, "factory", None), getattr(value, field.name)
         if field.init and field_value != (factory() if callable(factory) else field.default):
-            table[field.name] = _to_toml_value(field_value)
+            table[stored_field_name(field)] = _to_toml_value(field_value)
     if list(table) == ["at_us", "fault"]:
-        fault = type(getattr(value, "fault")).__name__  # noqa: B009 - each level has its own class
+        fault = stored_fault_name(type(cast("Any", value).fault))
         return {"at_us": table["at_us"], "fault": fault} | table["fault"]
     return table

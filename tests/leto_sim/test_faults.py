@@ -33,14 +33,14 @@ def test_every_fault_can_be_written_in_a_scenario_file_and_strikes(level, faults
     result = run_scenario(level_named(level), read_scenario(text).scenario)
 
     assert None is result.violation
-    assert all(f'fault = "{kind.__name__}"' in text for kind in get_args(faults))
+    assert all(f'fault = "{f.stored_fault_name(kind)}"' in text for kind in get_args(faults))
 
 
 def test_faults_are_found_where_they_were():
     assert of_cores.Crash is of_servers.Crash is f.Crash
     assert of_cores.FillDisk is of_servers.FillDisk
-    assert of_cores.FillDisk(0, 5) == of_servers.FillDisk(0, 5, to_the_brim=False)
-    assert {"PlannedFault", "Fault", "Impossible", "LEADER", "Direction"} <= set(dir(of_cores))
+    assert of_cores.FillDisk(0, 5) == of_servers.FillDisk(0, 5, including_reserve=False)
+    assert {"PlannedFault", "Fault", "InvalidChange", "LEADER", "Direction"} <= set(dir(of_cores))
     assert {"PlannedServerFault", "ServerFault", "DiskDamage"} <= set(dir(of_servers))
 
 
@@ -56,7 +56,7 @@ def test_faults_are_found_where_they_were():
         ),
         (f.CutLinks(1, 2, one_way=False, for_us=1), "CutLinks(left={0}, right={1}, for=1 µs)"),
         (f.JumpClock(0, -700), "JumpClock(victim=0, by=-700 ms)"),
-        (f.TypeCommand(("LEAVE", "id1")), "TypeCommand(words=('LEAVE', 'id1'))"),
+        (f.SendCommand(("LEAVE", "id1")), "SendCommand(words=('LEAVE', 'id1'))"),
         (f.AddNode(), "AddNode()"),
     ],
 )

@@ -9,7 +9,7 @@ from leto_sim import CommandWorkload, Invariant, Query, ScheduledFault
 from leto_sim.faults import Direction, Isolate
 from leto_sim.levels import LEVELS, level_named
 from leto_sim.lincheck import Register
-from leto_sim.node_level.faults import Ambush, PlannedFault
+from leto_sim.node_level.faults import CrashNewLeaders, PlannedFault
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.scenario_files import (
@@ -37,8 +37,11 @@ def test_what_is_written_is_read(seed, level, nodes):
 def test_only_what_is_unusual_is_written_a_fault_a_line():
     plan = (
         PlannedFault(500_000, Isolate(1, Direction.TO_IT, 90_000)),
-        PlannedFault(1_000_000, Ambush(leaders=4, delay_us=121_880, down_us=1_895_469)),
-        PlannedFault(2_000_000, Ambush(leaders=4, delay_us=1, down_us=1_895_469, unheard=True)),
+        PlannedFault(1_000_000, CrashNewLeaders(leaders=4, delay_us=121_880, down_us=1_895_469)),
+        PlannedFault(
+            2_000_000,
+            CrashNewLeaders(leaders=4, delay_us=1, down_us=1_895_469, drops_messages=True),
+        ),
     )
     scenario = Scenario(seed=7, nodes=5, plan=plan)
     habits = attrs.evolve(scenario.habits, clients=1)

@@ -12,7 +12,8 @@ PAGES = ROOT / "docs" / "reference"
 
 
 def first_cells(page):
-    rows = re.findall(r"^\| (.+?) \|", (PAGES / page).read_text(), re.MULTILINE)
+    text = (PAGES / page).read_text().partition("## Names in scenario files")[0]
+    rows = re.findall(r"^\| (.+?) \|", text, re.MULTILINE)
     return {row.strip("`") for row in rows} - {"---", "Fault", "Property"}
 
 

@@ -27,7 +27,7 @@ class NodeDown(Exception):
 class NodeView:
     """A live, read-only view of one simulated node.
 
-    `name`, `is_running`, `is_paused` and `lives` are always available. Everything else raises
+    `name`, `is_running`, `is_paused` and `start_count` are always available. Everything else raises
     `NodeDown` while the node is not running.
     """
 
@@ -54,7 +54,7 @@ class NodeView:
         return self._get_state().is_paused
 
     @property
-    def lives(self) -> int:
+    def start_count(self) -> int:
         """The number of times that the node has been started."""
         return self._get_state().incarnation_count
 
@@ -123,6 +123,9 @@ class NodeView:
             raise NodeDown(f"{self.name} does not run")
         return status
 
+    # Names from earlier releases.
+    lives = start_count
+
 
 class FaultInjector(Protocol):
     """The operations of a `ClusterView` that each simulation level implements in its nemesis."""
@@ -145,7 +148,7 @@ class FaultInjector(Protocol):
     def fail_disk(self, name: str) -> None: ...
     def fail_reads(self, name: str, starts: int) -> None: ...
     def stall_disk(self, name: str, for_us: Micros) -> None: ...
-    def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None: ...
+    def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None: ...
     def heal_node(self, name: str) -> None: ...
     def transfer_leadership(self, to: str | None = None) -> None: ...
 
@@ -252,15 +255,24 @@ class ClusterView:
         """Delay all syncs of a node's disk for the next `for_us` microseconds."""
         self._nemesis.stall_disk(name, for_us)
 
-    def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
+    def fill_disk(
+        self,
+        name: str,
+        *,
+        is_full: bool = True,
+        including_reserve: bool = False,
+        to_the_brim: bool = False,
+    ) -> None:
         """Fill a node's disk, or free its space again.
 
         Args:
             name: The node whose disk is affected.
             is_full: True to fill the disk, false to free it.
-            to_the_brim: Whether to fill the reserved space as well (server level only).
+            including_reserve: Whether to fill the reserved space as well (server level only).
+            to_the_brim: The name of `including_reserve` in earlier releases.
         """
-        self._nemesis.fill_disk(name, is_full=is_full, to_the_brim=to_the_brim)
+        including_reserve |= to_the_brim
+        self._nemesis.set_disk_full(name, is_full=is_full, including_reserve=including_reserve)
 
     # --- Links --------------------------------------------------------------------------
 
@@ -344,6 +356,7 @@ class ClusterView:
     def clear_links(self) -> None:
         """Repair every cut, clogged or slow link, whichever fault caused it."""
         self._nemesis.cluster.network.heal()
+        self._nemesis.link_healers.clear()  # each would undo a later cut of the same link
 
     def heal_node(self, name: str) -> None:
         """Start or resume the node, and repair its processor, clock and disk."""

@@ -74,7 +74,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.Freeze(left, for_us):
                 for name in _select_by_mask(self._names, left):
                     self._inject_on_node(f.Pause(0, for_us), name)
-            case f.Revolt(left, for_us):
+            case f.IsolateLeaderAndRestart(left, for_us):
                 leader = self.resolve_victim(f.LEADER)
                 if leader is not None:
                     self._partition_for([leader], for_us)
@@ -83,7 +83,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                             self._crash_and_restart(name, _IMMEDIATE_US)
             case f.AddNode():
                 self.add_node()
-            case f.Secede(for_us):
+            case f.IsolateLeaderWithJoiner(for_us):
                 self.add_node()  # does nothing if a node is already joining
                 self._partition_leader_with_joiners(for_us)
             case f.LoseQuorum(victims, best_first):
@@ -161,8 +161,8 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.FailDisk(_, down_us):
                 self.fail_disk(name)
                 self._restart_after_disk_failure(name, down_us)
-            case f.FillDisk(_, for_us, to_the_brim):
-                self.fill_disk(name, to_the_brim=to_the_brim)
+            case f.FillDisk(_, for_us, including_reserve):
+                self.fill_disk(name, including_reserve=including_reserve)
                 self._schedule_on_node(for_us, partial(self.fill_disk, is_full=False), name)
             case f.FailReads(_, starts):
                 self.fail_reads(name, starts)
@@ -172,7 +172,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self.remove_node(name)
             case f.TransferLeadership(victim):
                 self.transfer_leadership(None if victim == f.LEADER else name)
-            case f.ForceInVain():
+            case f.AttemptNeedlessRecovery():
                 self.attempt_needless_recovery(name)
             case f.Isolate(_, direction, for_us):
                 others = [other for other in self._names if other != name]
@@ -348,6 +348,10 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     def endpoints_of(self, links: Iterable[Link]) -> Sequence[tuple[object, object]]:
         """Convert links between names into links between this level's network endpoints."""
         return [(self._endpoint(source), self._endpoint(target)) for source, target in links]
+
+    @abstractmethod
+    def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
+        """Fill or free the named node's disk; see `ClusterView.fill_disk`."""
 
     @abstractmethod
     def _endpoint(self, name: str) -> object: ...

@@ -20,9 +20,15 @@ from leto_sim.world.time import SECOND
 CLOCK_ERROR_MAX_MS: Final = SESSION_TTL_MS * 2 // 3
 """The largest wall clock error. An active session survives repeated jumps of this size."""
 Interruption: TypeAlias = (
-    f.Crash | f.CutPower | f.StopServer | f.ResetStreams | f.Pause | f.StallDisk
+    f.Crash | f.CutPower | f.StopServer | f.ResetConnections | f.Pause | f.StallDisk
 )
-StaleLeaderFault: TypeAlias = f.AskInVain | f.BareQuorum | f.Oust | f.SetLease | f.Strand
+StaleLeaderFault: TypeAlias = (
+    f.PauseTransferTarget
+    | f.AddSlowVoter
+    | f.IsolateDuringTransfer
+    | f.SetLease
+    | f.IsolateWithStoppedClock
+)
 """Faults that may leave a stale leader; the plan sends reads to all leaders with each of them."""
 FaultT = TypeVar("FaultT")
 Planned: TypeAlias = tuple[Micros, FaultT]
@@ -51,11 +57,15 @@ class PlanBounds:
 
 def draw_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedFault, ...]:
     """Draw the fault plan of a node-level run, sorted by time."""
-    excluded = {f.LoseQuorum, f.Blunder, *(() if bounds.allows_clock_drift else (f.DriftClock,))}
+    excluded = {
+        f.LoseQuorum,
+        f.RequestInvalidChange,
+        *(() if bounds.allows_clock_drift else (f.DriftClock,)),
+    }
     fault_types = [fault_type for fault_type in get_args(f.Fault) if fault_type not in excluded]
     plan = [*_draw_random_faults(rng, bounds, fault_types), *_draw_quorum_loss(rng, bounds)]
     read_times_us = [at_us for at_us, fault in plan if isinstance(fault, StaleLeaderFault)]
-    plan += [(at_us, draw_fault(rng, bounds, f.AskLeaders)) for at_us in read_times_us]
+    plan += [(at_us, draw_fault(rng, bounds, f.ReadFromLeaders)) for at_us in read_times_us]
     if rng.random() < _SHARE_OF_SLOW_MACHINES:
         plan += _draw_lagging_machine(rng, bounds)
     return tuple(f.PlannedFault(*planned) for planned in sorted(plan, key=_time_of))
@@ -63,7 +73,8 @@ def draw_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedFault, ...]:
 
 def draw_server_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedServerFault, ...]:
     """Draw the fault plan of a server-level run, sorted by time."""
-    excluded = {f.AddNode, f.LoseQuorum, f.ChangeKey}  # ChangeKey is injected after the fault phase
+    # `CorruptKey` is injected after the fault phase.
+    excluded = {f.AddNode, f.LoseQuorum, f.CorruptKey}
     fault_types = [
         fault_type for fault_type in get_args(f.ServerFault) if fault_type not in excluded
     ]
@@ -240,7 +251,7 @@ _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
     "StopClock.for_us": lambda rng, bounds, _: int(bounds.clock_fault_max_us * rng.random()),
     "rate": _one_of(100_000, 700_000, 1_500_000, 5_000_000),
     "times": _one_of(2, 4, 6),
-    "AskLeaders.times": _one_of(5, 20, 40),
+    "ReadFromLeaders.times": _one_of(5, 20, 40),
     "by_ms": _one_of(-86_400_000, -700, 700, CLOCK_ERROR_MAX_MS, 86_400_000),
     "words": _one_of(
         ("RAFT", "PRIORITY", "id1", "2"), ("RAFT", "LEASE", "0"), ("RAFT", "LEASE", "50")

@@ -44,15 +44,15 @@ class Nemesis(nemesis.Nemesis[Host]):
         """Inject a fault now, or set a trap that injects it at the right moment."""
         leader = self.cluster.leader
         match fault:
-            case f.Storm(loss, duplication, delay_tail_us, for_us):
+            case f.DegradeNetwork(loss, duplication, delay_tail_us, for_us):
                 usual, network = self.cluster.scenario.weather, self.cluster.network
                 network.conditions = attrs.evolve(
                     usual, loss=loss, duplication=duplication, delay_tail_us=delay_tail_us
                 )
                 self.after(for_us, setattr, network, "conditions", usual)
-            case f.Reshape():
-                self.operator.reshape(fault, self._victim_host)
-            case f.Blunder(impossible):
+            case f.ChangeMembers():
+                self.operator.change_members(fault, self._victim_host)
+            case f.RequestInvalidChange(impossible):
                 self.operator.request_invalid_change(impossible)
             case f.SetLease(lease_us):
                 self.operator.set_lease(lease_us)
@@ -60,26 +60,28 @@ class Nemesis(nemesis.Nemesis[Host]):
                 host = self._victim_host(victim)
                 if host is not None:
                     self.operator.corrupt_disk(host)
-            case f.Oust(for_us):
+            case f.IsolateDuringTransfer(for_us):
                 self.inject(f.CutOffWhenSending(f.LEADER, "TimeoutNow", for_us))
                 self.transfer_leadership()
-            case f.AskInVain(for_us):
+            case f.PauseTransferTarget(for_us):
                 if leader is not None:
                     self._set_trap(
                         leader, "TimeoutNow", partial(self._pause_transfer_target, leader, for_us)
                     )
                     self.transfer_leadership()
-            case f.Ambush(leaders=leaders):
+            case f.CrashNewLeaders(leaders=leaders):
                 self._election_hooks += [partial(self._crash_new_leader, fault)] * leaders
-            case f.AskLeaders(elections=0):
+            case f.ReadFromLeaders(elections=0):
                 self._read_from_leaders(fault)
-            case f.AskLeaders(elections=elections):
+            case f.ReadFromLeaders(elections=elections):
                 self._election_hooks += [lambda _: self._read_from_leaders(fault)] * elections
-            case f.Strand(for_us):
+            case f.IsolateWithStoppedClock(for_us):
                 if leader is not None:
                     self._isolate_stale_leader(leader, for_us)
-            case f.BareQuorum(for_us):
-                self.inject(f.Reshape(1, 0, (), (), ()))  # adds a voter, unless a change is pending
+            case f.AddSlowVoter(for_us):
+                self.inject(
+                    f.ChangeMembers(1, 0, (), (), ())
+                )  # adds a voter, unless a change is pending
                 self._partition_to_minimal_quorum(for_us)
             case _:
                 if not isinstance(fault, CoreFault):
@@ -109,7 +111,7 @@ class Nemesis(nemesis.Nemesis[Host]):
                 self._inject_on_node(f.DriftClock(victim, 0, for_us), name)
             case f.StallMachine(_, for_us):
                 process.machine_runner.stall_until(self.now_us + for_us)
-            case f.SpoilChunks(_, chunks):
+            case f.CorruptChunks(_, chunks):
                 process.machine_runner.chunks_to_corrupt += chunks
             case _:
                 assert_never(fault)
@@ -135,12 +137,12 @@ class Nemesis(nemesis.Nemesis[Host]):
         if self._election_hooks and not self._is_over:
             self._election_hooks.pop(0)(self.machine(elected.name))
 
-    def _crash_new_leader(self, ambush: f.Ambush, leader: Host) -> None:
-        """Crash a newly elected leader after the ambush's delay, and optionally mute it now."""
-        if ambush.unheard:
+    def _crash_new_leader(self, fault: f.CrashNewLeaders, leader: Host) -> None:
+        """Crash a newly elected leader after the fault's delay, and optionally mute it now."""
+        if fault.drops_messages:
             self.cluster.muted_nodes.add(leader.node_id)
         self._schedule_on_node(
-            ambush.delay_us, partial(self._crash_and_restart, down_us=ambush.down_us), leader.name
+            fault.delay_us, partial(self._crash_and_restart, down_us=fault.down_us), leader.name
         )
 
     def _crash_writer(self, name: str, down_us: Micros) -> None:
@@ -152,7 +154,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         if target is not None and self.cluster.process_of(target) is not None:
             self._inject_on_node(f.Pause(0, for_us), self.cluster.name_of(target))
 
-    def _read_from_leaders(self, fault: f.AskLeaders) -> None:
+    def _read_from_leaders(self, fault: f.ReadFromLeaders) -> None:
         """Schedule repeated reads at every node that believes that it is the leader."""
         policy = ev.ReadPolicy.LEASE if fault.by_lease else ev.ReadPolicy.INDEX
 
@@ -279,8 +281,8 @@ class Nemesis(nemesis.Nemesis[Host]):
         if process := self.process(name):
             process.disk.stall_until(self.now_us + for_us)
 
-    def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
-        del to_the_brim  # a Raft core only knows whether its disk is full or not
+    def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
+        del including_reserve  # a Raft core only knows whether its disk is full or not
         if process := self.process(name):
             process.deliver(ev.DiskSpaceChanged(has_room=not is_full))
 

@@ -28,10 +28,10 @@ from leto.raft.leases import LEASE_MAX_US
 from leto.raft.types import Micros, NodeId
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.machine_state import MachineState
-from leto_sim.faults import Impossible, Victim
+from leto_sim.faults import InvalidChange, Victim
 from leto_sim.nemesis.operator import MEMBERS_MAX, Operator, Survivor, can_lead
 from leto_sim.node_level.cluster import Cluster, Host, make_member
-from leto_sim.node_level.faults import Reshape
+from leto_sim.node_level.faults import ChangeMembers
 from leto_sim.world.result import PropertyViolated
 
 IMPOSSIBLE_REFUSED: Final = "what cannot be is refused"
@@ -108,7 +108,7 @@ class NodeOperator(Operator[Host]):
             host.is_corrupt = True
             self._cluster.log_event(f"{host.name}'s disk is damaged")
 
-    def reshape(self, fault: Reshape, resolve_victim: VictimResolver) -> None:
+    def change_members(self, fault: ChangeMembers, resolve_victim: VictimResolver) -> None:
         """Queue the fault's membership changes as one atomic change.
 
         Skip any change after which the unchanged voters that may lead would not be a quorum.
@@ -139,7 +139,7 @@ class NodeOperator(Operator[Host]):
             ]
             self._learners = [item for item in others if item.role is MemberRole.LEARNER]
 
-    def request_invalid_change(self, impossible: Impossible) -> None:
+    def request_invalid_change(self, impossible: InvalidChange) -> None:
         """Request invalid membership changes, and check that the leader refuses each of them."""
         leader = self._cluster.leader
         if leader is not None and leader.status.configuration.members:
@@ -189,7 +189,7 @@ class NodeOperator(Operator[Host]):
         return AddMember(make_member(host.node_id, host.name, role))
 
     def _candidate_changes(
-        self, fault: Reshape, resolve_victim: VictimResolver, configuration: Configuration
+        self, fault: ChangeMembers, resolve_victim: VictimResolver, configuration: Configuration
     ) -> Iterator[tuple[NodeId, ConfigurationChange]]:
         """Yield each change that `fault` makes to an existing member, with that member's ID."""
 
@@ -315,22 +315,24 @@ class NodeOperator(Operator[Host]):
             self._add_blank_node()
 
 
-def _impossible_changes(configuration: Configuration, impossible: Impossible) -> Sequence[Changes]:
+def _impossible_changes(
+    configuration: Configuration, impossible: InvalidChange
+) -> Sequence[Changes]:
     """Return changes to `configuration` that are invalid in the way that `impossible` names."""
     first, last, unknown_id = configuration.members[0], configuration.members[-1], NodeId(0)
     match impossible:
-        case Impossible.NO_VOTERS:
+        case InvalidChange.NO_VOTERS:
             return [tuple(RemoveMember(voter) for voter in configuration.voters)]
-        case Impossible.NOBODY_TO_LEAD:
+        case InvalidChange.NOBODY_TO_LEAD:
             return [tuple(ChangePriority(voter, 0) for voter in configuration.voters)]
-        case Impossible.NAME_TAKEN:
+        case InvalidChange.NAME_TAKEN:
             return [(AddMember(make_member(unknown_id, first.name)),)]
-        case Impossible.NO_SUCH_MEMBER:
+        case InvalidChange.NO_SUCH_MEMBER:
             return [(RemoveMember(unknown_id),), (ChangeRole(unknown_id, MemberRole.LEARNER),)]
-        case Impossible.ADDRESS_TAKEN:
+        case InvalidChange.ADDRESS_TAKEN:
             newcomer = attrs.evolve(make_member(unknown_id, "nobody"), address=last.address)
             return [(AddMember(newcomer),)]
-        case Impossible.LEASE_TOO_LONG:
+        case InvalidChange.LEASE_TOO_LONG:
             return [(ChangeLease(LEASE_MAX_US + 1),)]
 
 

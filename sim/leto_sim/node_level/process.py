@@ -72,6 +72,7 @@ class Environment(Protocol):
     disk_speed: DiskSpeed
     traps: dict[NodeId, Trap]
     on_elected: "Callable[[Process], None]"
+    last_turn: "tuple[Process, Event, Sequence[act.Action]] | None"
 
     def name_of(self, node_id: NodeId) -> str: ...
 

@@ -12,7 +12,7 @@ from leto.raft.events import CommandsProposed, Proposal, ReadPolicy, ReadRequest
 from leto.raft.types import NodeId
 from leto_sim.checkers.liveness import LivenessChecker, has_converged
 from leto_sim.checkers.memory import IdleMemoryCheck, check_busy_memory, make_idle_check
-from leto_sim.faults import LEADER, Reshape
+from leto_sim.faults import LEADER, ChangeMembers
 from leto_sim.levels import Level
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.nemesis import Nemesis
@@ -180,13 +180,13 @@ class NodeLevelRun(WorkloadRun):
         Each removal is combined with an address change of another member.
         """
         faults, operator = [item.fault for item in self.cluster.scenario.plan], self.operator
-        has_changed = any(isinstance(item, Reshape) for item in faults)
+        has_changed = any(isinstance(item, ChangeMembers) for item in faults)
         for index in range(len(self.cluster.live_processes) * has_changed):
             self.run_until(
                 lambda: operator.is_idle and bool(operator.stable_configuration),
                 "members do not settle",
             )
-            self.nemesis.inject(Reshape(0, 0, (LEADER,), (), (), moving=(index,)))
+            self.nemesis.inject(ChangeMembers(0, 0, (LEADER,), (), (), moving=(index,)))
 
     def _check_liveness(self) -> None:
         """Check that the healed cluster keeps a stable leader and commits in time."""

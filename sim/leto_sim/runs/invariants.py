@@ -4,11 +4,12 @@ Both work on a `ClusterView`. Leto's built-in faults are in `leto_sim.faults`.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
 
 from leto.raft.types import Micros
+from leto_sim.aliases import find_method
 from leto_sim.nemesis.cluster_view import ClusterView
 from leto_sim.nemesis.operator import World
 from leto_sim.world.randomness import stream
@@ -68,11 +69,15 @@ def check_invariant(invariant: Invariant, cluster: ClusterView) -> None:
 class CustomFault(Protocol):
     """The protocol for a fault of your own. Traces show it as `str(fault)`."""
 
-    def strike(self, cluster: ClusterView) -> None:
+    def inject(self, cluster: ClusterView) -> None:
         """Inject the fault into `cluster`."""
 
-    def mend(self, cluster: ClusterView) -> None:
+    def heal(self, cluster: ClusterView) -> None:
         """Undo the fault. Called when its duration or the run's fault phase ends."""
+
+    # Names from earlier releases. A fault may define these instead.
+    if not TYPE_CHECKING:
+        strike, mend = inject, heal
 
 
 @attrs.frozen(kw_only=True)
@@ -114,21 +119,21 @@ class CustomFaultRunner:
         """Undo the active faults, and inject no more."""
         self._is_over = True
         while self._active_faults:
-            self._active_faults.pop().mend(self._view)
+            find_method(self._active_faults.pop(), "heal", "mend")(self._view)
 
     def _inject(self, scheduled: ScheduledFault) -> None:
         """Inject a fault and schedule its end, unless the fault phase is over."""
         if not self._is_over:
             self._cluster.log_event(str(scheduled.fault))
             self._active_faults.append(scheduled.fault)
-            scheduled.fault.strike(self._view)
+            find_method(scheduled.fault, "inject", "strike")(self._view)
             self._cluster.scheduler.after(scheduled.for_us, self._heal_fault, scheduled.fault)
 
     def _heal_fault(self, fault: CustomFault) -> None:
         if not self._is_over:
             self._active_faults.remove(fault)
-            self._cluster.log_event(f"mended: {fault}")
-            fault.mend(self._view)
+            self._cluster.log_event(f"healed: {fault}")
+            find_method(fault, "heal", "mend")(self._view)
 
 
 # Names from earlier releases.

@@ -26,6 +26,7 @@ from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.resp import Reply
+from leto_sim.aliases import find_method
 from leto_sim.checkers.forced_recovery import ForcedRecovery
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.checkers.memory import IdleMemoryCheck
@@ -479,7 +480,7 @@ class WorkloadRun(Run):
         for part, until in zip(
             split_at_recoveries(self.history, recoveries), [*recoveries, None], strict=True
         ):
-            self.system.workload.judge(self._with_positions(part, until))
+            find_method(self.system.workload, "check", "judge")(self._with_positions(part, until))
 
     def _with_positions(
         self, history: Sequence[HistoryEntry], until: ForcedRecovery | None

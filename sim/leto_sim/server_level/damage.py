@@ -67,7 +67,7 @@ def inject_damage(
         damaged_bytes = min(SECTOR_BYTES, size_bytes - offset)
         source_content = (
             files[rng.choice(sorted(files))].synced_content()
-            if damage is DiskDamage.ASTRAY
+            if damage is DiskDamage.MISDIRECTED
             else b""
         )
         sector = SECTOR_BYTES * rng.randrange(-(-len(source_content) // SECTOR_BYTES) or 1)

@@ -14,7 +14,7 @@ from leto.raft.config import KIB, MIB
 from leto.raft.types import Micros
 from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
-from leto_sim.faults import LEADER, ChangeKey, JumpClock, ResetStreams
+from leto_sim.faults import LEADER, CorruptKey, JumpClock, ResetConnections
 from leto_sim.server_level.applications.acl_rules import USERS_REPLICATED
 from leto_sim.server_level.applications.command_fuzzer import CommandFuzzer
 from leto_sim.server_level.applications.expiry import TTLS_MS
@@ -173,7 +173,7 @@ class KeyValueRun(ServerLevelRun):
         for source in self._redis_clients:
             source.is_over |= isinstance(source, _STOPPED_EARLY)
         if len(self.node_names) >= NODES_TO_OUTVOTE_ONE and rng.random() < _DIVERGENCE_SHARE:
-            nemesis.inject(ChangeKey(rng.randrange(len(self.node_names))))
+            nemesis.inject(CorruptKey(rng.randrange(len(self.node_names))))
         self.execute(
             (b"CONFIG", b"SET", b"notify-keyspace-events", rng.choice(_KEYSPACE_EVENT_FLAGS))
         )
@@ -287,7 +287,7 @@ class KeyValueRun(ServerLevelRun):
                 nemesis.crash(name, with_power=rng.random() < _POWER_CUT_SHARE)
                 nemesis.start(name)
             case 2:
-                nemesis.inject(ResetStreams(self.node_names.index(name)))
+                nemesis.inject(ResetConnections(self.node_names.index(name)))
             case 3:
                 name = rng.choice((name, leader or name))
                 nemesis.fill_disk(name)

@@ -21,7 +21,7 @@ from leto_sim.server_level.process import HostClock, Process
 from leto_sim.world.time import MS, TRUE_RATE
 
 CORRUPTED_KEY: Final = b"changed"
-"""The key that the `ChangeKey` fault corrupts on one node."""
+"""The key that the `CorruptKey` fault corrupts on one node."""
 _SEVERAL_CHUNKS: Final = 3  # the last chunk may be torn, and the first is always sent
 # The drift that leases tolerate even if one clock is fast while another is slow.
 _TOLERATED_DRIFT_PPM: Final = int(TRUE_RATE * DRIFT_TOLERANCE / 3)
@@ -39,9 +39,9 @@ class ServerNemesis(Nemesis[ServerMachine]):
     def inject(self, fault: ServerFault) -> None:
         """Inject a fault now, or as soon as its victim exists."""
         match fault:
-            case f.TypeCommand(args):
+            case f.SendCommand(args):
                 self._send_command(self.cluster.addresses, *args)
-            case f.PassHours(by_ms):
+            case f.AdvanceAllClocks(by_ms):
                 log_time_ms = self.cluster.reply_checker.stamp_ms
                 unix_ms = max(log_time_ms, HostClock().unix_ms(self.now_us))  # log time starts at 0
                 for machine in self.machines:
@@ -81,10 +81,10 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     self.after(20 * MS, self.inject, fault)
                 elif dies:
                     self._crash_and_restart(name, 0)
-            case f.ResetStreams():
+            case f.ResetConnections():
                 for other in self.endpoint_names:
                     self.cluster.network.reset(machine.host, self._endpoint(other))
-            case f.ChangeKey():
+            case f.CorruptKey():
                 change = partial(self._corrupt_key, name)
                 args = (b"HSETNX", CORRUPTED_KEY, b"field", b"right")
                 self.operator.send_command(self.cluster.addresses, args, is_acknowledged, change)
@@ -173,8 +173,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
         if disk_queue := self.machine(name).disk_queue:
             disk_queue.stall(for_us)
 
-    def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
-        room = FreeSpace.NONE if to_the_brim else FreeSpace.RESERVE
+    def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
+        room = FreeSpace.NONE if including_reserve else FreeSpace.RESERVE
         self.cluster.set_disk_space(self.machine(name), room if is_full else FreeSpace.ENOUGH)
 
     def _prepare_disk_failure(self, name: str) -> DiskQueue | None:

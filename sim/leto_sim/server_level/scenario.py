@@ -13,7 +13,7 @@ from leto.raft import Config
 from leto.raft.config import KIB, MIB
 from leto.raft.types import Micros
 from leto.server import Limits, ReadMode, WriteMode
-from leto_sim.faults import DriftClock, JumpClock, PassHours, PlannedServerFault
+from leto_sim.faults import AdvanceAllClocks, DriftClock, JumpClock, PlannedServerFault
 from leto_sim.nemesis.plan import (
     CLOCK_ERROR_MAX_MS,
     PlanBounds,
@@ -81,7 +81,7 @@ _CLOCK_CHOICES: Final[Choices] = {
     "drift_ppm": (0, -200, 200),
     "unix_offset_ms": (0, -5_000, CLOCK_ERROR_MAX_MS, 2 * CLOCK_ERROR_MAX_MS),
 }
-_CLOCK_FAULTS: Final = (JumpClock, PassHours, DriftClock)
+_CLOCK_FAULTS: Final = (JumpClock, AdvanceAllClocks, DriftClock)
 _SHARE_WITH_ACCURATE_CLOCKS: Final = 0.5
 ALL_HAVE_JOINED_US: Final = 2 * SECOND  # by this time, all nodes have usually joined
 _DEFAULT_LIMITS: Final = Limits()

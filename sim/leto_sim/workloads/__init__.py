@@ -7,7 +7,7 @@ routing and retries are in `client`, and the amount of load is in `profile`.
 import zlib
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from random import Random
-from typing import Final, Protocol, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar, cast
 
 import attrs
 
@@ -144,7 +144,7 @@ class Workload(Protocol):
             habits: The scenario's client profile.
         """
 
-    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
+    def final_requests(self, habits: ClientProfile) -> Sequence[Request]:
         """Return the final requests, which one client sends after the cluster has healed."""
 
     def encode(self, request: Propose, number: int) -> bytes:
@@ -156,7 +156,7 @@ class Workload(Protocol):
                 the checkers can verify that a refused attempt is never applied.
         """
 
-    def judge(self, history: Sequence[HistoryEntry]) -> None:
+    def check(self, history: Sequence[HistoryEntry]) -> None:
         """Check the clients' history, and raise `PropertyViolated` if it is incorrect."""
 
     def write(self, history: Sequence[HistoryEntry]) -> Iterator[str]:
@@ -167,6 +167,10 @@ class Workload(Protocol):
     def describe(self, seen: HistoryEntry) -> tuple[str, str]:
         """Return the request and the result of a history entry as text, for reports."""
         return describe_operation(_as_operation(seen), RequestEncoder())
+
+    # Names from earlier releases. A workload may define these instead.
+    if not TYPE_CHECKING:
+        judge, last_look = check, final_requests
 
 
 class Registers(StateMachine):
@@ -223,14 +227,14 @@ class RegisterWorkload(Workload):
         burst = rng.randint(1, habits.burst_max)
         return tuple(Propose(b"", rng.randrange(habits.keys)) for _ in range(burst))
 
-    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
+    def final_requests(self, habits: ClientProfile) -> Sequence[Request]:
         return tuple(_read_query(key) for key in range(habits.keys))
 
     def encode(self, request: Propose, number: int) -> bytes:
         assert isinstance(request.key, int), request
         return encode_write(request.key, number)
 
-    def judge(self, history: Sequence[HistoryEntry]) -> None:
+    def check(self, history: Sequence[HistoryEntry]) -> None:
         check_linearizable(_as_operations(history), Register(), RegisterDialect())
 
     def write(self, history: Sequence[HistoryEntry]) -> Iterator[str]:
@@ -288,14 +292,14 @@ class CommandWorkload(Workload):
         burst = rng.randint(1, habits.burst_max)
         return tuple(Propose(self._draw_command(rng)) for _ in range(burst))
 
-    def last_look(self, habits: ClientProfile) -> Sequence[Request]:
+    def final_requests(self, habits: ClientProfile) -> Sequence[Request]:
         del habits
         return ()
 
     def encode(self, request: Propose, number: int) -> bytes:
         return number.to_bytes(NUMBER_BYTES, "big") + request.command
 
-    def judge(self, history: Sequence[HistoryEntry]) -> None:
+    def check(self, history: Sequence[HistoryEntry]) -> None:
         if self.model is None:
             return
         by_key: dict[Hashable, list[HistoryEntry]] = {}
@@ -320,6 +324,10 @@ class CommandWorkload(Workload):
 
     def _draw_command(self, rng: Random) -> bytes:
         return self.commands(rng) if callable(self.commands) else rng.choice(self.commands)
+
+    # Names from earlier releases.
+    judge = check
+    last_look = final_requests
 
 
 def check_commands(commands: Iterable[object]) -> None:

@@ -12,6 +12,7 @@ from typing import Generic, TypeVar
 import attrs
 
 from leto.raft.types import Index, Micros
+from leto_sim.aliases import find_method
 from leto_sim.workloads import HistoryEntry, Propose, Query, Request, Workload
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import Scheduler
@@ -66,7 +67,7 @@ class Client(ABC, Generic[NodeT, LeaderT]):
 
     def submit_final_reads(self) -> None:
         """Submit the workload's end-of-run reads, if it has any."""
-        if requests := self._workload.last_look(self._profile):
+        if requests := find_method(self._workload, "final_requests", "last_look")(self._profile):
             self.submit(requests)
 
     @abstractmethod

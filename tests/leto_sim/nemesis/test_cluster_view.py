@@ -33,7 +33,7 @@ def test_what_a_node_says_of_itself_is_seen(level):
     assert ["id1", "id2", "id3"] == [node.name for node in cluster.nodes]
     assert RoleName.LEADER is leader.role
     assert f"<{leader.name}: leader>" == repr(leader)
-    assert (1, True, False) == (leader.lives, leader.is_running, leader.is_paused)
+    assert (1, True, False) == (leader.start_count, leader.is_running, leader.is_paused)
     assert leader.current_term >= 1
     assert leader.last_applied == leader.commit_index == leader.last_log_index == cluster.commits
     assert ["id1", "id2", "id3"] == sorted(leader.members)
@@ -60,7 +60,7 @@ def test_a_node_that_is_down_says_nothing_until_it_starts(level):
         act("id2")
     cluster.start("id2")
     cluster.run_until(lambda: node.is_running)
-    assert 2 == node.lives
+    assert 2 == node.start_count
 
 
 @both_levels
@@ -139,3 +139,15 @@ def test_healing_brings_everything_back(level):
     cluster.propose(b"1", within_us=LONG_US)
     cluster.settle()
     assert 5 == len(cluster.running)
+
+
+def test_a_cut_that_heal_has_repaired_is_not_repaired_a_second_time():
+    cluster, leader = led("node")
+    cluster.isolate(leader.name)
+    cluster.heal()
+    others = [node.name for node in cluster.nodes if node.name != leader.name]
+    cluster.sever([(leader.name, other) for other in others])
+
+    cluster.heal_links()
+
+    assert leader.name != elect_another(cluster, leader).name

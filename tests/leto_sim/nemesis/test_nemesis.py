@@ -29,7 +29,7 @@ def led(level, nodes=3):
         f.Isolate(f.LEADER, f.Direction.TO_IT, SECOND),
         f.Pause(f.LEADER, SECOND),
         f.Freeze(0b111, SECOND),
-        f.Revolt(0b111, SECOND),
+        f.IsolateLeaderAndRestart(0b111, SECOND),
         f.Swizzle((0, 1), (1, 0), 300 * MS),
         f.FlapLinks(0b1, 0b110, one_way=False, period_us=300 * MS, times=2),
         f.SlowLinks(0b111, 0b111, 10_000, SECOND),
@@ -60,22 +60,22 @@ def test_a_crash_may_wait_for_a_message():
 
     cluster.inject(f.CrashWhenSending(number, "RequestVote", 500 * MS))
     cluster.run_for(SECOND)
-    assert 1 == follower.lives
+    assert 1 == follower.start_count
     cluster.transfer_leadership(follower.name)
 
     cluster.run_until(lambda: not follower.is_running)
-    cluster.run_until(lambda: 2 == follower.lives)
+    cluster.run_until(lambda: 2 == follower.start_count)
 
 
 def test_leaders_are_ambushed():
     cluster, leader = led("node")
 
-    cluster.inject(f.Ambush(leaders=2, delay_us=MS, down_us=SECOND))
+    cluster.inject(f.CrashNewLeaders(leaders=2, delay_us=MS, down_us=SECOND))
     cluster.crash(leader.name)
 
     cluster.run_until(lambda: 0 == len([n for n in cluster.running if n.role is RoleName.LEADER]))
     cluster.start(leader.name)
-    cluster.run_until(lambda: 2 == sum(node.lives > 1 for node in cluster.nodes))
+    cluster.run_until(lambda: 2 == sum(node.start_count > 1 for node in cluster.nodes))
 
 
 def test_where_leases_hold_one_clock_errs_at_a_time():
@@ -110,8 +110,8 @@ def test_what_a_configuration_must_never_come_to_is_refused():
     cluster = SimulatedCluster(nodes=3)
     cluster.wait_for_leader()
 
-    for impossible in f.Impossible:
-        cluster.inject(f.Blunder(impossible))
+    for impossible in f.InvalidChange:
+        cluster.inject(f.RequestInvalidChange(impossible))
         cluster.run_for(300_000)
 
     assert ["id1", "id2", "id3"] == sorted(cluster.wait_for_leader().members)

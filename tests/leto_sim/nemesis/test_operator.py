@@ -8,7 +8,7 @@ from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.raft.types import EntryId, NodeId
 from leto_sim import SimulatedCluster
 from leto_sim.checkers.coverage import CoveragePoint
-from leto_sim.faults import ForceInVain, LoseDisk, LoseQuorum
+from leto_sim.faults import AttemptNeedlessRecovery, LoseDisk, LoseQuorum
 from leto_sim.levels import LEVELS
 from leto_sim.nemesis.operator import Survivor, can_lead, lost_members
 from leto_sim.world.time import MS
@@ -55,14 +55,14 @@ def test_a_survivor_goes_on_without_nodes_that_are_gone_or_know_more():
 def test_a_lost_disk_is_replaced_by_a_node_of_the_same_name(level):
     cluster = SimulatedCluster(Adder, level=level)
     cluster.propose(b"1")
-    lives = cluster.node("id2").lives
+    lives = cluster.node("id2").start_count
 
     cluster.inject(LoseDisk(1, at_once=False))
     cluster.run_until(lambda: cluster.is_changing)
     cluster.run_until(lambda: not cluster.is_changing, within_us=60_000 * MS)
 
     cluster.settle()
-    assert lives != cluster.node("id2").lives or level == "node"
+    assert lives != cluster.node("id2").start_count or level == "node"
     assert 1 == cluster.node("id2").machine_as(Adder).total
 
 
@@ -88,7 +88,7 @@ def test_a_node_with_a_leader_does_not_go_on_without_the_others(level):
     cluster.wait_for_leader()
     cluster.run_for(1_000 * MS)
 
-    cluster.inject(ForceInVain(1))
+    cluster.inject(AttemptNeedlessRecovery(1))
     cluster.run_for(1_000 * MS)
 
     assert 1 == cluster.result.sometimes[CoveragePoint.FORCING_REFUSED.title]

@@ -31,7 +31,7 @@ def test_a_client_reads_what_was_written_and_writes_no_value_twice():
     read = {seen.result for seen in history if isinstance(seen.request, Query)}
     assert len(written) == len(set(written)) > 5
     assert read & {*written}
-    RegisterWorkload().judge(history)
+    RegisterWorkload().check(history)
 
 
 def test_what_becomes_of_a_write_may_remain_unknown():
@@ -44,7 +44,7 @@ def test_what_becomes_of_a_write_may_remain_unknown():
 
     assert any(seen.returned is None for seen in shop.history)
     assert any(seen.returned is not None for seen in shop.history)
-    RegisterWorkload().judge(shop.history)
+    RegisterWorkload().check(shop.history)
 
 
 def test_a_stopped_client_finishes_what_it_began_and_looks_at_every_key_at_last():

@@ -75,20 +75,20 @@ class PullThePlug:
 
     log: list = attrs.field(factory=list, repr=False)
 
-    def strike(self, cluster):
-        self.log.append(("strike", cluster.now_us))
+    def inject(self, cluster):
+        self.log.append(("inject", cluster.now_us))
         if cluster.leader is not None:
             cluster.isolate(cluster.leader.name)
 
-    def mend(self, cluster):
-        self.log.append(("mend", cluster.now_us))
+    def heal(self, cluster):
+        self.log.append(("heal", cluster.now_us))
         cluster.heal_links()
 
 
-def struck(seed=1, **strike):
+def struck(seed=1, **inject):
     fault = PullThePlug()
     scenario = attrs.evolve(LONGER, seed=seed)
-    result = simulate(scenario=scenario, faults=[ScheduledFault(fault=fault, **strike)])
+    result = simulate(scenario=scenario, faults=[ScheduledFault(fault=fault, **inject)])
     assert None is result.violation
     return fault.log, result
 
@@ -96,7 +96,7 @@ def struck(seed=1, **strike):
 def test_a_fault_strikes_at_its_time_and_is_mended():
     log, result = struck(at_us=700 * MS, for_us=600 * MS)
 
-    assert [("strike", 700 * MS), ("mend", 1_300 * MS)] == log
+    assert [("inject", 700 * MS), ("heal", 1_300 * MS)] == log
     assert 1 < result.elections
 
 
@@ -104,7 +104,7 @@ def test_a_fault_strikes_at_its_time_and_is_mended():
 def test_what_still_stands_is_mended_once_when_the_storm_is_over(for_us):
     log, _ = struck(at_us=1_999 * MS, for_us=for_us)
 
-    assert ["strike", "mend"] == [what for what, _ in log]
+    assert ["inject", "heal"] == [what for what, _ in log]
 
 
 def test_the_seed_decides_when_it_strikes():

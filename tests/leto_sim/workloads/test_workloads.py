@@ -104,17 +104,17 @@ def test_a_history_is_judged_by_the_users_model():
     command = Propose(b"a")
     history = [seen(command, 1, 2, result=1), seen(command, 3, 4, result=1)]
 
-    CommandWorkload(commands=[b"a"]).judge(history)
+    CommandWorkload(commands=[b"a"]).check(history)
     with pytest.raises(PropertyViolated, match=LINEARIZABILITY):
-        CommandWorkload(commands=[b"a"], model=Counting()).judge(history)
+        CommandWorkload(commands=[b"a"], model=Counting()).check(history)
 
 
 def test_what_a_register_never_held_cannot_be_read():
     nobody_asked = attrs.evolve(seen(WRITE, 1, None), number=None)
-    RegisterWorkload().judge([nobody_asked, seen(READ, 2, 3)])
+    RegisterWorkload().check([nobody_asked, seen(READ, 2, 3)])
 
     with pytest.raises(PropertyViolated, match="the 2 operations on key 0"):
-        RegisterWorkload().judge([seen(WRITE, 1, 2), seen(READ, 3, 4, result=5)])
+        RegisterWorkload().check([seen(WRITE, 1, 2), seen(READ, 3, 4, result=5)])
 
 
 def test_what_has_no_order_is_a_violation_with_the_few_operations_that_show_it():
@@ -160,14 +160,14 @@ def test_a_history_that_the_search_gives_up_on_does_not_pass(monkeypatch):
     history = [*unanswered, seen(Propose(b"a"), 40, 41, result=99)]
 
     with pytest.raises(PropertyViolated, match=VERDICT):
-        CommandWorkload(commands=[b"a"], model=Counting()).judge(history)
+        CommandWorkload(commands=[b"a"], model=Counting()).check(history)
 
 
 def test_an_order_other_than_that_of_the_log_is_accepted():
     first = attrs.evolve(seen(Propose(b"a"), 1, 5, result=2), position=0)
     second = attrs.evolve(seen(Propose(b"a"), 2, 6, result=1), position=1)
 
-    CommandWorkload(commands=[b"a"], model=Counting()).judge([first, second])
+    CommandWorkload(commands=[b"a"], model=Counting()).check([first, second])
 
 
 def test_a_stale_query_fails_although_the_commands_are_in_order():
@@ -175,7 +175,7 @@ def test_a_stale_query_fails_although_the_commands_are_in_order():
     stale = seen(Query(lambda _: None), 3, 4, result=b"")
 
     with pytest.raises(PropertyViolated, match=LINEARIZABILITY):
-        CommandWorkload(commands=[b"a"], model=LockModel()).judge([command, stale])
+        CommandWorkload(commands=[b"a"], model=LockModel()).check([command, stale])
 
 
 class Lock:

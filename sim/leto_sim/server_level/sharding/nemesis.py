@@ -52,7 +52,7 @@ class SplitNemesis(ServerNemesis):
 
     def inject(self, fault: f.ServerFault) -> None:
         match fault:
-            case f.TypeCommand(args):
+            case f.SendCommand(args):
                 # Send it directly to the leader, or it would arrive after the split phase has
                 # ended.
                 self._may_be_removed.update(args[1:] if args[:1] == ("LEAVE",) else ())
@@ -60,7 +60,7 @@ class SplitNemesis(ServerNemesis):
             case _:
                 super().inject(fault)
 
-    def fill_disk(self, name: str, *, is_full: bool = True, to_the_brim: bool = False) -> None:
+    def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
         """Fill a disk, and allow the extra machines to be removed from now on.
 
         A leader that needs disk space drops the splitting members that are unreachable.
@@ -68,7 +68,7 @@ class SplitNemesis(ServerNemesis):
         self._may_be_removed.update(
             machine.name for machine in self.cluster.extra_machines if is_full
         )
-        super().fill_disk(name, is_full=is_full, to_the_brim=to_the_brim)
+        super().set_disk_full(name, is_full=is_full, including_reserve=including_reserve)
 
     def send_to_leader(
         self, shard: Shard, args: Sequence[str], on_result: Callable[[Reply], None]

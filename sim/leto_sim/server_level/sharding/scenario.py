@@ -25,9 +25,16 @@ from leto_sim.world.time import MS
 _EVENTS_DIVISOR: Final = 5  # the fault phase has a fifth of the usual number of events
 _NODE_FAULT_KINDS: Final[Sequence[type[f.ServerFault]]] = (
     *(f.Crash, f.Crash, f.CutPower, f.CutPower, f.Pause, f.Isolate, f.StallDisk, f.FailDisk),
-    *(f.StopServer, f.ResetStreams, f.TakeSnapshotNow, f.TransferLeadership, f.FillDisk),
+    *(f.StopServer, f.ResetConnections, f.TakeSnapshotNow, f.TransferLeadership, f.FillDisk),
 )
-_FAULT_KINDS: Final = (*_NODE_FAULT_KINDS, f.CutLinks, f.ClogLinks, f.SlowLinks, f.Freeze, f.Revolt)
+_FAULT_KINDS: Final = (
+    *_NODE_FAULT_KINDS,
+    f.CutLinks,
+    f.ClogLinks,
+    f.SlowLinks,
+    f.Freeze,
+    f.IsolateLeaderAndRestart,
+)
 _ADMIN_COMMANDS: Final = (
     "RAFT ROLE {} VOTER",
     "RAFT ROLE {} LEARNER",
@@ -158,7 +165,7 @@ def _draw_phase_faults(
                 continue
             case 2 if allows_admin_commands:
                 command = rng.choice(_ADMIN_COMMANDS).format(f"id{rng.choice(split_nodes) + 1}")
-                faults = [f.TypeCommand(tuple(command.split()))]
+                faults = [f.SendCommand(tuple(command.split()))]
             case 3:
                 faults = [draw_fault(rng, bounds, rng.choice(_FAULT_KINDS))]
             case _:

@@ -211,7 +211,7 @@ class RaftWalk(Walk):
 
     @action(share=0.1)
     def force_needlessly(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.ForceInVain)
+        self._inject(self._host(rng), faults.AttemptNeedlessRecovery)
 
     # --- Faults ---
 
@@ -256,7 +256,9 @@ class RaftWalk(Walk):
     def disturb_network(self, rng: Random) -> None:
         """Lose, duplicate and reorder messages on all links."""
         loss, duplication = rng.choice((0, 0.2)), rng.choice((0, 0.5))
-        storm = faults.Storm(loss, duplication, rng.choice((MS, HEARTBEAT_US)), _duration_us(rng))
+        storm = faults.DegradeNetwork(
+            loss, duplication, rng.choice((MS, HEARTBEAT_US)), _duration_us(rng)
+        )
         self._nemesis.log_and_inject(storm)
 
     @action(share=0.4)
@@ -280,7 +282,7 @@ class RaftWalk(Walk):
 
     @action(share=0.1)
     def corrupt_chunk(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.SpoilChunks, 1)
+        self._inject(self._host(rng), faults.CorruptChunks, 1)
 
     @action(share=0.5, weight=0.5)
     def disturb_clock(self, rng: Random) -> None:

@@ -98,7 +98,7 @@ def test_what_the_machines_hold_shows_why_something_is_violated(level):
     looks = []
 
     def nothing_is_restored(cluster):
-        looks.extend(node for node in cluster.running if node.lives > 1 and node.last_applied)
+        looks.extend(node for node in cluster.running if node.start_count > 1 and node.last_applied)
         return len(looks) < 20  # the page shows what has happened before the violation
 
     simulated = level_named(level).with_system(

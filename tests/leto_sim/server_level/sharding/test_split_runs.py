@@ -7,7 +7,7 @@ from leto.raft.types import EntryId
 from leto.server import WriteMode
 from leto_sim.checkers import Checkers
 from leto_sim.command_line import main
-from leto_sim.faults import Crash, CutPower, PlannedServerFault, TypeCommand
+from leto_sim.faults import Crash, CutPower, PlannedServerFault, SendCommand
 from leto_sim.levels import level_named
 from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
 from leto_sim.server_level.scenario import ServerScenario
@@ -51,7 +51,7 @@ def test_a_node_that_is_given_up_comes_back_empty_and_joins_the_new_group():
     sleeps = PhaseFaults(
         moment=SplitPhase.WRITTEN, faults=(PlannedServerFault(0, Crash(3, 500_000)),)
     )
-    leave = PlannedServerFault(0, TypeCommand(("LEAVE", "id4")))
+    leave = PlannedServerFault(0, SendCommand(("LEAVE", "id4")))
 
     result = run_with(
         PlannedSplit(cues=(sleeps, PhaseFaults(moment=SplitPhase.SWEEPING, faults=(leave,))))
