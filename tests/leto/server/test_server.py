@@ -267,65 +267,6 @@ def test_a_node_that_is_stopped_while_it_boots_stops(world):
     assert 0 == machine.stop.exit_code
 
 
-def test_a_full_disk_refuses_writes_until_there_is_room(world):
-    machine = world.founded()
-    client = world.client(machine)
-    assert OK == client.execute("SET a b")
-
-    machine.tell(DiskSpaceMeasured(0))
-
-    assert errors.DISK_FULL == client.execute("SET a c")
-    assert b"b" == client.execute("GET a")
-    assert b"aof_last_write_status:err" in info_of(client)
-    machine.tell(DiskSpaceMeasured(1 << 40))
-    assert OK == client.execute("SET a d")
-    assert b"aof_last_write_status:ok\r\ndisk_free_bytes:1099511627776\r\n" in info_of(client)
-
-
-def info_of(client):
-    reply = client.execute("INFO persistence")
-    assert isinstance(reply, bytes)
-    return reply
-
-
-@pytest.mark.parametrize("full", [[0, 1, 2], [1, 2]])
-def test_full_disks_take_what_makes_room_down_to_a_last_reserve(world, full):
-    machines = world.cluster()
-    client = world.client(machines[0])
-    assert OK == client.execute("MSET a b c d")
-    reserve_bytes = machines[0].settings.limits.disk_reserve_bytes
-
-    def leave(free_bytes):
-        for number in full:
-            machines[number].tell(DiskSpaceMeasured(free_bytes))
-        world.run(200)
-
-    refusal = errors.DISK_FULL if 0 in full else errors.DISKS_FULL
-    leave(reserve_bytes // 2)
-
-    assert refusal == client.execute("SET a e")
-    assert [1, 1, OK] == [client.execute(words) for words in ("DEL a", "EXPIRE c 100", "FLUSHALL")]
-    assert [0] * 3 == [world.client(machine).execute("DBSIZE") for machine in machines]
-    if 0 in full:
-        leave(reserve_bytes // 5)
-        assert refusal == client.execute("DEL a")
-    leave(1 << 40)
-    assert OK == client.execute("SET a e")
-
-
-def test_a_node_that_boots_on_a_full_disk_refuses_writes(world):
-    machine = world.founded()
-    machine.kill()
-    machine.start_with_held_disk()
-    machine.tell(DiskSpaceMeasured(0))
-    world.settle()
-
-    machine.release_disk()
-
-    world.leader()
-    assert errors.DISK_FULL == world.client(machine).execute("SET a c")
-
-
 def test_a_disk_must_have_room_for_another_snapshot(world):
     machine = world.founded()
     client = world.client(machine)

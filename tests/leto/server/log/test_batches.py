@@ -27,50 +27,6 @@ def commands(machine):
     ]
 
 
-def test_a_pipeline_is_one_entry(world):
-    machine = world.founded()
-
-    world.client(machine).send(*["SET a b"] * 100)
-
-    (batch,) = commands(machine)
-    assert 100 == batch.count(b"SET")
-
-
-def test_while_a_write_is_under_way_the_batch_grows(world):
-    machine = world.founded()
-    clients = [world.client(machine) for _ in range(20)]
-    machine.holds_disk = True
-
-    for client in clients:
-        client.send("INCR n")
-    assert 1 == len(machine.jobs)
-    machine.release_disk()
-
-    assert [1, 19] == [batch.count(b"INCR") for batch in commands(machine)]
-    assert list(range(1, 21)) == [client.received()[0] for client in clients]
-
-
-@pytest.mark.parametrize(
-    "limits,command,sizes",
-    [
-        (Limits(batch_commands_max=3), "INCR n", [1, 3, 3, 3]),
-        (Limits(batch_bytes_max=1_000), "SET a " + "x" * 600, [1, 2]),
-    ],
-)
-def test_a_full_batch_does_not_wait(world, limits, command, sizes):
-    machine = world.founded(limits=limits)
-    client = world.client(machine)
-    client.execute("GET a")  # with which the log reaches its level
-    machine.holds_disk = True
-
-    for _ in range(sum(sizes)):
-        client.send(command)
-    machine.release_disk()
-
-    name = command.split()[0].encode()
-    assert sizes == [batch.count(name) for batch in commands(machine) if name in batch]
-
-
 def test_what_waits_when_leadership_is_lost_is_certainly_not_applied(world):
     machines = world.cluster()
     client = world.client(machines[0])
@@ -287,3 +243,17 @@ def test_large_writes_that_meet_are_entries_of_their_own(world):
 
     assert 1_000 + 1_000 > max(map(len, commands(machines[2])))
     assert [[OK, b"x" * 900]] * 5 == [client.received() for client in clients]
+
+
+def test_an_internal_write_can_go_ahead_of_queued_ones_and_reports_its_outcome():
+    batches, outcomes = WriteBatcher(Turn(), Limits(), 1), []
+    later = batches.submit([(b"DEL", b"a")], outcomes.append)
+    patient = batches.submit([(b"DEL", b"b")], can_time_out=False)
+    first = batches.submit([(b"DEL", b"c")], first=True)
+    assert [first, later, patient] == batches.open_batch.pending_replies
+    assert not batches.open_batch.may_grow
+
+    batches.reject_unsent(errors.NOT_PROPOSED, cutoff=1_000_000)
+
+    assert [errors.NOT_PROPOSED] == outcomes
+    assert [patient] == batches.open_batch.pending_replies

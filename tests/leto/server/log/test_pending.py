@@ -1,10 +1,16 @@
-"""Slots: each request gets one reply, whichever of the result and the deadline comes first."""
+"""Pending replies: each request gets one reply, whichever of the result and the deadline comes first."""
 
 import pytest
 
-from leto.resp import OK, Simple, encode_requests
+from leto.resp import OK, Request, Simple, encode_requests
 from leto.server.log import errors
-from leto.server.log.pending import InternalRequester, PendingReply
+from leto.server.log.pending import (
+    REPLY_CHUNK_BYTES,
+    ChunkedReply,
+    InternalRequester,
+    PendingRead,
+    PendingReply,
+)
 from leto.steps import ELEMENTS_AT_ONCE, run_steps
 
 QUEUED = Simple("QUEUED")
@@ -41,6 +47,48 @@ def test_the_callback_runs_once_if_a_reply_is_replaced_for_lack_of_memory(slot, 
     slot.reject(errors.CLIENT_MEMORY_EXCEEDED)
 
     assert [b"large"] == calls
+
+
+def test_a_rejection_answers_every_request_of_a_run_and_is_final():
+    pending = PendingReply(InternalRequester(), [(b"INCR", b"n")] * 2, received_at=0)
+
+    pending.reject(errors.UNKNOWN)
+    pending.resolve([1, 2])
+
+    assert 2 * b"-%b\r\n" % (2 * (errors.UNKNOWN.message.encode(),)) == pending.encoded_reply
+
+
+def test_the_writes_of_a_disconnected_client_are_abandoned_only_when_they_would_time_out():
+    pending = PendingReply(InternalRequester(), [(b"INCR", b"n")], received_at=100)
+    assert not pending.is_abandoned(100)
+
+    pending.drop()
+
+    assert [False, True] == [pending.is_abandoned(99), pending.is_abandoned(100)]
+
+
+def test_the_remainder_of_a_read_needs_no_second_barrier():
+    requests: list[Request] = [(b"GET", b"a"), (b"GET", b"b"), (b"GET", b"c")]
+    read = PendingRead(InternalRequester(), requests, received_at=0, is_local=False)
+    read.needs_acl_recheck = True
+
+    read.split_off(1, now=5)
+
+    rest = read.remainder
+    assert rest is not None
+    assert (requests[:1], requests[1:]) == (read.requests, rest.requests)
+    assert (True, True, 5) == (rest.is_ready, rest.needs_acl_recheck, rest.received_at)
+
+
+def test_a_large_reply_is_taken_in_order_and_in_bounded_chunks():
+    data = [b"a" * (3 * REPLY_CHUNK_BYTES + 1), b"b", b"c" * REPLY_CHUNK_BYTES]
+    reply, chunks = ChunkedReply(data), []
+
+    while reply:
+        chunks.append(reply.take(REPLY_CHUNK_BYTES))
+
+    assert b"".join(data) == b"".join(chunks)
+    assert max(map(len, chunks)) <= 2 * REPLY_CHUNK_BYTES
 
 
 def test_a_timeout_during_a_long_reply_does_not_let_a_command_overtake_the_next_exec(world):
