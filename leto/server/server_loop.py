@@ -8,9 +8,10 @@ Each call of `handle_all` is one *turn*, which has four phases:
 
 This module also implements graceful shutdown.
 
-A write passes through `clients.connections` (parsing), `keys.routing`, `log.batches`,
-`log.proposer` on the leader (one log entry), `log.raft_driver` (the Raft core), `log.applier` (the
-state machine), `log.pending` (the reply) and `clients.connections` again (output).
+A write passes through `clients.connections` (parsing), `keys.routing`, `keys.submission`,
+`log.batches`, `log.proposer` on the leader (one log entry), `log.raft_driver` (the Raft core),
+`log.applier` (the state machine), `log.pending` (the reply) and `clients.connections` again
+(output).
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ Invariants:
     2. A script's request names its user, so that the script's commands are checked where it runs,
        with the same result on every node.
     3. This node's possibly stale rules suffice to allow a command, but only up-to-date rules may
-       deny one: `leto.server.keys.routing` retries a denied command after a read barrier.
+       deny one: `leto.server.keys.admission` retries a denied command after a read barrier.
 """
 
 from __future__ import annotations

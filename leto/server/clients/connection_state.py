@@ -116,7 +116,7 @@ class ClientState:
         self.remote_address = accepted.remote
         self.closing = Closing.NO  # see `connections`
         self.guard: Guard | None = None  # checks each request of a restricted connection
-        # Whether a read barrier has made the ACL current, so that a denial is final; see `routing`.
+        # Whether a read barrier has made the ACL current, so that a denial is final.
         self.has_passed_barrier = True
         self.barrier_request: Request | None = None  # the request to retry after a read barrier
         # Set while another node is authenticating; see `leto.server.host.secret`.
@@ -130,7 +130,7 @@ class ClientState:
         self.client_mode = ClientMode.PLAIN
         self.transaction: TransactionQueue | None = None  # set between MULTI and EXEC
         self.watched_keys: dict[tuple[int, bytes], bytes] = {}  # WATCH tokens, by database and key
-        self.ticket: bytes | None = None  # the ticket of a forwarded EXEC; see `routing`
+        self.ticket: bytes | None = None  # the ticket of a forwarded EXEC; see `compat`
         self.blocked: PendingBlocked | None = None  # the blocking or proxied command in progress
         self.subscriptions: dict[SubscriptionKind, dict[bytes, None]] = {}  # see `pubsub`
         self.is_monitoring = False  # see `interceptors`

@@ -38,7 +38,7 @@ from leto.server.host.connection_table import ConnectionTable, Endpoint
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.pending import PendingRead, PendingReply, Requester
+from leto.server.log.pending import Client, PendingRead, PendingReply, Requester
 from leto.server.settings import Limits
 from leto.server.world import ConnectionAccepted
 
@@ -96,7 +96,7 @@ class ConnectionOwner(ReplySource, Protocol):
         ...
 
 
-class ClientConnection(ClientState, Requester, Endpoint):
+class ClientConnection(ClientState, Requester, Client, Endpoint):
     """One client's connection: it parses requests, has them served, and sends the replies."""
 
     def __init__(
@@ -204,6 +204,10 @@ class ClientConnection(ClientState, Requester, Endpoint):
         self.replies.add(encode_reply(reply, self.protocol))
         if isinstance(reply, ErrorReply):
             self._owner.statistics.count_error(reply)
+
+    def as_client(self) -> Client | None:
+        """Return this connection, which implements the hooks for clients."""
+        return self
 
     def on_request_failed(self, request: Request, error: ErrorReply) -> None:
         """Count an error reply to a request in the statistics."""

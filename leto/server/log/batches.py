@@ -67,7 +67,8 @@ WriteCheck: TypeAlias = Callable[[PendingWrite], ErrorReply | None]
 
 def check_current_permissions(pending: PendingWrite) -> ErrorReply | None:
     """Return an error if the current ACL rules no longer allow the write, otherwise None."""
-    return pending.connection.check_permissions(pending)
+    client = pending.connection.as_client()
+    return None if client is None else client.check_permissions(pending)
 
 
 def _accept_all(_pending: PendingWrite) -> None:
@@ -376,7 +377,9 @@ class WriteBatcher:
             else:
                 self.open_batch.append(pending, body)
         for reader, reads in released.items():
-            reader.restore_unbatched_reads(reads)
+            client = reader.as_client()
+            assert client is not None, "only a client's reads are batched with writes"
+            client.restore_unbatched_reads(reads)
 
     # --- unknown outcomes ----------------------------------------------------------------
 

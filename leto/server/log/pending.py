@@ -67,6 +67,14 @@ class Requester(typing.Protocol):
         """Schedule the sending of replies, because a pending reply may have become ready."""
         ...
 
+    def as_client(self) -> Client | None:
+        """Return the client behind the requests, or None for the node or an embedding program."""
+        ...
+
+
+class Client(typing.Protocol):
+    """The hooks for features that only client connections have: ACL, caching and redirects."""
+
     def translate_error(self, error: ErrorReply, request: Request) -> ErrorReply:
         """Convert an error into the variant that this client understands."""
         ...
@@ -111,28 +119,9 @@ class InternalRequester(Requester):
     def schedule_flush(self) -> None:
         """Do nothing, because there is no connection to flush."""
 
-    def translate_error(self, error: ErrorReply, _request: Request) -> ErrorReply:
-        """Return the error unchanged."""
-        return error
-
-    def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
-        """Do nothing, because internal reads are never batched with writes."""
-
-    def on_request_failed(self, request: Request, error: ErrorReply) -> None:
-        """Do nothing, because error statistics cover only real clients."""
-
-    def try_proxy(self, _slot: PendingReply, _replies: Sequence[Reply]) -> bool:
-        """Return False, because only real clients' requests are proxied to other shards."""
-        return False
-
-    def track_reads(self, requests: Sequence[Request]) -> None:
-        """Do nothing, because only real clients use client-side caching."""
-
-    def check_permissions(self, _slot: PendingReply) -> None:
-        """Allow the requests, because ACLs do not apply to internal requests."""
-
-    def check_read_permission(self, _slot: PendingRead, _request: Request) -> None:
-        """Allow the read, because ACLs do not apply to internal requests."""
+    def as_client(self) -> Client | None:
+        """Return None, because ACLs, client-side caching and redirects do not apply."""
+        return None
 
 
 class ChunkedReply:
@@ -245,12 +234,12 @@ class PendingReply:
                     self.null_count += 1
                 elif isinstance(reply, ErrorReply):
                     has_error = True
-            if has_error:
-                if self.connection.try_proxy(self, replies):
+            if has_error and (client := self.connection.as_client()) is not None:
+                if client.try_proxy(self, replies):
                     return
                 for request, reply in zip(self.requests, replies, strict=True):
                     if isinstance(reply, ErrorReply):
-                        self.connection.on_request_failed(request, reply)
+                        client.on_request_failed(request, reply)
             self.encoded_reply = encoded[0] if len(encoded) == 1 else b"".join(encoded)
             self.transform = None  # invariant 2
             if self.is_tracked:
@@ -285,7 +274,9 @@ class PendingReply:
         This happens only once, because a script that runs later may belong to another client.
         """
         self.is_tracked = False
-        self.connection.track_reads(self.requests)
+        client = self.connection.as_client()
+        if client is not None:
+            client.track_reads(self.requests)
 
     def _store_chunks(self, chunks: list[bytes]) -> None:
         """Store the encoded chunks as the reply and schedule a flush, unless already resolved."""
@@ -297,8 +288,11 @@ class PendingReply:
     def reject(self, error: ErrorReply) -> None:
         """Reply to every request with `error`, unless already resolved."""
         if self.encoded_reply is None:
-            translate_error, protocol = self.connection.translate_error, self.protocol
-            replies = [translate_error(error, request) for request in self.requests]
+            client, protocol = self.connection.as_client(), self.protocol
+            replies = [
+                error if client is None else client.translate_error(error, request)
+                for request in self.requests
+            ]
             if self.transform is not None:
                 self.is_tracked = False  # an error gives the client nothing to cache
                 self.resolve(replies)

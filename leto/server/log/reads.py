@@ -238,7 +238,8 @@ def _read_if_allowed(
     pending: PendingRead, read: Execute, request: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
     """Run a read if the ACL still allows it; otherwise return the permission error."""
-    rejection = pending.connection.check_read_permission(pending, request)
+    client = pending.connection.as_client()
+    rejection = None if client is None else client.check_read_permission(pending, request)
     return read(request, stamp_ms) if rejection is None else rejection
 
 
