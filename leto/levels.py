@@ -13,7 +13,7 @@ support it (`leto.control_commands.level_command`).
     4      The commands and options of Redis 7.4, Redis 8 and Valkey 9, voting in consistency
            checks, and the current encoding of application values.
     5      Shards.
-    6      Owners and exact replies for sessions.
+    6      Owners and exact replies for sessions, and a corrected ACL check for SORT.
 
 A released level never changes its meaning. After a release, a new level is needed for a new write
 command, for a new option of an existing one, and for any change to what an entry stores or replies.
@@ -77,3 +77,17 @@ SESSION_OWNERS_LEVEL: Final = 6
 
 EXACT_SESSION_REPLIES_LEVEL: Final = 6
 """Replies in a session keep the digits that do not fit into a double."""
+
+EXACT_SORT_CHECK_LEVEL: Final = 6
+"""The ACL check of SORT in a log entry no longer takes the argument of an option for an option."""
+
+
+def level_of_version(version: str) -> int:
+    """Return the level from which nodes know the commands that a version introduced.
+
+    `version` is a version of Redis, or for Leto's own commands one of Leto, which starts with 0.
+    """
+    major, minor = map(int, version.split(".")[:2])
+    if major:
+        return REDIS_8_LEVEL if (major, minor) > (7, 2) else 1
+    return {1: 1, 2: 1, 3: SHARDING_LEVEL}.get(minor, COMMAND_LEVEL)

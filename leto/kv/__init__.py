@@ -4,6 +4,7 @@ It does not depend on the log, the network or a clock. Reading order:
 
 - `machine`: the state machine, which executes requests.
 - `state`: its data, time and snapshots.
+- `control`, `transactions`: execute control commands and transactions.
 - `commands`: the command table, and the metadata that is derived from it.
 - `types`: a module for each value type, with its commands.
 - `generic`: commands on keys of any type.
@@ -12,6 +13,7 @@ It does not depend on the log, the network or a clock. Reading order:
 - `requests`: envelopes, transactions, sessions and blocking commands.
 - `lua`: scripts and functions.
 - `script_effects`: replicates the effects of a script instead of the script.
+- `script_recording`: records a script's writes, and replays them.
 - `sharding`: which shard owns a key.
 - `acl`: users and their permissions.
 - `events`: keyspace notifications.
@@ -50,6 +52,7 @@ from leto.kv.requests.envelope import (
     FORWARDED,
     WATCH,
     in_database,
+    split_database,
     unwrap_envelope,
 )
 from leto.kv.requests.transactions import TRANSACTION, decode_requests, encode_transaction
@@ -97,6 +100,7 @@ __all__ = [
     "required_command_level",
     "restore_payload_of",
     "runs_script",
+    "split_database",
     "subcommand_for",
     "transaction",
     "undo_with_expiry",

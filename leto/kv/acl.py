@@ -15,18 +15,19 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 from hashlib import blake2b, sha256
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.key_specs import keys_with_access
+from leto.kv.commands.options import option_arg_counts
 from leto.kv.commands.table import FORMER_NAMES, Command, command_for, find_command
 from leto.kv.generic.glob import compile_glob
 from leto.kv.requests.classify import session_inner_request
 from leto.kv.storage.databases import USERS_DB, Databases
-from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL
+from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL, level_of_version
 from leto.resp import OK, ErrorReply, MapReply, SetReply
 
 if TYPE_CHECKING:
@@ -110,6 +111,8 @@ class Selector:
     commands: tuple[bytes, ...] = (b"-@all",)  # the last matching rule wins
     keys: tuple[tuple[bytes, str], ...] = ()  # glob patterns, each with `R`, `W` or `RW`
     channels: tuple[bytes, ...] = ()
+    # See `User.with_legacy_sort_check`.
+    has_legacy_sort_check: bool = attrs.field(default=False, eq=False, repr=False)
     _allowed_cache: dict[str, bool] = attrs.field(factory=dict, init=False, eq=False, repr=False)
 
     @property
@@ -146,7 +149,9 @@ class Selector:
             for key, access in keys_with_access(command, request) or ():
                 if not self.allows_key(key, access):
                     return Denial("key", key)
-            for option in _sort_pattern_options(command, request):
+            for option in _sort_pattern_options(
+                command, request, is_legacy=self.has_legacy_sort_check
+            ):
                 return Denial("option", option)
         if self.channels != _ALL_CHANNELS:
             for channel in _channels_of(command, request):
@@ -263,6 +268,14 @@ class User:
         """Look up a request's command and call `check_command`. Return None if it is invalid."""
         command = command_for(request)
         return self.check_command(command, request) if isinstance(command, Command) else None
+
+    def with_legacy_sort_check(self) -> User:
+        """Return a copy that takes any argument `GET` or `BY` of SORT for an option, even a key.
+
+        Log entries below `EXACT_SORT_CHECK_LEVEL` are checked in this way.
+        """
+        selectors = [attrs.evolve(other, has_legacy_sort_check=True) for other in self.selectors]
+        return attrs.evolve(self, selectors=tuple(selectors))
 
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return whether any selector allows a subscription to this channel or pattern."""
@@ -381,37 +394,59 @@ _UNSUPPORTED_COMMANDS: Final = (
     " cluster|links cluster|meet cluster|replicate cluster|reset"
     " cluster|saveconfig cluster|set-config-epoch cluster|setslot"
 )
-# Commands that nodes below command level 4 do not have. Such nodes would reject a rule in the log
-# that names one.
-_UNSUPPORTED_BELOW_LEVEL_4: Final = (
-    " cluster|getkeysinslot cluster|replicas cluster|slaves memory|doctor raft|found script|debug"
-    " sentinel|myid sentinel|slaves"
-)
-_REDIS_VERSION_BELOW_LEVEL_4: Final = (7, 2)  # nodes below level 4 have no newer commands
 
 
-def drop_unsupported_rules(rules: Iterable[bytes], command_level: int) -> tuple[bytes, ...]:
-    """Return the rules without those that name a command which some node may not have."""
-    names = (
-        _UNSUPPORTED_COMMANDS
-        if command_level >= REDIS_8_LEVEL
-        else _UNSUPPORTED_COMMANDS + _UNSUPPORTED_BELOW_LEVEL_4
+def drop_unsupported_rules(rules: Sequence[bytes], command_level: int) -> tuple[bytes, ...]:
+    """Return the rules without those that name a command which some node may not have.
+
+    The arguments of each selector are joined into one rule.
+    """
+    merged = _merge_selector_rules(rules)
+    if isinstance(merged, ErrorReply):
+        return tuple(rules)  # applying them reports the error
+    kept: list[bytes] = []
+    for rule in merged:
+        words = [word for word in _words_of(rule) if not _is_unsupported(word, command_level)]
+        kept += [b"(%b)" % b" ".join(words)] if rule[:1] == b"(" else words
+    return tuple(kept)
+
+
+def _is_unsupported(rule: bytes, command_level: int) -> bool:
+    """Return whether a rule names a command that nodes of this level lack, and can be dropped.
+
+    Clients expect the commands of Redis 7.2 on every server, so a rule for one of them is dropped
+    if Leto added it late. A rule for a newer command requires a level instead.
+    """
+    if rule[:1] in {b"+", b"-"} and rule[1:].lower() in _UNSUPPORTED_COMMANDS.encode().split():
+        return True
+    command = _command_named_by(rule)
+    return (
+        command is not None
+        and command_level < command.known_level == REDIS_8_LEVEL > level_of_version(command.since)
     )
-    unsupported_rules = [f"{sign}{name}".encode() for name in names.split() for sign in "+-"]
-    return tuple([rule for rule in rules if rule.lower() not in unsupported_rules])
 
 
-def command_level_of_rules(rules: Iterable[bytes]) -> int:
-    """Return the lowest command level at which nodes know every command that the rules name."""
-    for rule in rules:
-        bare_rule = rule.strip(b"()")
-        container, _, subcommand = bare_rule[1:].partition(b"|")
-        command = find_command(container) if bare_rule[:1] in {b"+", b"-"} else None
-        if command and subcommand:
-            command = command.subcommand_of((container, subcommand))
-        if command and tuple(map(int, command.since.split(".")[:2])) > _REDIS_VERSION_BELOW_LEVEL_4:
-            return REDIS_8_LEVEL
-    return CONTROL_COMMANDS_LEVEL
+def command_level_of_rules(rules: Sequence[bytes]) -> int:
+    """Return the lowest command level at which nodes know every command that the rules name.
+
+    A node cannot load a user whose rules name a command that it does not know.
+    """
+    merged = _merge_selector_rules(rules)
+    words = [] if isinstance(merged, ErrorReply) else chain.from_iterable(map(_words_of, merged))
+    levels = [command.known_level for command in map(_command_named_by, words) if command]
+    return max([CONTROL_COMMANDS_LEVEL, *levels])
+
+
+def _words_of(rule: bytes) -> list[bytes]:
+    """Return the rules inside a selector, or else the rule itself."""
+    return rule[1:-1].split() if rule[:1] == b"(" else [rule]
+
+
+def _command_named_by(rule: bytes) -> Command | None:
+    """Return the command or subcommand that a `+` or `-` rule names, or None."""
+    container, _, subcommand = rule[1:].partition(b"|")
+    command = find_command(container) if rule[:1] in {b"+", b"-"} else None
+    return command.subcommand_of((container, subcommand)) if command and subcommand else command
 
 
 class Users:
@@ -598,18 +633,22 @@ def _is_allowed(rules: tuple[bytes, ...], command: Command) -> bool:
     return next(rule[:1] == b"+" for rule in reversed(rules) if rule[1:].decode() in matching_names)
 
 
-def _sort_pattern_options(command: Command, request: Request) -> Request:
+def _sort_pattern_options(command: Command, request: Request, *, is_legacy: bool) -> Request:
     """Return the BY and GET options through which a SORT request could read other keys."""
     if command.name not in {"sort", "sort_ro"}:
         return ()
-    options = [(option.upper(), pattern) for option, pattern in pairwise(request[2:])]
-    return tuple(
-        [
-            option
-            for option, value in options
-            if option == b"GET" or (option == b"BY" and b"*" in value)
-        ]
-    )
+    arg_counts = option_arg_counts(b"sort")
+    found: list[bytes] = []
+    skipped_count = 0  # the arguments that still belong to the last option
+    for arg, next_arg in pairwise(request[2:]):
+        if skipped_count and not is_legacy:
+            skipped_count -= 1
+            continue
+        option = arg.upper()
+        skipped_count = arg_counts.get(option, 0)
+        if option == b"GET" or (option == b"BY" and b"*" in next_arg):
+            found.append(option)
+    return tuple(found)
 
 
 def _channels_of(command: Command, request: Request) -> Request:

@@ -9,23 +9,27 @@ published only when it has ended, because a script that exceeds a limit is rolle
 
 from __future__ import annotations
 
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from leto.control_commands import CLOCK, DATABASE
+from leto.control_commands import CLOCK
 from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.table import Command, command_for
+from leto.kv.requests.envelope import split_database
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.types.hashes import Hash
 from leto.kv.types.streams.value import Stream
+from leto.steps import Incremental
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from leto.kv.machine import KeyValueMachine
-    from leto.kv.storage.keyspace import Keyspace, Value
+    from leto.kv.storage.collection import Value
+    from leto.kv.storage.keyspace import Keyspace
     from leto.resp import Reply, Request
-    from leto.steps import Incremental
+    from leto.steps import Steps
 
 ALL_EVENT_CLASSES: Final = "g$lshzxetd"  # the classes that `A` stands for
 SPECIAL_EVENT_CLASSES: Final = "KEn"
@@ -103,6 +107,58 @@ def parse_event_classes(text: str) -> str | None:
     return ("A" if classes == ALL_EVENT_CLASSES else classes) + special
 
 
+class _ObservedWrite:
+    """A write command, the state of its keys before it ran, and the keys that it has modified."""
+
+    def __init__(
+        self, db_index: int, keyspace: Keyspace, command: Command, request: Request
+    ) -> None:
+        self.db_index, self.keyspace, self.command, self.request = (
+            db_index,
+            keyspace,
+            command,
+            request,
+        )
+        self.keys = [key for key, _ in keys_with_flags(command, request) or ()]
+        self.is_new = {key: keyspace.get(key) is None for key in self.keys}
+        self.old_stream_length = (
+            _stream_length(keyspace, request[1]) if command.name == "xadd" else 0
+        )
+        self.old_expiry_ms = keyspace.expires_at_ms(self.keys[0]) if self.keys else None
+        self.old_consumer_counts = {
+            key: _consumer_count(keyspace, key)
+            for key in (self.keys if command.name in _CONSUMER_ONLY_COMMANDS else ())
+        }
+        self.modified_keys: dict[bytes, None] = {}
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Collect the keys that are modified in this context.
+
+        The command's keys are temporarily registered as blocking keys: the keyspace adds each such
+        key to `ready_keys` when it is modified.
+        """
+        keyspace = self.keyspace
+        blocking_keys, ready_keys = keyspace.blocking_keys, keyspace.ready_keys
+        keyspace.blocking_keys = {**blocking_keys, **dict.fromkeys(self.keys)}
+        keyspace.ready_keys = {}
+        yield
+        self.modified_keys.update(keyspace.ready_keys)
+        ready_keys.update({key: None for key in keyspace.ready_keys if key in blocking_keys})
+        keyspace.blocking_keys, keyspace.ready_keys = blocking_keys, ready_keys
+
+    def watch_steps(self, steps: Steps[Reply]) -> Steps[Reply]:
+        """Run the command's steps, but watch only during each, since clients may block between."""
+        while True:
+            with self.watching():
+                try:
+                    next(steps)
+                except StopIteration as end:
+                    reply: Reply = end.value
+                    return reply
+            yield
+
+
 class KeyspaceEvents:
     """A wrapper that applies requests to a machine and publishes their keyspace notifications.
 
@@ -130,113 +186,107 @@ class KeyspaceEvents:
 
     def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
         """Apply one committed request and publish its events."""
-        has_db_prefix = request[0] == DATABASE
-        db_index, inner = (int(request[1]), request[2:]) if has_db_prefix else (0, request)
-        # A consistency check may wait for other nodes, so it must run in steps.
-        if inner[0] == b"COMPARE":
-            return self._machine.begin(request, stamp_ms)
+        db_index, inner = split_database(request)
         if inner[0] == CLOCK:
             self._record_expirations(stamp_ms + int(inner[1]))
-        reply = self._execute_and_record(
-            db_index, inner, lambda: self._machine.apply(request, stamp_ms)
-        )
+        write = self._observe(db_index, inner)
+        with nullcontext() if write is None else write.watching():
+            reply = self._machine.begin(request, stamp_ms)
+        if isinstance(reply, Incremental):
+            return Incremental(self._finish_in_steps(write, reply.steps))
+        self._record_write(write, reply)
+        self._publish_events()
+        return reply
+
+    def _finish_in_steps(self, write: _ObservedWrite | None, steps: Steps[Reply]) -> Steps[Reply]:
+        """Run the remaining steps of a request, and then publish its events."""
+        reply = yield from (steps if write is None else write.watch_steps(steps))
+        self._record_write(write, reply)
         self._publish_events()
         return reply
 
     def execute(self, db_index: int, request: Request) -> Reply:
         """Execute a nested request, such as a script's command, and queue its events."""
-        return self._execute_and_record(db_index, request, lambda: self._execute(db_index, request))
+        write = self._observe(db_index, request)
+        with nullcontext() if write is None else write.watching():
+            reply = self._execute(db_index, request)
+        self._record_write(write, reply)
+        return reply
 
-    def _execute_and_record(
-        self, db_index: int, request: Request, perform: Callable[[], Reply]
-    ) -> Reply:
-        """Execute a request by calling `perform`, queue its events, and return its reply.
+    def _observe(self, db_index: int, request: Request) -> _ObservedWrite | None:
+        """Note the state before a request, or return None if it has no events of its own.
 
-        To detect which keys a write changes, its keys are temporarily registered as blocking keys:
-        the keyspace adds each such key to `ready_keys` when it is modified.
+        For a transaction or script, each inner command is observed separately.
         """
         command = command_for(request)
         if not isinstance(command, Command) or command.group not in _EVENT_CLASS_BY_GROUP:
-            # For a transaction or script, each inner command is recorded separately.
-            return perform()
-        keys = [key for key, _ in keys_with_flags(command, request) or ()]
-        keyspace = self._machine.keyspace(db_index)
-        if command.name in _CONSUMER_ONLY_COMMANDS:
-            consumer_counts = {key: _consumer_count(keyspace, key) for key in keys}
-            reply = perform()
-            for key, count in consumer_counts.items():
-                if _consumer_count(keyspace, key) > count:
-                    self._record_event(db_index, "t", "xgroup-createconsumer", key)
-            return reply
-        if "write" not in command.flags or not keys:
-            return perform()
-        is_new = {key: keyspace.get(key) is None for key in keys}
-        old_stream_length = _stream_length(keyspace, keys[0]) if command.name == "xadd" else 0
-        old_expiry_ms = keyspace.expires_at_ms(keys[0])
-        saved_blocking_keys, saved_ready_keys = keyspace.blocking_keys, keyspace.ready_keys
-        keyspace.blocking_keys, keyspace.ready_keys = (
-            {**saved_blocking_keys, **dict.fromkeys(keys)},
-            {},
-        )
-        reply = perform()
-        modified_keys = keyspace.ready_keys
-        keyspace.blocking_keys = saved_blocking_keys
-        keyspace.ready_keys = {
-            **saved_ready_keys,
-            **{key: None for key in modified_keys if key in saved_blocking_keys},
-        }
-        if not modified_keys:  # no key changed, for example because the command failed
-            return reply
+            return None
+        if "write" not in command.flags:
+            return None
+        write = _ObservedWrite(db_index, self._machine.keyspace(db_index), command, request)
+        return write if write.keys else None
+
+    def _record_write(self, write: _ObservedWrite | None, reply: Reply) -> None:
+        """Queue the events of a write that has ended with this reply."""
+        if write is None:
+            return
+        db_index, keyspace = write.db_index, write.keyspace
+        for key, count in write.old_consumer_counts.items():
+            if _consumer_count(keyspace, key) > count:
+                self._record_event(db_index, "t", "xgroup-createconsumer", key)
+        if write.command.name in _CONSUMER_ONLY_COMMANDS or not write.modified_keys:
+            return
         old_event_count = len(self._pending_events)
-        for key in modified_keys:
-            if is_new.get(key) and keyspace.get(key) is not None:
+        for key in write.modified_keys:
+            if write.is_new.get(key) and keyspace.get(key) is not None:
                 self._record_event(db_index, "n", "new", key)
-        event_names = _event_names(command, request)
-        if command.name in _FIELD_EXPIRY_COMMANDS:
-            *earlier_names, name = _field_event_names(
-                command, request, reply, keyspace.get(keys[0])
-            )
-            for earlier_name in earlier_names:
-                self._record_event(db_index, "h", earlier_name, keys[0])
-            event_names = [name]
-        event_names += event_names[-1:] * (len(keys) - len(event_names))
-        key_events = list(zip(keys, event_names, strict=False))
-        for key, name in (
-            reversed(key_events) if command.name in _DESTINATION_FIRST_COMMANDS else key_events
-        ):
-            if key in modified_keys:
-                self._record_key_change(db_index, keyspace, command, name, key, request)
-        if (
-            command.name == "increx"
-            and (new_expiry_ms := keyspace.expires_at_ms(keys[0])) != old_expiry_ms
-        ):
-            self._record_event(
-                db_index, "g", "persist" if new_expiry_ms is None else "expire", keys[0]
-            )
-        if (
-            command.name == "xadd"
-            and keys[0] in modified_keys
-            and _stream_length(keyspace, keys[0]) <= old_stream_length
-        ):
-            self._record_event(db_index, "t", "xtrim", keys[0])
+        self._record_command_events(write, reply)
+        self._record_side_effects(write)
         if keyspace.undo is not None:
             keyspace.undo.add(partial(self._truncate_events, old_event_count))
-        return reply
 
-    def _record_key_change(
-        self,
-        db_index: int,
-        keyspace: Keyspace,
-        command: Command,
-        name: str,
-        key: bytes,
-        request: Request,
-    ) -> None:
+    def _record_command_events(self, write: _ObservedWrite, reply: Reply) -> None:
+        """Queue the command's own event for each key that it has modified."""
+        command, request, keys = write.command, write.request, write.keys
+        names = _event_names(command, request)
+        if command.name in _FIELD_EXPIRY_COMMANDS:
+            names = _field_event_names(command, request, reply, write.keyspace.get(keys[0]))
+            while len(names) > 1:
+                self._record_event(write.db_index, "h", names.pop(0), keys[0])
+        names += names[-1:] * (len(keys) - len(names))
+        key_events = list(zip(keys, names, strict=False))
+        if command.name in _DESTINATION_FIRST_COMMANDS:
+            key_events.reverse()
+        for key, name in key_events:
+            if key in write.modified_keys:
+                self._record_key_change(write, name, key)
+
+    def _record_side_effects(self, write: _ObservedWrite) -> None:
+        """Queue an event if INCREX has changed the expiry time, or XADD has trimmed the stream."""
+        name, keyspace, key = write.command.name, write.keyspace, write.keys[0]
+        if name == "increx" and (expiry_ms := keyspace.expires_at_ms(key)) != write.old_expiry_ms:
+            self._record_event(
+                write.db_index, "g", "persist" if expiry_ms is None else "expire", key
+            )
+        if (
+            name == "xadd"
+            and key in write.modified_keys
+            and _stream_length(keyspace, key) <= write.old_stream_length
+        ):
+            self._record_event(write.db_index, "t", "xtrim", key)
+
+    def _record_key_change(self, write: _ObservedWrite, name: str, key: bytes) -> None:
         """Queue the event `name` for a modified key, and the events that it implies.
 
         Examples are `expire` after a SET with a TTL, `del` after the last element was removed, and
         `move_to` in the destination database of MOVE.
         """
+        db_index, keyspace, command, request = (
+            write.db_index,
+            write.keyspace,
+            write.command,
+            write.request,
+        )
         event_class = _EVENT_CLASS_BY_GROUP[command.group]
         exists = keyspace.get(key) is not None
         if exists or name in {"move_from", "rename_from"}:

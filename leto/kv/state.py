@@ -4,9 +4,9 @@ This module handles everything that concerns the state as a whole: statistics, a
 taking and restoring snapshots. `leto.kv.machine` executes requests on it.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 from zlib import crc32
 
 from leto.kv.acl import Users
@@ -20,7 +20,7 @@ from leto.kv.storage.keyspace import DirtyKeys, Keyspace
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
 from leto.machine import SnapshotUnreadable
-from leto.resp import Request, Simple
+from leto.resp import Reply, Request, Simple
 from leto.sessions import SessionTable
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
@@ -29,6 +29,24 @@ if TYPE_CHECKING:
 
 SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024  # about 1 ms of work with small values
 _DIGEST_BYTES: Final = 16
+
+ConsistencyCheckHook: TypeAlias = Callable[[int, Sequence[int], FrozenState], Steps[None]]
+"""A hook that runs this node's part of a consistency check.
+
+It gets the id of the check, the ids of the nodes to repair, and the frozen state.
+"""
+
+TransactionProgressHook: TypeAlias = Callable[[bytes, int], None]
+"""A hook that is called before each command of a transaction.
+
+It gets the encoded commands and the index of the next one, or -1 at the end.
+"""
+
+Publish: TypeAlias = Callable[[bytes, bytes, bool], int]
+"""A hook that delivers a Pub/Sub message to this node's subscribers, and returns their number.
+
+It gets the channel, the message, and whether the channel is a shard channel.
+"""
 
 
 def _iter_then_call(chunks: Iterator[bytes], on_end: Callable[[], None]) -> Iterator[bytes]:
@@ -55,6 +73,9 @@ class KeyValueState:
         self._snapshot_reader: SnapshotReader | None = None
         self._on_users_changed: Callable[[int | None], None] = lambda _: None
         self._on_settings_changed: Callable[[], None] = lambda: None
+        self._on_consistency_check: ConsistencyCheckHook | None = None
+        self.on_transaction_progress: TransactionProgressHook | None = None
+        self.publish: Publish = lambda _channel, _message, _is_sharded: 0
         self.shard_map: ShardMap | None = None  # None while the cluster has only one shard
         # Called with the arguments of each shard map change, or with none after a snapshot is
         # restored.
@@ -68,6 +89,18 @@ class KeyValueState:
             return {}
         stored = {name: settings.get(name) for name in sorted(settings)}
         return {name: value for name, value in stored.items() if isinstance(value, bytes)}
+
+    def change_settings(self, settings: Mapping[bytes, bytes]) -> None:
+        """Store cluster-wide settings, and call the hook."""
+        for name, value in settings.items():
+            self._databases[SETTINGS_DB].put(name, value)
+        self._on_settings_changed()
+
+    def change_users(self, args: Request) -> Reply:
+        """Apply the arguments of a `CHANGE_USERS` request, call the hook, and return the reply."""
+        reply = self.users.change(args)
+        self._on_users_changed(self.unix_ms)
+        return reply
 
     def shared_digests(self) -> tuple[int, ...]:
         """Return digests of the users, the functions and the settings, for shards to compare."""
@@ -84,7 +117,7 @@ class KeyValueState:
         """The stored form of the shard map, with the progress of the last split."""
         return StoredShardMap(self._databases)
 
-    def _change_shard_map(self, args: Request) -> None:
+    def change_shard_map(self, args: Request) -> None:
         """Apply the arguments of a `CHANGE_SHARD_MAP` request, reload the map, and call the hook.
 
         A new shard also starts its own range of session ids.
@@ -93,7 +126,7 @@ class KeyValueState:
         stored.apply(self.shard_map, args)
         self.shard_map = shard_map = stored.load()
         if args[0] == BEGIN and shard_map is not None:
-            self._session_table().number_from(first_session_id(shard_map.own_slots.start))
+            self.session_table().number_from(first_session_id(shard_map.own_slots.start))
         self.on_shard_map_changed(args)
 
     @property
@@ -143,13 +176,24 @@ class KeyValueState:
 
     def freeze(self) -> FrozenState:
         """Return a copy-on-write view of the whole state, for a snapshot or a consistency check."""
-        # Sessions expire lazily. `_session_table` expires them now, so that all nodes freeze the
+        # Sessions expire lazily. `session_table` expires them now, so that all nodes freeze the
         # same sessions.
-        databases, sessions = self._databases.freeze(), self._session_table().freeze()
+        databases, sessions = self._databases.freeze(), self.session_table().freeze()
         return FrozenState(databases, sessions, self.command_level)
 
-    def _correct_time(self, correction_ms: int) -> None:
+    def set_consistency_check_hook(self, hook: ConsistencyCheckHook) -> None:
+        """Install the hook that runs when the log contains a consistency check."""
+        self._on_consistency_check = hook
+
+    def run_consistency_check(self, check_id: int, nodes_to_repair: Sequence[int]) -> Steps[None]:
+        """Pass the frozen state to the consistency check hook, if there is one."""
+        if self._on_consistency_check is not None:
+            yield from self._on_consistency_check(check_id, nodes_to_repair, self.freeze())
+
+    def correct_time(self, correction_ms: int) -> Steps[None]:
         """Set the offset from stamps to Unix time. Keys stay expired even if time goes back."""
+        if correction_ms < self.correction_ms:
+            yield from self._databases.sweep_all_expired()
         unix_ms = self.stamp_ms + correction_ms
         self.correction_ms = correction_ms
         self._databases.set_time(unix_ms)
@@ -203,6 +247,10 @@ class KeyValueState:
         None removes the hook.
         """
         self._databases.on_script_call = hook
+
+    def set_script_read_flag(self) -> None:
+        """Record that a script has read keys; see `pop_script_read_flag`."""
+        self._databases.scripts_have_read = True
 
     def pop_script_read_flag(self) -> bool:
         """Return whether a script has read keys since the last call, and clear the flag."""
@@ -296,7 +344,7 @@ class KeyValueState:
         except SnapshotUnreadable:
             self._abandon_restore()
             raise
-        self._set_command_level(self._snapshot_reader.command_level)
+        self.set_command_level(self._snapshot_reader.command_level)
         if self.command_level > 1:  # at level 1 the session table's time may lag behind
             self.correction_ms = self.unix_ms - self._sessions.stamp_ms
         self._databases.set_time(self.unix_ms)  # includes databases that are not in the snapshot
@@ -307,7 +355,8 @@ class KeyValueState:
         self.shard_map = self.stored_shard_map.load()
         self.on_shard_map_changed(())
 
-    def _set_command_level(self, level: int) -> None:
+    def set_command_level(self, level: int) -> None:
+        """Set the command level that the log has reached."""
         self.command_level = self._databases.command_level = level
 
     def _abandon_restore(self) -> None:
@@ -316,7 +365,7 @@ class KeyValueState:
 
     def _clear(self) -> None:
         """Reset the data, sessions, command level and clock correction to their initial values."""
-        self._set_command_level(1)
+        self.set_command_level(1)
         self.correction_ms = 0
         self._databases.pause_expiry(0)
         self._databases.begin_restore()
@@ -330,7 +379,7 @@ class KeyValueState:
             hasher.update(chunk)
         return hasher.digest()
 
-    def _session_table(self) -> SessionTable:
+    def session_table(self) -> SessionTable:
         """Return the session table, advanced to the log's time. A fork copies it on first use."""
         if self._parent_sessions is not None:
             self._sessions, self._parent_sessions = self._parent_sessions.fork(), None

@@ -30,7 +30,9 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.key_specs import KeySpec, build_key_specs
+from leto.kv.commands.option_levels import OptionLevels  # noqa: TC001 - mypyc needs the class
 from leto.kv.commands.syntax import Argument, arity_of, parse_syntax
+from leto.levels import level_of_version
 from leto.resp import ErrorReply, Reply, Request, Simple
 
 if TYPE_CHECKING:
@@ -109,7 +111,9 @@ class Command:
     since: str  # the Redis version that introduced it, or the Leto version for Leto's own commands
     summary: str
     differs: str  # any differences from Redis, for the command reference
-    level: int  # the command level required to log it; see `COMMAND_LEVEL`
+    level: int  # the command level required to log it; see `leto.levels`
+    option_levels: OptionLevels | None  # for options that need a higher level than the command
+    known_level: int  # all nodes that support this command level know the command's name
     # If not empty, the command writes only when the request has one of these options.
     writes_with: frozenset[bytes]
     # The declarations fill in the following fields. A command without any of the three functions is
@@ -219,6 +223,8 @@ class CommandGroup:
         *,
         differs: str = "",
         level: int = 0,
+        option_levels: OptionLevels | None = None,
+        known_level: int = 0,
         arity: int = 0,
         writes_with: str = "",
     ) -> Command:
@@ -231,6 +237,9 @@ class CommandGroup:
             summary: A description in the imperative, without a full stop.
             differs: Any differences from Redis.
             level: The command level that this write requires, if it is not the group's default.
+            option_levels: The options that were added at a later level.
+            known_level: The lowest level at which every node knows the command's name, if Leto
+                added the command later than its version in `rules` implies.
             arity: The arity, if it does not follow from the syntax.
             writes_with: The options that make the command a write; without them it only reads.
 
@@ -241,21 +250,13 @@ class CommandGroup:
         assert match is not None, f"no name: {syntax}"
         name, argument_syntax = match[1].lower().replace(" ", "|"), match[2]
         arguments = parse_syntax(argument_syntax)
-        *fields, since = rules.split("; ")
-        accesses = (
-            fields.pop() if fields and fields[-1].split()[0].strip(",") in _ACCESS_FLAGS else ""
-        )
-        flag_text = fields[0] if fields else ""
-        flags = [flag for flag in flag_text.split() if flag[0] != "@"]
-        categories = tuple([flag[1:] for flag in flag_text.split() if flag[0] == "@"])
+        flags, categories, accesses, since = _parse_rules(rules)
         container = _BY_NAME.get(name.partition("|")[0])
         if container is not None:
             flags = [*container.flags, *flags]
             categories = (*container.categories, *categories)
         is_write = "write" in flags
-        key_specs = build_key_specs(
-            name, arguments, accesses.split(", ") if accesses else (), is_write=is_write
-        )
+        key_specs = build_key_specs(name, arguments, accesses, is_write=is_write)
         fixed_specs = [spec for spec in key_specs if not (spec.keyword or spec.has_numkeys)]
         if len(fixed_specs) < len(key_specs) and "movablekeys" not in flags:
             flags.append("movablekeys")
@@ -279,10 +280,22 @@ class CommandGroup:
             summary=summary,
             differs=differs,
             level=(level or self.level) if kind is Kind.WRITE else 1,
+            option_levels=option_levels,
+            known_level=known_level or max(level, level_of_version(since)),
             writes_with=frozenset(writes_with.encode().split()),
         )
         _register(command)
         return command
+
+
+def _parse_rules(rules: str) -> tuple[list[str], tuple[str, ...], list[str], str]:
+    """Split the rules of a declaration into flags, ACL categories, key access flags and version."""
+    *fields, since = rules.split("; ")
+    has_accesses = bool(fields) and fields[-1].split()[0].strip(",") in _ACCESS_FLAGS
+    accesses = fields.pop().split(", ") if has_accesses else []
+    words = fields[0].split() if fields else []
+    flags = [word for word in words if word[0] != "@"]
+    return flags, tuple([word[1:] for word in words if word[0] == "@"]), accesses, since
 
 
 def _register(command: Command) -> None:

@@ -9,11 +9,13 @@ from typing import Final
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
+from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.commands.times import MILLIS, SECONDS, UNIX_MILLIS, UNIX_SECONDS, TimeFormat
 from leto.kv.errors import CommandError
 from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_by_glob
-from leto.kv.storage.keyspace import Keyspace, Value
+from leto.kv.storage.collection import Value
+from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.prng import Prng
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, Simple
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, iter_chunks
@@ -172,7 +174,7 @@ def type_of(value: Value | None) -> Simple:
 def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     if keyspace.key_filter is None:
         return keyspace.key_count
-    return keyspace.run_steps(_count_visible_keys(keyspace.view()), keyspace.key_count)
+    return run_stepwise(keyspace, _count_visible_keys(keyspace.view()), keyspace.key_count)
 
 
 def _count_visible_keys(keyspace: Keyspace) -> Steps[Reply]:

@@ -20,6 +20,7 @@ from zlib import crc32
 
 from leto.kv import errors
 from leto.kv.commands.options import at_least_parser, read_at_least, read_integer, read_options
+from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.rdb import ChunkedCollection, MalformedRdb, RdbInput
@@ -38,8 +39,8 @@ from leto.kv.rdb.values import (
     read_string,
     write_value,
 )
-from leto.kv.storage.collection import Collection
-from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace, Value
+from leto.kv.storage.collection import Collection, Value
+from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.registry import COLLECTION_TYPES
 from leto.levels import COMMAND_LEVEL, NEWER_RDB_TYPES_LEVEL, REDIS_DUMP_FORMAT_LEVEL
@@ -77,7 +78,7 @@ def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         count = len(value) // _STRING_BYTES_PER_ELEMENT if isinstance(value, bytes) else len(value)
         if dump_bytes_min(value) > _STRING_BYTES_PER_ELEMENT * ELEMENTS_AT_ONCE:
             count = max(count, ELEMENTS_AT_ONCE + 1)  # a few large elements need steps, too
-        return keyspace.run_steps(_dump_for_redis(value), count)
+        return run_stepwise(keyspace, _dump_for_redis(value), count)
     keyspace.charge_work(
         len(value) // BYTES_PER_WORK_UNIT if isinstance(value, bytes) else 10 * len(value)
     )

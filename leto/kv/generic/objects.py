@@ -8,7 +8,8 @@ from typing import Final
 from leto.kv import errors
 from leto.kv.commands.options import at_least_parser, read_options
 from leto.kv.commands.table import CommandGroup
-from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES, Keyspace, Value
+from leto.kv.storage.collection import Value
+from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES, Keyspace
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.sets import INTSET_MEMBERS_MAX
 from leto.resp import OK, Reply, Request, parse_integer

@@ -10,6 +10,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import Options, read_options
+from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
@@ -66,7 +67,7 @@ def sort(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incre
             keyspace.put(destination, stored)
         return len(elements)
 
-    return keyspace.run_steps(sort_and_store(), 0 if value is None else len(value))
+    return run_stepwise(keyspace, sort_and_store(), 0 if value is None else len(value))
 
 
 @command(
@@ -81,7 +82,7 @@ def sort_ro(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     count = 0 if value is None else len(value)
     # Patterns must see a stable view between steps.
     lookup_keyspace = keyspace if count <= ELEMENTS_AT_ONCE else keyspace.view()
-    return keyspace.run_steps(_sort(lookup_keyspace, value, options), count)
+    return run_stepwise(keyspace, _sort(lookup_keyspace, value, options), count)
 
 
 def _sort(

@@ -70,7 +70,7 @@ command("FUNCTION STATS", "allow_busy; 7.0.0", "Describe the running function")
 connection_command = CommandGroup("connection", kind=Kind.CONNECTION)
 server_command = CommandGroup("server", kind=Kind.SERVER)
 CommandGroup("scripting", kind=Kind.CONNECTION)(
-    "SCRIPT DEBUG (YES | SYNC | NO)", "3.2.0", "Choose whether scripts are debugged"
+    "SCRIPT DEBUG (YES | SYNC | NO)", "3.2.0", "Choose whether scripts are debugged", known_level=4
 )
 connection_command("ECHO message", "loading stale fast; 1.0.0", "Return the message")
 connection_command("PING [message]", "fast; 1.0.0", "Answer PONG or the message")

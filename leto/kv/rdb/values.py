@@ -21,8 +21,7 @@ from leto.kv.rdb.packed import (
     decode_zipmap,
 )
 from leto.kv.rdb.streams import read_stream, write_stream
-from leto.kv.storage.collection import Collection
-from leto.kv.storage.keyspace import Value
+from leto.kv.storage.collection import Collection, Value
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.hashes import Hash
 from leto.kv.types.lists import List

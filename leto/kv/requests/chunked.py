@@ -18,7 +18,7 @@ from leto.kv.commands.table import Command, Kind
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sorted_sets.commands import zadd_options
 from leto.resp import ErrorReply, Reply, Request, parse_double
-from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps
+from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps
 
 ARGUMENTS_MAX: Final = 100_000
 """The limit on the number of arguments for commands that cannot be split into steps."""
@@ -55,17 +55,17 @@ _MERGE_BY_COMMAND: Final[dict[str, _MergeReplies]] = {
 """The commands whose requests can be split, each with the function that merges the replies."""
 
 
-def execute_large_request(
+def execute(
     command: Command, keyspace: Keyspace, request: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    """Execute a request that has more than `ELEMENTS_AT_ONCE` arguments.
+    """Call a command's function, in steps if it has more than `ELEMENTS_AT_ONCE` arguments.
 
-    Return an `Incremental` if the request can be split. Otherwise execute it immediately, or return
-    an error if it has more than `ARGUMENTS_MAX` arguments.
+    A large request that cannot be split is executed at once, or rejected if it has more than
+    `ARGUMENTS_MAX` arguments.
     """
     function = command.function
-    assert function is not None, "the machine has the others"
-    if command.name in _MERGE_BY_COMMAND:
+    assert function is not None, "the machine implements the other commands"
+    if len(request) > ELEMENTS_AT_ONCE and command.name in _MERGE_BY_COMMAND:
         *fixed_arguments, repeated = command.arguments
         # The leading arguments that each chunk repeats.
         prefix_length = 1 + sum([argument.min_arg_count for argument in fixed_arguments])
@@ -97,7 +97,7 @@ def _execute_in_chunks(
     items of `item_length` arguments each, such as score-member pairs.
     """
     function = command.function
-    assert function is not None, "`execute_large_request` has looked"
+    assert function is not None, "`execute` has checked this"
     chunk_starts = range(prefix_length, len(request), ELEMENTS_PER_STEP)
     if command.name == "zadd":  # validate all scores first, because an error must change nothing
         for start in chunk_starts:

@@ -3,20 +3,14 @@
 These functions also look inside requests that wrap another one, such as SESSION PERFORM.
 """
 
-from itertools import pairwise
 from typing import Final
 
 from leto.kv.commands.table import Command, command_for
 from leto.kv.generic.dumps import level_of_dump
 from leto.kv.requests.envelope import AS_USER, unwrap_envelope
-from leto.kv.types.bits import NEWEST_OPERATIONS
-from leto.kv.types.conditions import VALUE_CONDITIONS
-from leto.kv.types.streams.commands import has_newest_options
-from leto.kv.types.streams.xread import has_claim_option
-from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL, SHARDING_LEVEL
+from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.resp import ErrorReply, Request
 
-_AGGREGATE_COUNT: Final = (b"AGGREGATE", b"COUNT")
 _LENGTHS_WITH_KEY: Final = {b"REGISTER": 4, b"CLOSE": 5}
 
 
@@ -45,25 +39,10 @@ def required_command_level(request: Request) -> int:
     match subcommand.name, request:
         case "session|perform", _ if inner_request := session_inner_request(request):
             return required_command_level(inner_request)
-        case "session|register" | "session|close", _ if session_routing_key(request) is not None:
-            return SHARDING_LEVEL
         case ("restore", (_, _, _, dump, *_)) | ("function|restore", (_, _, dump, *_)):
             return max(command.level, level_of_dump(dump))
-        case "set", _ if len(request) > 3:  # noqa: PLR2004 - SET has options
-            options = {arg.upper() for arg in request[3:]}
-            return 1 if options.isdisjoint(VALUE_CONDITIONS) else 2 if b"IFEQ" in options else 4
-        case "xadd" | "xtrim", _ if has_newest_options(request):
-            return REDIS_8_LEVEL
-        case "xreadgroup", _ if has_claim_option(request):
-            return REDIS_8_LEVEL
-        case "bitop", (_, operation, *_) if operation.upper() in NEWEST_OPERATIONS:
-            return REDIS_8_LEVEL
-        case "geosearchstore", _ if b"BYPOLYGON" in map(bytes.upper, request[3:]):
-            return REDIS_8_LEVEL
-        case "zinterstore" | "zunionstore", _ if _AGGREGATE_COUNT in pairwise(
-            map(bytes.upper, request[4:])
-        ):
-            return REDIS_8_LEVEL
+    if subcommand.option_levels is not None:
+        return max(subcommand.level, subcommand.option_levels.required_level(request))
     return max(command.level, subcommand.level)
 
 

@@ -76,3 +76,8 @@ def user_in(request: Request) -> bytes | None:
 def in_database(db_index: int, request: Request) -> Request:
     """Add a `DATABASE` prefix to a request, unless the database index is 0."""
     return (DATABASE, b"%d" % db_index, *request) if db_index else request
+
+
+def split_database(request: Request) -> tuple[int, Request]:
+    """Return a request's database index, and the request without its `DATABASE` prefix."""
+    return (int(request[1]), request[2:]) if request[0] == DATABASE else (0, request)

@@ -16,14 +16,15 @@ cannot know which level the log will have when its request is appended.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from leto.kv import errors
 from leto.kv.acl import DEFAULT_USER
+from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
 from leto.kv.requests.classify import session_inner_request, session_routing_key
 from leto.kv.requests.envelope import AS_USER, user_in
-from leto.levels import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL
+from leto.levels import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL, SHARDING_LEVEL
 from leto.resp import (
     OK,
     RESP3,
@@ -42,19 +43,29 @@ from leto.sessions import SessionTable, Verdict
 Execute: TypeAlias = Callable[[Request], Reply]
 """A function that executes a session's write in the client's database, at the log's time."""
 
+
+def _find_options(request: Request) -> Request:
+    return () if session_routing_key(request) is None else (b"FOR",)
+
+
+_OPTION_LEVELS: Final = OptionLevels({b"FOR": SHARDING_LEVEL}, _find_options)
+
 command = CommandGroup("session", level=1)
 command("SESSION", "write; 0.1.0", "Perform commands exactly once")
 command(
     "SESSION REGISTER [FOR key-name]",
     "denyoom; 0.1.0",
     "Open a session and return its id; with FOR, in the shard that owns the key",
+    option_levels=_OPTION_LEVELS,
 )
 command(
     "SESSION PERFORM session number waiting-from command [arg ...]",
     "denyoom; 0.1.0",
     "Perform a write once, however often it is sent",
 )
-command("SESSION CLOSE session [FOR key-name]", "0.1.0", "Close a session")
+command(
+    "SESSION CLOSE session [FOR key-name]", "0.1.0", "Close a session", option_levels=_OPTION_LEVELS
+)
 command(
     "FORWARDED ticket command [arg ...]",
     "write denyoom noscript no_multi; 0.2.0",
@@ -94,9 +105,10 @@ def session_reply(
             return help_or_error(arguments)
 
 
-def strip_routing_key(arguments: Request) -> Request:
-    """Remove `FOR key`, which only selects the shard, from SESSION REGISTER or CLOSE."""
-    return arguments[:-2] if session_routing_key(arguments) is not None else arguments
+def strip_routing_key(arguments: Request, command_level: int) -> Request:
+    """Remove `FOR key` from SESSION REGISTER or SESSION CLOSE, if this level accepts the option."""
+    has_key = session_routing_key(arguments) is not None
+    return arguments[:-2] if has_key and _OPTION_LEVELS.allows(b"FOR", command_level) else arguments
 
 
 def parse_session_position(arguments: Request) -> tuple[int, int, int] | ErrorReply:

@@ -10,7 +10,7 @@ up to date.
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, ClassVar, Final, Self
+from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeAlias
 
 from leto.resp import Simple
 from leto.steps import Steps
@@ -125,3 +125,7 @@ class Scannable(Collection):
 
         Each element is a tuple that starts with the element's name.
         """
+
+
+Value: TypeAlias = bytes | Collection
+"""The value of a key: a string or a collection."""

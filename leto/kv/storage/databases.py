@@ -155,10 +155,8 @@ class Databases:
             keyspace.entry_index = self.first.entry_index
             keyspace.undo = self._undo
             if db_index < DATABASE_COUNT:
-                keyspace.dirty_keys, keyspace.expiry_paused_until_ms = (
-                    self._dirty_keys,
-                    self.first.expiry_paused_until_ms,
-                )
+                keyspace.dirty_keys = self._dirty_keys
+                keyspace.pause_expiry(self.first.expiry_paused_until_ms)
                 keyspace.key_filter = self.first.key_filter
         return keyspace
 

@@ -12,8 +12,9 @@ from typing import Final, TypeAlias
 
 import attrs
 
+from leto.kv.storage.collection import Value
 from leto.kv.storage.databases import FrozenDatabases, release_databases
-from leto.kv.storage.keyspace import BUCKET_COUNT, Value
+from leto.kv.storage.keyspace import BUCKET_COUNT
 from leto.kv.storage.snapshot import write_snapshot
 from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, encode_reply

@@ -11,7 +11,7 @@ copying one bucket of such a keyspace takes 2 µs.) Collections are copied by th
 
 Expired keys become invisible immediately, however many there are, and a *sweep* deletes them a few
 at a time. The buckets that FLUSHALL leaves behind and the elements of large deleted collections are
-also freed incrementally.
+also freed incrementally. `expiry_index` and `lazy_free` hold the state for these two jobs.
 
 Invariants:
     1. A key is visible exactly until the time reaches its expiry time, or the end of an expiry
@@ -26,27 +26,20 @@ Invariants:
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import chain
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 from zlib import crc32
 
 import attrs
 
 from leto.kv import errors
-from leto.kv.storage.collection import Collection
-from leto.kv.storage.cow_sorted_list import CowSortedList
+from leto.kv.storage.collection import Collection, Value
+from leto.kv.storage.expiry_index import ExpiryIndex
+from leto.kv.storage.lazy_free import LazyFreeQueue
 from leto.kv.storage.prng import Prng
 from leto.levels import LOG_INDEX_VERSIONS_LEVEL
-from leto.resp import IncrementalAggregate, Reply
 from leto.steps import (
-    ELEMENTS_AT_ONCE,
     ELEMENTS_PER_STEP,
-    Element,
-    Incremental,
-    Result,
     Steps,
-    iter_chunks,
-    run_or_defer,
     run_steps,
 )
 
@@ -64,13 +57,10 @@ _ROW_BITS: Final = 6  # rows are short because a fork copies one for each key th
 _ROW_LENGTH: Final = 1 << _ROW_BITS
 _COLUMN_MASK: Final = _ROW_LENGTH - 1
 _KEYS_PER_SWEEP: Final = 256  # about 1 ms
-_BUCKETS_PER_SWEEP: Final = 64  # about 0.5 ms with a million keys
-_ELEMENTS_PER_SWEEP: Final = 4_000  # about 0.5 ms
 # From this many keys on, sampling buckets is faster than listing all keys.
 _SAMPLING_KEYS_MIN: Final = BUCKET_COUNT // 16
 _DRAWS_MAX: Final = 1_000  # each draw succeeds with a probability of at least 1/130
 _ELEMENTS_FREED_AT_ONCE: Final = 1_000  # collections with more elements are freed incrementally
-_WORK_PER_ELEMENT: Final = 20  # work units for each element that a command processes
 BYTES_PER_WORK_UNIT: Final = 10  # for commands that process strings
 _INDEX_BITS: Final = 23  # in a version, the key's checksum is added above these bits
 _LOG_POSITION_MASK: Final = (1 << 55) - 1
@@ -80,9 +70,6 @@ _PRNG_STATE_MASK: Final = (1 << 64) - 1
 _DATABASE_MASK: Final = 0xFF << 56
 # Above any real generation, so a fork copies before each first write.
 _FORK_GENERATION: Final = 1 << 40
-
-Value: TypeAlias = bytes | Collection
-"""The value of a key: a string or a collection."""
 
 DirtyKeys: TypeAlias = dict[bytes | None, None]
 """An ordered set of modified keys. The key None means that all keys have changed."""
@@ -125,17 +112,6 @@ def _iter_buckets(rows: Iterable[_Row]) -> Iterator[_Bucket]:
     for row in rows:
         if row is not _EMPTY_ROW:
             yield from [bucket for bucket in row.buckets if bucket is not _EMPTY_BUCKET]
-
-
-def _join_parts(
-    parts: Iterator[list[Element]], make_reply: Callable[[tuple[Element, ...]], Reply]
-) -> Steps[Reply]:
-    """Collect the elements of all parts, one part in each step, and build a reply from them."""
-    elements: list[Element] = []
-    for part in parts:
-        elements += part
-        yield
-    return make_reply(tuple(elements))
 
 
 Entry: TypeAlias = tuple[bytes, Value, int | None]
@@ -198,32 +174,16 @@ class Keyspace:
     A key is *visible* if it is stored and has not expired.
     """
 
-    def __init__(
-        self,
-        rows: list[_Row] | None = None,
-        key_expiries: CowSortedList[tuple[int, bytes]] | None = None,
-        element_expiries: CowSortedList[tuple[int, bytes]] | None = None,
-    ) -> None:
+    def __init__(self, rows: list[_Row] | None = None, expiry: ExpiryIndex | None = None) -> None:
         self.stamp_ms = 0  # the current Unix time of this keyspace
-        self.expiry_paused_until_ms = 0  # no key expires before this time; see `pause_expiry`
         self._generation = 0
         self._rows = _EMPTY_ROWS.copy() if rows is None else rows
-        self._key_expiries: CowSortedList[tuple[int, bytes]] = (
-            CowSortedList() if key_expiries is None else key_expiries
-        )
-        # The first entries of `_key_expiries` that have expired but are still stored.
-        self._expired_unswept_count = 0
-        # The next expiry time and the key of each collection that has expiring elements.
-        self._element_expiries: CowSortedList[tuple[int, bytes]] = (
-            CowSortedList() if element_expiries is None else element_expiries
-        )
+        self._expiry = ExpiryIndex() if expiry is None else expiry
         self.expired_count = 0  # keys that have expired on this node since it started
         self.freed_count = 0  # large collections that this node has freed incrementally
         self._key_count = 0  # includes expired keys that have not been swept
         self._stored_bytes = 0
-        self._buckets_to_free: list[_Bucket] = []
-        # Large deleted collections, which are freed a few elements at a time.
-        self._collections_to_free: list[Collection] = []
+        self._lazy_free = LazyFreeQueue()
         self.work_done = 0  # see `charge_work`
         self.change_count = 0  # the counter for collection versions below command level 4
         self.prng = Prng()
@@ -244,22 +204,22 @@ class Keyspace:
     @property
     def key_count(self) -> int:
         """The number of visible keys."""
-        return self._key_count - self._expired_unswept_count
+        return self._key_count - self._expiry.unswept_count
 
     @property
     def expiring_count(self) -> int:
         """The number of visible keys that have an expiry time."""
-        return len(self._key_expiries) - self._expired_unswept_count
+        return len(self._expiry.keys) - self._expiry.unswept_count
 
     @property
     def keys_with_expiring_elements_count(self) -> int:
         """The number of collections that have elements with an expiry time."""
-        return len(self._element_expiries)
+        return len(self._expiry.elements)
 
     @property
     def unfreed_count(self) -> int:
         """The number of deleted large collections and old buckets that are waiting to be freed."""
-        return len(self._collections_to_free) + len(self._buckets_to_free)
+        return self._lazy_free.unfreed_count
 
     @property
     def memory_bytes(self) -> int:
@@ -267,14 +227,14 @@ class Keyspace:
         return (
             self._stored_bytes
             + self._key_count * KEY_OVERHEAD_BYTES
-            + (len(self._key_expiries) + len(self._element_expiries)) * EXPIRY_OVERHEAD_BYTES
+            + (len(self._expiry.keys) + len(self._expiry.elements)) * EXPIRY_OVERHEAD_BYTES
         )
 
     def get(self, key: bytes) -> Value | None:
         """Return the value of a key, or None if the key is missing or has expired."""
         bucket_index = crc32(key) & _BUCKET_MASK
         bucket = self._rows[bucket_index >> _ROW_BITS].buckets[bucket_index & _COLUMN_MASK]
-        if self._expired_unswept_count and bucket.is_expired(key, self.stamp_ms):
+        if self._expiry.unswept_count and bucket.is_expired(key, self.stamp_ms):
             return None
         return bucket.values.get(key)
 
@@ -286,7 +246,7 @@ class Keyspace:
         """
         bucket_index = crc32(key) & _BUCKET_MASK  # `get` is inlined here to save a call
         bucket = self._rows[bucket_index >> _ROW_BITS].buckets[bucket_index & _COLUMN_MASK]
-        if self._expired_unswept_count and bucket.is_expired(key, self.stamp_ms):
+        if self._expiry.unswept_count and bucket.is_expired(key, self.stamp_ms):
             return None
         value = bucket.values.get(key)
         if value is None or isinstance(value, bytes):
@@ -369,58 +329,19 @@ class Keyspace:
     def _visible_keys(self, bucket: _Bucket) -> Iterable[bytes]:
         """Return a bucket's keys, without those that have expired or belong to another shard."""
         keys = bucket.values if self.key_filter is None else filter(self.key_filter, bucket.values)
-        if not self._expired_unswept_count:
+        if not self._expiry.unswept_count:
             return keys
         return [key for key in keys if not bucket.is_expired(key, self.stamp_ms)]
 
-    # Long commands, which run in steps. Starting a new generation protects the values that such a
-    # command has already fetched: a write between its steps changes a copy.
+    # Support for long commands: see `leto.kv.commands.stepwise`.
 
     def charge_work(self, count: int) -> None:
         """Add `count` units of about 50 ns to the work counter, which limits scripts."""
         self.work_done += count
 
-    def run_steps(self, steps: Steps[Result], count: int) -> Result | Incremental[Result]:
-        """Run steps that process `count` elements, or return an `Incremental` if that is many.
-
-        In the second case, values that were already fetched do not change between the steps.
-        """
-        self.work_done += _WORK_PER_ELEMENT * count
-        if count > ELEMENTS_AT_ONCE:
-            self._generation += 1
-        return run_or_defer(steps, count)
-
-    def build_reply(
-        self,
-        elements: Iterable[Element],
-        count: int,
-        make_reply: Callable[[tuple[Element, ...]], Reply],
-    ) -> Reply | Incremental[Reply]:
-        """Build a reply from `count` elements with `make_reply`, in steps if there are many."""
-        if count <= ELEMENTS_AT_ONCE:
-            self.work_done += _WORK_PER_ELEMENT * count
-            return make_reply(tuple(elements))
-        return self.build_reply_from_parts(iter_chunks(iter(elements)), count, make_reply)
-
-    def build_reply_from_parts(
-        self,
-        parts: Iterator[list[Element]],
-        count: int,
-        make_reply: Callable[[tuple[Element, ...]], Reply],
-    ) -> Reply | Incremental[Reply]:
-        """Build a reply from the elements of all parts with `make_reply`, in steps if needed.
-
-        Each part is the output of one step, and may be empty. `count` is the number of elements
-        that must be examined to produce all parts.
-        """
-        self.work_done += _WORK_PER_ELEMENT * count
-        join_steps = _join_parts(parts, make_reply)
-        if count <= ELEMENTS_AT_ONCE:
-            return run_steps(join_steps)
+    def protect_values(self) -> None:
+        """Start a new generation, so that the values that were fetched so far never change."""
         self._generation += 1
-        # Use `map`, because mypyc would evaluate a generator expression eagerly. The empty first
-        # part determines the type of the reply if there are no other parts.
-        return IncrementalAggregate(map(make_reply, chain(((),), map(tuple, parts))), join_steps)
 
     # Writing.
 
@@ -499,7 +420,7 @@ class Keyspace:
         bucket = self._rows[bucket_index >> _ROW_BITS].buckets[bucket_index & _COLUMN_MASK]
         if (
             bucket.generation != self._generation
-            or self._expired_unswept_count
+            or self._expiry.unswept_count
             or self.undo is not None
         ):
             bucket = self._writable_bucket(key)
@@ -515,11 +436,11 @@ class Keyspace:
         """Set the expiry time of a visible key. Delete the key if that time has already passed."""
         bucket = self._writable_bucket(key)
         self._remove_expiry(bucket, key)
-        if max(expires_at_ms, self.expiry_paused_until_ms) <= self.stamp_ms:
+        if self._expiry.is_due(expires_at_ms, self.stamp_ms):
             self._remove(bucket, key)
             return
         bucket.expires_at_ms[key] = expires_at_ms
-        self._key_expiries.add((expires_at_ms, key))
+        self._expiry.keys.add((expires_at_ms, key))
         self._signal_key_modified(key)
 
     def persist(self, key: bytes) -> bool:
@@ -555,10 +476,10 @@ class Keyspace:
         self.ready_keys = self.blocking_keys.copy()
         if self.dirty_keys is not None:
             self.dirty_keys[None] = None
-        self._buckets_to_free.extend(_iter_buckets(self._rows))
+        self._lazy_free.add_buckets([bucket.values for bucket in _iter_buckets(self._rows)])
         self._rows = _EMPTY_ROWS.copy()
-        self._key_expiries, self._element_expiries = CowSortedList(), CowSortedList()
-        self._expired_unswept_count = self._key_count = self._stored_bytes = 0
+        self._expiry.clear()
+        self._key_count = self._stored_bytes = 0
 
     def restore_state(self, stamp_ms: int, state: KeyspaceState) -> None:
         """Set the time and the counters, before the keys of a snapshot are loaded."""
@@ -581,7 +502,7 @@ class Keyspace:
             bucket.values[key] = value
         for expires_at_ms, key in expiries:
             self._writable_bucket(key).expires_at_ms[key] = expires_at_ms
-        self._key_expiries.update(expiries)
+        self._expiry.keys.update(expiries)
         self._key_count += len(keys)
         self._stored_bytes += sum(map(len, keys)) + sum(map(len, values))
 
@@ -592,25 +513,28 @@ class Keyspace:
 
     # Time and expiry.
 
+    @property
+    def expiry_paused_until_ms(self) -> int:
+        """The time before which no key expires; see `pause_expiry`."""
+        return self._expiry.paused_until_ms
+
     def advance_time(self, stamp_ms: int) -> None:
         """Advance the time, expire keys and elements, and sweep a little. Time never goes back."""
         if stamp_ms > self.stamp_ms:
-            if self._element_expiries:
+            if self._expiry.elements:
                 run_steps(self.expire_elements(stamp_ms))
             self.stamp_ms = stamp_ms
-            if self._key_expiries and stamp_ms >= self.expiry_paused_until_ms:
+            if self._expiry.keys:
                 self._hide_expired_keys()
         if self._generation < _FORK_GENERATION and (
-            self._expired_unswept_count or self._buckets_to_free or self._collections_to_free
+            self._expiry.unswept_count or self._lazy_free.unfreed_count
         ):
             self.sweep()
 
     def collections_with_expired_elements(self, unix_ms: int) -> Iterator[tuple[bytes, Collection]]:
         """Iterate over the key and value of each collection with elements that expire by then."""
-        if unix_ms < self.expiry_paused_until_ms:
-            return
-        for expires_at_ms, key in self._element_expiries:
-            if expires_at_ms > unix_ms:
+        for expires_at_ms, key in self._expiry.elements:
+            if not self._expiry.is_due(expires_at_ms, unix_ms):
                 break
             value = self.get(key)
             if value is not None and not isinstance(value, bytes):
@@ -618,7 +542,7 @@ class Keyspace:
 
     def count_expired_elements(self, unix_ms: int) -> int:
         """Count the elements that expire by that time."""
-        if not self._element_expiries:
+        if not self._expiry.elements:
             return 0
         return sum(
             [
@@ -633,12 +557,7 @@ class Keyspace:
         The result is the same whether these steps run in advance or inside `advance_time`, because
         all expired elements of a collection count as one change.
         """
-        while (
-            unix_ms >= self.expiry_paused_until_ms
-            and self._element_expiries
-            and self._element_expiries[0][0] <= unix_ms
-        ):
-            _, key = self._element_expiries[0]
+        while (key := self._expiry.first_with_due_elements(unix_ms)) is not None:
             bucket = self._writable_bucket(key)
             value = bucket.values.get(key)
             # The key itself had expired, and `_writable_bucket` has just deleted it.
@@ -652,14 +571,12 @@ class Keyspace:
 
     def _hide_expired_keys(self) -> None:
         """Make all keys that have expired by now invisible, without deleting them yet."""
-        old_count = self._expired_unswept_count
-        self._expired_unswept_count = self._key_expiries.bisect_left((self.stamp_ms + 1, b""))
-        self.expired_count += self._expired_unswept_count - old_count
+        expiry = self._expiry
         if self.dirty_keys is not None:
-            self.dirty_keys.update(
-                (key, None)
-                for _, key in self._key_expiries[old_count : self._expired_unswept_count]
-            )
+            self.dirty_keys.update(dict.fromkeys(expiry.keys_expiring_by(self.stamp_ms)))
+        due_count = expiry.count_due_keys(self.stamp_ms)
+        self.expired_count += due_count - expiry.unswept_count
+        expiry.unswept_count = due_count
 
     def set_time(self, stamp_ms: int) -> None:
         """Set the time, which may go back. Keys that have already expired stay expired."""
@@ -671,37 +588,27 @@ class Keyspace:
     def pause_expiry(self, until_ms: int) -> None:
         """Prevent keys from expiring before this time. Keys that have already expired stay so."""
         run_steps(self.sweep_all_expired())
-        self.expiry_paused_until_ms = until_ms
+        self._expiry.paused_until_ms = until_ms
         if self.stamp_ms >= until_ms:
             run_steps(self.expire_elements(self.stamp_ms))
             self._hide_expired_keys()
 
     def sweep_all_expired(self) -> Steps[None]:
         """Delete all expired keys in steps, so that they cannot reappear if the time goes back."""
-        while self._expired_unswept_count:
-            for _ in range(min(self._expired_unswept_count, ELEMENTS_PER_STEP)):
-                self._writable_bucket(self._key_expiries[0][1])  # this deletes the expired key
+        while self._expiry.unswept_count:
+            for _ in range(min(self._expiry.unswept_count, ELEMENTS_PER_STEP)):
+                self._writable_bucket(self._expiry.keys[0][1])  # this deletes the expired key
             yield
 
     @property
     def next_expiry_ms(self) -> int | None:
         """The earliest time at which a visible key or an element expires, or None if none will."""
-        has_expiring_key = self._expired_unswept_count < len(self._key_expiries)
-        if not self._element_expiries:
-            if not has_expiring_key:
-                return None
-            return max(
-                self._key_expiries[self._expired_unswept_count][0], self.expiry_paused_until_ms
-            )
-        expires_at_ms = self._element_expiries[0][0]
-        if has_expiring_key:
-            expires_at_ms = min(expires_at_ms, self._key_expiries[self._expired_unswept_count][0])
-        return max(expires_at_ms, self.expiry_paused_until_ms)
+        return self._expiry.next_expiry_ms
 
     def expires_by(self, key: bytes, stamp_ms: int) -> bool:
         """Return whether a visible key, or an element of its value, will expire by this time."""
         expires_at_ms = self.expires_at_ms(key)
-        if self._element_expiries:
+        if self._expiry.elements:
             value = self.get(key)
             if (
                 value is not None
@@ -721,27 +628,23 @@ class Keyspace:
     @contextmanager
     def viewed_at(self, stamp_ms: int) -> Iterator[None]:
         """Temporarily hide the keys that expire by this time. Use this context only for reads."""
-        saved = self.stamp_ms, self._expired_unswept_count
+        saved = self.stamp_ms, self._expiry.unswept_count
         if stamp_ms > self.stamp_ms:
             self.stamp_ms = stamp_ms
-            if stamp_ms >= self.expiry_paused_until_ms:
-                self._expired_unswept_count = self._key_expiries.bisect_left((stamp_ms + 1, b""))
+            self._expiry.unswept_count = self._expiry.count_due_keys(stamp_ms)
         try:
             yield
         finally:
-            self.stamp_ms, self._expired_unswept_count = saved
+            self.stamp_ms, self._expiry.unswept_count = saved
 
     def keys_expiring_by(self, stamp_ms: int) -> list[bytes]:
         """Return the visible keys that will expire by this time, earliest first."""
-        if stamp_ms < self.expiry_paused_until_ms:
-            return []
-        end = self._key_expiries.bisect_left((stamp_ms + 1, b""))
-        return [key for _, key in self._key_expiries[self._expired_unswept_count : end]]
+        return self._expiry.keys_expiring_by(stamp_ms)
 
     def sweep(self) -> None:
         """Delete a bounded number of expired keys and free some memory. Nothing visible changes."""
-        for _ in range(min(self._expired_unswept_count, _KEYS_PER_SWEEP)):
-            _, key = self._key_expiries[0]
+        for _ in range(min(self._expiry.unswept_count, _KEYS_PER_SWEEP)):
+            _, key = self._expiry.keys[0]
             self._writable_bucket(key)  # this deletes the expired key
         self.free_some()
 
@@ -750,23 +653,21 @@ class Keyspace:
         # A view that was already released has no rows.
         for row, live_row in zip(rows, self._rows, strict=False):
             if row is not live_row and row is not _EMPTY_ROW:
-                self._buckets_to_free += [
-                    bucket
-                    for bucket, live_bucket in zip(row.buckets, live_row.buckets, strict=True)
-                    if bucket is not live_bucket and bucket is not _EMPTY_BUCKET
-                ]
+                self._lazy_free.add_buckets(
+                    [
+                        bucket.values
+                        for bucket, live_bucket in zip(row.buckets, live_row.buckets, strict=True)
+                        if bucket is not live_bucket and bucket is not _EMPTY_BUCKET
+                    ]
+                )
 
     def free_some(self) -> None:
         """Free a bounded number of queued buckets and of elements of deleted collections."""
-        for bucket in self._buckets_to_free[-_BUCKETS_PER_SWEEP:]:
-            for key, value in bucket.values.items():
+        for values in self._lazy_free.take_buckets():
+            for key, value in values.items():
                 if not isinstance(value, bytes) and value is not self._get_stored(key):
                     self.discard(value)
-        del self._buckets_to_free[-_BUCKETS_PER_SWEEP:]
-        if self._collections_to_free:
-            self._collections_to_free[-1].shrink(_ELEMENTS_PER_SWEEP)
-            if not len(self._collections_to_free[-1]):
-                self._collections_to_free.pop()
+        self._lazy_free.free_elements()
 
     def freeze(self) -> FrozenKeyspace:
         """Return an unchanging view of the keyspace, for a snapshot."""
@@ -784,29 +685,24 @@ class Keyspace:
     def view(self) -> "Keyspace":
         """Return a copy-on-write copy for reading, which later changes do not affect."""
         self._generation += 1
-        return self._copy(self._key_expiries.copy(), self._element_expiries.copy())
+        return self._copy(self._expiry.copy())
 
     def fork(self) -> "Keyspace":
         """Return a temporary copy-on-write copy that may be changed.
 
         The fork must be discarded before this keyspace changes again.
         """
-        fork = self._copy(self._key_expiries.fork(), self._element_expiries.fork())
+        fork = self._copy(self._expiry.fork())
         fork.entry_index += 1  # changes get new versions, so that WATCH detects them on the fork
         return fork
 
-    def _copy(
-        self,
-        key_expiries: CowSortedList[tuple[int, bytes]],
-        element_expiries: CowSortedList[tuple[int, bytes]],
-    ) -> "Keyspace":
-        """Return a keyspace that shares this one's buckets and uses the given expiry indexes."""
-        copy = Keyspace(self._rows.copy(), key_expiries, element_expiries)
-        copy.stamp_ms, copy.expiry_paused_until_ms = self.stamp_ms, self.expiry_paused_until_ms
+    def _copy(self, expiry: ExpiryIndex) -> "Keyspace":
+        """Return a keyspace that shares this one's buckets and uses the given expiry index."""
+        copy = Keyspace(self._rows.copy(), expiry)
+        copy.stamp_ms = self.stamp_ms
         copy.command_level, copy.entry_index = self.command_level, self.entry_index
         copy.change_count, copy.prng.state = self.change_count, self.prng.state
         copy._generation, copy.key_filter = _FORK_GENERATION, self.key_filter
-        copy._expired_unswept_count = self._expired_unswept_count
         copy._key_count, copy._stored_bytes = self._key_count, self._stored_bytes
         return copy
 
@@ -824,7 +720,7 @@ class Keyspace:
                 row = _Row(self._generation, row.buckets.copy())
                 self._rows[bucket_index >> _ROW_BITS] = row
             bucket = row.buckets[bucket_index & _COLUMN_MASK] = bucket.copy(self._generation)
-        if self._expired_unswept_count and bucket.is_expired(key, self.stamp_ms):
+        if self._expiry.unswept_count and bucket.is_expired(key, self.stamp_ms):
             # Delete the key before the change, so that a recreated key is listed last whether or
             # not the sweep has already deleted it.
             # It was already marked dirty when it expired.
@@ -841,13 +737,11 @@ class Keyspace:
         bucket = self._writable_bucket(key)
         self._pop_from_bucket(bucket, key)
         if value is not None:
-            self._collections_to_free = [
-                collection for collection in self._collections_to_free if collection is not value
-            ]
+            self._lazy_free.withdraw(value)
             self._store(bucket, key, value)
             if expires_at_ms is not None:
                 bucket.expires_at_ms[key] = expires_at_ms
-                self._key_expiries.add((expires_at_ms, key))
+                self._expiry.keys.add((expires_at_ms, key))
 
     def _writable_copy(self, value: AnyCollection) -> AnyCollection:
         """Copy a collection into the current generation, because a view may share the original."""
@@ -888,11 +782,11 @@ class Keyspace:
             self._stored_bytes += value.size_bytes
             if value.next_expiry_ms is not None:
                 value.indexed_expiry_ms = value.next_expiry_ms
-                self._element_expiries.add((value.next_expiry_ms, key))
+                self._expiry.elements.add((value.next_expiry_ms, key))
             elif old_element_expiry_ms is not None:
                 value.indexed_expiry_ms = None
         if old_element_expiry_ms is not None:
-            self._element_expiries.remove((old_element_expiry_ms, key))
+            self._expiry.elements.remove((old_element_expiry_ms, key))
         if self.blocking_keys and key in self.blocking_keys:
             self.ready_keys[key] = None
         if self.dirty_keys is not None:
@@ -906,7 +800,7 @@ class Keyspace:
         if len(value) > _ELEMENTS_FREED_AT_ONCE:
             self.freed_count += 1
             is_unshared = value.generation == self._generation
-            self._collections_to_free.append(value if is_unshared else self._writable_copy(value))
+            self._lazy_free.add_collection(value if is_unshared else self._writable_copy(value))
 
     def _remove(self, bucket: _Bucket, key: bytes) -> bool:
         """Delete a key from a writable bucket and discard its value. Return whether it existed."""
@@ -927,7 +821,7 @@ class Keyspace:
         else:
             self._stored_bytes -= value.counted_bytes
             if value.indexed_expiry_ms is not None:
-                self._element_expiries.remove((value.indexed_expiry_ms, key))
+                self._expiry.elements.remove((value.indexed_expiry_ms, key))
         self._remove_expiry(bucket, key)
         self._signal_key_modified(key)
         return value
@@ -944,7 +838,5 @@ class Keyspace:
         expires_at_ms = bucket.expires_at_ms.pop(key, None)
         if expires_at_ms is None:
             return False
-        self._key_expiries.remove((expires_at_ms, key))
-        if max(expires_at_ms, self.expiry_paused_until_ms) <= self.stamp_ms:
-            self._expired_unswept_count -= 1
+        self._expiry.remove_key(expires_at_ms, key, self.stamp_ms)
         return True

@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.kv import errors
+from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
@@ -141,25 +142,29 @@ def _bits_in_exactly_one(numbers: Sequence[int]) -> int:
     return in_any & ~in_several
 
 
-# Operations on the first value and the OR of all the others; since `REDIS_8_LEVEL`.
+# Operations on the first value and the OR of all the others.
 _FIRST_VERSUS_REST_OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {
     b"DIFF": lambda first, others: first & ~others,
     b"DIFF1": lambda first, others: others & ~first,
     b"ANDOR": and_,
 }
-NEWEST_OPERATIONS: Final = (*_FIRST_VERSUS_REST_OPERATIONS, b"ONE")
+_OPTION_LEVELS: Final = OptionLevels(
+    dict.fromkeys([*_FIRST_VERSUS_REST_OPERATIONS, b"ONE"], REDIS_8_LEVEL),
+    lambda request: [request[1].upper()],
+)
 
 
 @command(
     "BITOP (AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destination key ...",
     "write denyoom; 2.6.0",
     "Combine values by bits",
+    option_levels=_OPTION_LEVELS,
 )
 def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, operation, destination, *keys = arguments
     name = operation.upper()
-    is_supported = keyspace.command_level >= REDIS_8_LEVEL or name not in NEWEST_OPERATIONS
-    if not is_supported or name not in {*_OPERATIONS, *NEWEST_OPERATIONS, b"NOT"}:
+    is_known = name in {*_OPERATIONS, *_FIRST_VERSUS_REST_OPERATIONS, b"ONE", b"NOT"}
+    if not is_known or not _OPTION_LEVELS.allows(name, keyspace.command_level):
         return errors.SYNTAX
     if name == b"NOT" and len(keys) > 1:
         return errors.BITOP_NOT

@@ -11,6 +11,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import read_at_least, read_count
+from leto.kv.commands.stepwise import build_reply
 from leto.kv.commands.table import CommandGroup
 from leto.kv.commands.times import (
     MILLIS,
@@ -403,4 +404,4 @@ def httl(
             else time_format.from_unix_ms(expires_at_ms, stamp_ms, time_format.unit_ms - 1)
         )
 
-    return keyspace.build_reply(map(expiry_of, names), len(names), tuple)
+    return build_reply(keyspace, map(expiry_of, names), len(names), tuple)

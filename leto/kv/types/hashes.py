@@ -6,6 +6,7 @@ from typing import ClassVar, Self
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
+from leto.kv.commands.stepwise import build_reply, build_reply_from_parts
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.generic.scan import scan_elements
@@ -212,19 +213,19 @@ def hstrlen(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command("HKEYS key", "readonly; 2.0.0", "Return all fields of a hash")
 def hkeys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     fields = _get_fields(keyspace, arguments[1])
-    return keyspace.build_reply(fields, len(fields), tuple)
+    return build_reply(keyspace, fields, len(fields), tuple)
 
 
 @command("HVALS key", "readonly; 2.0.0", "Return all values of a hash")
 def hvals(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     fields = _get_fields(keyspace, arguments[1])
-    return keyspace.build_reply((value for _, value in fields.items()), len(fields), tuple)
+    return build_reply(keyspace, (value for _, value in fields.items()), len(fields), tuple)
 
 
 @command("HGETALL key", "readonly; 2.0.0", "Return all fields and values of a hash")
 def hgetall(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     fields = _get_fields(keyspace, arguments[1])
-    return keyspace.build_reply(fields.items(), len(fields), MapReply)
+    return build_reply(keyspace, fields.items(), len(fields), MapReply)
 
 
 @command(
@@ -252,5 +253,5 @@ def hrandfield(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | In
         return next(chain.from_iterable(sampled_chunks), None)
     if with_values:
         pairs = ([(field, fields.get(field)) for field in chunk] for chunk in sampled_chunks)
-        return keyspace.build_reply_from_parts(pairs, abs(count), PairsReply)
-    return keyspace.build_reply_from_parts(sampled_chunks, abs(count), tuple)
+        return build_reply_from_parts(keyspace, pairs, abs(count), PairsReply)
+    return build_reply_from_parts(keyspace, sampled_chunks, abs(count), tuple)

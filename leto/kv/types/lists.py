@@ -17,6 +17,7 @@ from leto.kv.commands.options import (
     read_multi_pop,
     read_options,
 )
+from leto.kv.commands.stepwise import build_reply, run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.chunked_list import ChunkedList
@@ -310,7 +311,7 @@ def lrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
     if list_ is None:
         return ()
     start, stop = _normalize_range(first, last, len(list_))
-    return keyspace.build_reply(list_.elements.iter_range(start, stop), stop - start, tuple)
+    return build_reply(keyspace, list_.elements.iter_range(start, stop), stop - start, tuple)
 
 
 def _normalize_range(first: int, last: int, length: int) -> tuple[int, int]:
@@ -491,13 +492,13 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         compared_max=compared_max or None,
     )
 
-    def build_reply() -> "Steps[Reply]":
+    def find_in_steps() -> "Steps[Reply]":
         matches = (yield from search_steps)[skipped:]
         if "COUNT" in options:
             return tuple(matches)
         return matches[0] if matches else None
 
     comparison_count = min(len(list_), compared_max or len(list_))
-    return keyspace.run_steps(
-        build_reply(), comparison_count * ELEMENTS_AT_ONCE // _SCANNED_PER_STEP
+    return run_stepwise(
+        keyspace, find_in_steps(), comparison_count * ELEMENTS_AT_ONCE // _SCANNED_PER_STEP
     )

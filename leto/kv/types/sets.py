@@ -6,6 +6,7 @@ from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
 from leto.kv.commands.options import count_parser, read_count, read_options
+from leto.kv.commands.stepwise import build_reply, build_reply_from_parts, run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
@@ -172,7 +173,9 @@ def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         yield
         return reply
 
-    return keyspace.run_steps(pop_in_steps(), min(count, 0 if existing is None else len(existing)))
+    return run_stepwise(
+        keyspace, pop_in_steps(), min(count, 0 if existing is None else len(existing))
+    )
 
 
 def _get_members(keyspace: Keyspace, key: bytes) -> Members:
@@ -231,7 +234,7 @@ def _reply_builder_for(count: int) -> Callable[[tuple[bytes, ...]], SetReply]:
 @command("SMEMBERS key", "readonly; 1.0.0", "Return all members of a set")
 def smembers(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     members = _get_members(keyspace, arguments[1])
-    return keyspace.build_reply(members, len(members), _reply_builder_for(len(members)))
+    return build_reply(keyspace, members, len(members), _reply_builder_for(len(members)))
 
 
 @command("SSCAN key cursor [MATCH pattern] [COUNT count]", "readonly; 2.8.0", "Iterate over a set")
@@ -249,7 +252,7 @@ def srandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | I
 
     sampled_chunks = iter_result_chunks(members.sample(count, prng))
     if options:
-        return keyspace.build_reply_from_parts(sampled_chunks, abs(count), tuple)
+        return build_reply_from_parts(keyspace, sampled_chunks, abs(count), tuple)
     return next(chain.from_iterable(sampled_chunks), None)
 
 
@@ -340,7 +343,7 @@ def reply_with_combined(
     if len(arguments) > ELEMENTS_AT_ONCE:
         return Incremental(_combine_many_sets(keyspace.view(), arguments[1:], combine))
     sets, count = _get_sets(keyspace, arguments[1:])
-    return keyspace.build_reply_from_parts(combine(sets), count, _reply_builder_for(count))
+    return build_reply_from_parts(keyspace, combine(sets), count, _reply_builder_for(count))
 
 
 @command(
@@ -380,7 +383,7 @@ def store_combined(
     if len(keys) > ELEMENTS_AT_ONCE:
         return Incremental(look_up_and_store())
     sets, count = _get_sets(keyspace, tuple(keys))
-    return keyspace.run_steps(store(sets), count)
+    return run_stepwise(keyspace, store(sets), count)
 
 
 @command(
@@ -403,4 +406,4 @@ def sintercard(
             yield
         return min(common_count, limit or common_count)
 
-    return keyspace.run_steps(count_common(), member_count)
+    return run_stepwise(keyspace, count_common(), member_count)

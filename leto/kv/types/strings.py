@@ -10,6 +10,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
+from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import read_at_least, read_count, read_integer
 from leto.kv.commands.table import CommandGroup
 from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeFormat
@@ -17,7 +18,7 @@ from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.conditions import VALUE_CONDITIONS, ValueCondition
 from leto.kv.types.floats import add_long_doubles, parse_long_double
-from leto.levels import REDIS_8_LEVEL
+from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, parse_integer
 
 command = CommandGroup("string", level=1)
@@ -32,10 +33,23 @@ def get(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return keyspace.get_string(arguments[1])
 
 
+def _find_set_options(request: Request) -> Sequence[bytes]:
+    """Return the arguments of SET that may be options. IFEQ excludes the other conditions."""
+    args = [arg.upper() for arg in request[3:]]
+    return [b"IFEQ"] if b"IFEQ" in args else args
+
+
+_SET_OPTION_LEVELS: Final = OptionLevels(
+    {**dict.fromkeys(VALUE_CONDITIONS, REDIS_8_LEVEL), b"IFEQ": CONTROL_COMMANDS_LEVEL},
+    _find_set_options,
+)
+
+
 @command(
     "SET key value [NX | XX | IFEQ match | IFNE match | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
     "write denyoom; 1.0.0",
     "Set a key's value",
+    option_levels=_SET_OPTION_LEVELS,
 )
 def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     if len(arguments) == 3:  # noqa: PLR2004 - fast path for SET without options
@@ -48,7 +62,7 @@ def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     is_string = old is None or isinstance(old, bytes)
     if not is_string and (options.get or options.value_condition is not None):
         return errors.WRONG_TYPE
-    if options.needs_newest_level and keyspace.command_level < REDIS_8_LEVEL:
+    if not options.are_supported(keyspace.command_level):
         return errors.SYNTAX
     returned_value = old if options.get and isinstance(old, bytes) else None
     if options.condition == (b"XX" if old is None else b"NX"):
@@ -82,11 +96,13 @@ class _Options:
     expiry: bytes | None = None  # EX, PX, EXAT, PXAT, KEEPTTL or PERSIST
     expiry_time: bytes = b""
 
-    @property
-    def needs_newest_level(self) -> bool:
-        """True if the options need `REDIS_8_LEVEL`: any value condition but a lone IFEQ."""
-        match = self.value_condition
-        return match is not None and (match.option != b"IFEQ" or self.condition is not None)
+    def are_supported(self, command_level: int) -> bool:
+        """Return whether a log of this level accepts the value condition, if there is one."""
+        if self.value_condition is None:
+            return True
+        if self.condition is not None:  # NX or XX after a value condition
+            return command_level >= REDIS_8_LEVEL
+        return _SET_OPTION_LEVELS.allows(self.value_condition.option, command_level)
 
     def read_expiry_ms(self, stamp_ms: int, command_name: str) -> int | None:
         """Return the requested expiry as a Unix time in ms, or None if no time was given."""

@@ -26,7 +26,7 @@ from leto.server.log.cluster_view import ClusterView
 command = CommandGroup("server", kind=CommandKind.SERVER)
 generic_command = CommandGroup("generic", kind=CommandKind.SERVER)
 command("MEMORY STATS", "4.0.0", "Describe what the memory of this node holds")
-command("MEMORY DOCTOR", "4.0.0", "Say what is wrong with the memory of this node")
+command("MEMORY DOCTOR", "4.0.0", "Say what is wrong with the memory of this node", known_level=4)
 command("INFO [section ...]", "loading stale @dangerous; 1.0.0", "Describe this node")
 command(
     "ROLE", "noscript loading stale fast @admin @dangerous; 2.8.12", "Return the role of this node"
@@ -41,6 +41,7 @@ generic_command(
     "WAITAOF numlocal numreplicas timeout",
     "noscript no_multi @connection; 7.2.0",
     "Return how many disks have the writes of the connection",
+    known_level=3,
 )
 
 _UNITS: Final = "BKMGT"

@@ -32,15 +32,19 @@ from leto.server.log.pending import PendingAdminReply
 
 command = CommandGroup("server", kind=Kind.SERVER)
 cluster_command = CommandGroup("cluster", kind=Kind.SERVER)
-command("LOLWUT [VERSION version]", "readonly fast; 5.0.0", "Return the version")
+command("LOLWUT [VERSION version]", "readonly fast; 5.0.0", "Return the version", known_level=3)
 command(
     "REPLICAOF (host port | NO ONE)",
     "admin noscript stale; 5.0.0",
     "Follow another server, or none",
+    known_level=3,
     differs="The leader answers NO ONE with OK. To copy a redis-server, use `leto import --follow`.",
 )
 command(
-    "SLAVEOF (host port | NO ONE)", "admin noscript stale; 1.0.0", "Follow another server, or none"
+    "SLAVEOF (host port | NO ONE)",
+    "admin noscript stale; 1.0.0",
+    "Follow another server, or none",
+    known_level=3,
 )
 command(
     "SAVE",
@@ -62,6 +66,7 @@ command(
     "SYNC",
     "admin noscript no_async_loading no_multi; 1.0.0",
     "Send a dump of all data",
+    known_level=3,
     differs="Sends a copy of the data, but no later changes. The connection's next commands wait"
     " until the copy has been sent.",
 )
@@ -69,11 +74,16 @@ command(
     "PSYNC replicationid offset",
     "admin noscript no_async_loading no_multi; 2.8.0",
     "Follow a redis-server",
+    known_level=3,
     differs="Refused, because a redis-server cannot be a replica of a Leto node.",
     arity=-3,
 )
 command(
-    "REPLCONF", "admin noscript loading stale allow_busy; 3.0.0", "Configure replication", arity=-1
+    "REPLCONF",
+    "admin noscript loading stale allow_busy; 3.0.0",
+    "Configure replication",
+    known_level=3,
+    arity=-1,
 )
 cluster_command("JOIN address name", "admin noscript no_multi; 0.1.0", "Add a node to the cluster")
 cluster_command("LEAVE name", "admin noscript no_multi; 0.1.0", "Remove a node from the cluster")

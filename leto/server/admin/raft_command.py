@@ -72,6 +72,7 @@ command(
     "0.2.0",
     "Found a new cluster although these nodes are dead at its first start: send this to a node that"
     " waits for them",
+    known_level=4,
 )
 command(
     "RAFT RECOVER LOST name ...",

@@ -1,6 +1,13 @@
+from pathlib import Path
+
 import pytest
 
-from leto.kv.acl import command_level_of_rules, drop_unsupported_rules
+import leto.server.server  # noqa: F401 - declares the commands of the server
+from leto.control_commands import control_command, level_command
+from leto.kv import AS_USER, CHANGE_USERS, KeyValueMachine
+from leto.kv.acl import User, command_level_of_rules, drop_unsupported_rules
+from leto.kv.commands.table import FORMER_NAMES, all_commands
+from leto.resp import ErrorReply
 
 
 @pytest.mark.parametrize(
@@ -11,6 +18,8 @@ from leto.kv.acl import command_level_of_rules, drop_unsupported_rules
         ("(~a* -httl)", 4),
         ("+script|show", 4),
         ("+nonsense", 2),
+        ("+@read -raft|divide", 5),
+        ("-raft|divide +hexpire", 5),
     ],
 )
 def test_rules_wait_until_every_node_knows_their_commands(rules, level):
@@ -23,3 +32,49 @@ def test_rules_about_what_no_node_can_run_are_left_out():
 
     assert (b"+get",) == drop_unsupported_rules(rules, 3)
     assert (b"+get", b"-memory|doctor") == drop_unsupported_rules(rules, 4)
+
+
+def test_no_rule_reaches_a_release_that_lacks_its_command():
+    text = (Path(__file__).parents[2] / "released" / "commands.txt").read_text()
+    known = set()
+    for paragraph in text.split("\n\n")[1:]:
+        level, *names = paragraph.split()
+        known.update(names)
+        stored_names = {FORMER_NAMES.get(command.name, command.name) for command in all_commands()}
+        for name in sorted(stored_names - known):
+            rules = drop_unsupported_rules([b"-" + name.encode()], int(level))
+            assert not rules or command_level_of_rules(rules) > int(level), name
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [[b"(+debug", b"+get", b"~a)"], [b"(+get", b"~a", b"-debug)"], [b"(+get -debug ~a)"]],
+)
+def test_unsupported_rules_are_also_dropped_inside_a_selector(rules):
+    assert (b"(+get ~a)",) == drop_unsupported_rules(rules, 4)
+
+
+def test_the_level_of_a_selector_in_one_argument_is_that_of_its_commands():
+    assert 4 == command_level_of_rules([b"(~a +hexpire +get)"])
+
+
+@pytest.mark.parametrize(
+    "options,is_allowed",
+    [("STORE get ALPHA", True), ("STORE by STORE *", True), ("STORE get GET x*", False)],
+)
+def test_the_destination_of_sort_is_not_taken_for_an_option(options, is_allowed):
+    user = User().with_rules(b"+@all ~k ~get ~by ~[*]".split())
+
+    assert is_allowed == (user.check((b"SORT", b"k", *options.encode().split())) is None)
+
+
+@pytest.mark.parametrize("level,is_denied", [(5, True), (6, False)])
+def test_older_logs_keep_their_denial_of_a_sort_destination_named_get(level, is_denied):
+    machine = KeyValueMachine()
+    machine.apply(level_command(level), 1)
+    machine.apply(control_command(CHANGE_USERS, *b"SETUSER ann on +@all ~k ~get".split()), 1)
+    session = machine.apply((AS_USER, b"ann", b"SESSION", b"REGISTER"), 1)
+
+    request = b"AS ann SESSION PERFORM %d 1 1 SORT k STORE get ALPHA" % session
+
+    assert is_denied == isinstance(machine.apply(tuple(request.split()), 1), ErrorReply)

@@ -2,12 +2,15 @@
 
 import math
 from collections.abc import Callable, Iterable, Iterator
+from itertools import pairwise
 from typing import Final, TypeAlias
 
 import attrs
 
 from leto.kv import errors
+from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import option_arg_counts, read_count, read_integer
+from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.buckets import BucketedDict
@@ -44,8 +47,17 @@ _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"MIN": min,
     b"MAX": max,
 }
-# AGGREGATE COUNT sums a score of 1 per input; since `REDIS_8_LEVEL`.
+# AGGREGATE COUNT sums a score of 1 per input.
 _COUNT: Final = b"COUNT"
+
+
+def _find_aggregates(request: Request) -> list[bytes]:
+    """Return the argument after each AGGREGATE in a request that stores its result."""
+    pairs = pairwise(map(bytes.upper, request[4:]))
+    return [value for option, value in pairs if option == b"AGGREGATE"]
+
+
+_OPTION_LEVELS: Final = OptionLevels({_COUNT: REDIS_8_LEVEL}, _find_aggregates)
 
 
 @attrs.define
@@ -103,7 +115,9 @@ class _Operation:
             case b"AGGREGATE":
                 is_count = values[0].upper() == _COUNT
                 aggregate = _AGGREGATES.get(b"SUM" if is_count else values[0].upper())
-                if aggregate is None or (is_count and self.command_level < REDIS_8_LEVEL):
+                if aggregate is None or not _OPTION_LEVELS.allows(
+                    values[0].upper(), self.command_level
+                ):
                     raise CommandError(errors.SYNTAX)
                 self.aggregate = aggregate
                 for source in self.inputs:
@@ -266,18 +280,20 @@ def zintercard(
             yield
         return min(common_count, operation.limit or common_count)
 
-    return keyspace.run_steps(count_common(), operation.entry_count)
+    return run_stepwise(keyspace, count_common(), operation.entry_count)
 
 
 @command(
     "ZUNIONSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the union of sorted sets",
+    option_levels=_OPTION_LEVELS,
 ).with_argument(_union)
 @command(
     "ZINTERSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the intersection of sorted sets",
+    option_levels=_OPTION_LEVELS,
 ).with_argument(_intersect)
 @command(
     "ZDIFFSTORE destination numkeys key ...", "write denyoom; 6.2.0", "Store a difference of sets"
@@ -288,4 +304,4 @@ def store_combined(
     """Execute ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE: store the result of `combine`."""
     operation = _read_operation(keyspace, arguments)
     steps = store_sorted_set(keyspace, arguments[1], combine(operation))
-    return keyspace.run_steps(steps, operation.entry_count)
+    return run_stepwise(keyspace, steps, operation.entry_count)

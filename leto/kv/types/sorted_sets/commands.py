@@ -12,6 +12,7 @@ from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
 from leto.kv.commands.options import read_count, read_multi_pop
+from leto.kv.commands.stepwise import build_reply, build_reply_from_parts, run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
@@ -163,8 +164,9 @@ class SortedSet(Scannable):
 
     def shrink(self, count: int) -> None:
         """Free part of a discarded sorted set. One member costs about four elements of `count`."""
-        self.entries.shrink(count // 4)
-        self.order.shrink(count // 4)
+        member_count = max(count // 4, 1)
+        self.entries.shrink(member_count)
+        self.order.shrink(member_count)
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
         """Return the next cursor and about `count` members with their scores, for ZSCAN."""
@@ -187,8 +189,8 @@ def members_reply(
 ) -> Reply | Incremental[Reply]:
     """Build an array reply from `count` entries: their members, and optionally their scores."""
     if with_scores:
-        return keyspace.build_reply(map(_member_and_score, entries), count, PairsReply)
-    return keyspace.build_reply(map(_MEMBER, entries), count, tuple)
+        return build_reply(keyspace, map(_member_and_score, entries), count, PairsReply)
+    return build_reply(keyspace, map(_MEMBER, entries), count, tuple)
 
 
 def members_reply_from_parts(
@@ -197,9 +199,9 @@ def members_reply_from_parts(
     """Build a reply like `members_reply`, from entries that arrive in one chunk per step."""
     if with_scores:
         pairs = (list(map(_member_and_score, entries)) for entries in chunks)
-        return keyspace.build_reply_from_parts(pairs, count, PairsReply)
-    return keyspace.build_reply_from_parts(
-        (list(map(_MEMBER, chunk)) for chunk in chunks), count, tuple
+        return build_reply_from_parts(keyspace, pairs, count, PairsReply)
+    return build_reply_from_parts(
+        keyspace, (list(map(_MEMBER, chunk)) for chunk in chunks), count, tuple
     )
 
 
@@ -413,7 +415,7 @@ def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | In
         pairs = yield from collect(map(_member_and_score, release(entries)))
         return PairsReply(tuple(pairs)) if count_args or not pairs else pairs[0]
 
-    return keyspace.run_steps(pop_in_steps(), min(count, len(sorted_set)))
+    return run_stepwise(keyspace, pop_in_steps(), min(count, len(sorted_set)))
 
 
 def pop_members(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[list[Entry]]:
@@ -439,7 +441,7 @@ def zmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
         sorted_set = get_sorted_set(keyspace, key)
         if sorted_set:
             steps = _pop_with_key(keyspace, key, count, highest=side == b"MAX")
-            return keyspace.run_steps(steps, min(count, len(sorted_set)))
+            return run_stepwise(keyspace, steps, min(count, len(sorted_set)))
     return NULL_ARRAY
 
 
@@ -472,7 +474,7 @@ def zrandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | I
     if not options:
         return next(chain.from_iterable(sampled_chunks), None)
     if not with_scores:
-        return keyspace.build_reply_from_parts(sampled_chunks, abs(count), tuple)
+        return build_reply_from_parts(keyspace, sampled_chunks, abs(count), tuple)
     entry_chunks = (
         [entry for entry in map(entries.get, chunk) if entry is not None]
         for chunk in sampled_chunks

@@ -12,7 +12,9 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
+from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import option_arg_counts, read_at_least, read_count
+from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
@@ -45,7 +47,10 @@ command = CommandGroup("geo")
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"CH")
-_POLYGON: Final = b"BYPOLYGON"  # since `REDIS_8_LEVEL`
+_POLYGON: Final = b"BYPOLYGON"
+_OPTION_LEVELS: Final = OptionLevels(
+    {_POLYGON: REDIS_8_LEVEL}, lambda request: map(bytes.upper, request[3:])
+)
 _VERTICES_MIN: Final = 3
 
 
@@ -205,7 +210,7 @@ class _Search:
 
     def _read_polygon(self, values: Request) -> None:
         """Parse the vertices of BYPOLYGON, and derive the center and extent of the search."""
-        if self.command_level < REDIS_8_LEVEL:
+        if not _OPTION_LEVELS.allows(_POLYGON, self.command_level):
             raise CommandError(errors.SYNTAX)
         count = read_count(values[0], 1, errors.INVALID_VERTEX_COUNT)
         if count < _VERTICES_MIN or len(values) != 1 + 2 * count:
@@ -321,6 +326,7 @@ def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
     "GEOSEARCHSTORE destination source [FROMMEMBER member | FROMLONLAT longitude latitude] (BYRADIUS radius (M | KM | FT | MI) | BYBOX width height (M | KM | FT | MI) | BYPOLYGON num-vertices (longitude latitude) ...) [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
     "write denyoom; 6.2.0",
     "Store the places in a circle, a box or a polygon",
+    option_levels=_OPTION_LEVELS,
     arity=-8,
 )
 def geosearchstore(
@@ -406,4 +412,4 @@ def _search(
             yield from store_sorted_set(keyspace, search.destination, iter_small_chunks(entries))
         )
 
-    return keyspace.run_steps(search_in_steps(), candidate_count)
+    return run_stepwise(keyspace, search_in_steps(), candidate_count)

@@ -16,6 +16,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
+from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
@@ -223,8 +224,8 @@ def zrangestore(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
     entries, count = _select_range(keyspace, _Options(), arguments[2:], _ZRANGE_OPTIONS)
-    return keyspace.run_steps(
-        store_sorted_set(keyspace, arguments[1], iter_small_chunks(entries)), count
+    return run_stepwise(
+        keyspace, store_sorted_set(keyspace, arguments[1], iter_small_chunks(entries)), count
     )
 
 
@@ -278,4 +279,4 @@ def remove_range(
         keyspace.save_collection(key, sorted_set)
         return len(ranks)
 
-    return keyspace.run_steps(remove(), len(ranks)) if ranks else 0
+    return run_stepwise(keyspace, remove(), len(ranks)) if ranks else 0

@@ -10,7 +10,9 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
+from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import at_least_parser, read_at_least, read_integer, read_options
+from leto.kv.commands.stepwise import build_reply
 from leto.kv.commands.table import CommandGroup
 from leto.kv.digests import HAS_XXHASH, XXHASH_MISSING
 from leto.kv.errors import CommandError, required
@@ -30,7 +32,7 @@ from leto.kv.types.streams.records import (
 )
 from leto.kv.types.streams.references import ACKED, DELREF, POLICIES, trim_by_policy
 from leto.kv.types.streams.value import Stream, decode_entry_fields
-from leto.levels import REDIS_8_LEVEL
+from leto.levels import COMMAND_LEVEL, REDIS_8_LEVEL
 from leto.resp import NULL_ARRAY, OK, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or_defer
 
@@ -42,10 +44,28 @@ _APPROXIMATE_TRIM_LIMIT: Final = 100 * _APPROXIMATE_TRIM_ENTRIES
 _PRODUCER_OPTION_ARG_COUNTS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
 
 
+def _find_options(request: Request) -> Request:
+    """Return the deletion policy and the idempotency option of XADD or XTRIM, if it has them."""
+    options = _Options(COMMAND_LEVEL)
+    try:  # noqa: SIM105 - `suppress` would double the time of this function
+        options.read(request, is_adding=request[0].upper() == b"XADD")
+    except CommandError:
+        pass
+    if not options.producer:
+        return (options.policy,)
+    return options.policy, b"IDMP" if options.idempotent_id else b"IDMPAUTO"
+
+
+_OPTION_LEVELS: Final = OptionLevels(
+    dict.fromkeys([*POLICIES, *_PRODUCER_OPTION_ARG_COUNTS], REDIS_8_LEVEL), _find_options
+)
+
+
 @command(
     "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer-id | IDMP producer-id idempotent-id] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] (* | id) (field value) ...",
     "write denyoom fast; update; 5.0.0",
     "Append an entry to a stream",
+    option_levels=_OPTION_LEVELS,
 )
 def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     options = _Options(keyspace.command_level, lowest_new_id=make_id(stamp_ms, 0))
@@ -83,6 +103,7 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     "XTRIM key (MAXLEN | MINID) [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
     "write; delete; 5.0.0",
     "Delete the oldest entries of a stream",
+    option_levels=_OPTION_LEVELS,
 )
 def xtrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     options = _Options(keyspace.command_level)
@@ -142,14 +163,15 @@ class _Options:
 
     def _is_policy_option(self, option: bytes) -> bool:
         """Return whether `option` is a supported deletion policy, and none was given before."""
-        is_supported = self.command_level >= REDIS_8_LEVEL
-        return is_supported and not self.policy and option in POLICIES
+        is_policy = not self.policy and option in POLICIES
+        return is_policy and _OPTION_LEVELS.allows(option, self.command_level)
 
     def _is_producer_option(self, option: bytes, arguments: Request) -> bool:
         """Return whether `option` is a supported IDMP or IDMPAUTO with enough arguments."""
-        is_supported = self.command_level >= REDIS_8_LEVEL and option in _PRODUCER_OPTION_ARG_COUNTS
-        return is_supported and self.next_arg_index + _PRODUCER_OPTION_ARG_COUNTS[option] < len(
-            arguments
+        return (
+            option in _PRODUCER_OPTION_ARG_COUNTS
+            and _OPTION_LEVELS.allows(option, self.command_level)
+            and self.next_arg_index + _PRODUCER_OPTION_ARG_COUNTS[option] < len(arguments)
         )
 
     def _read_producer(self, option: bytes, arguments: Request) -> None:
@@ -368,7 +390,7 @@ def _xrange(
     records = entries.between_reversed(*bounds) if is_reversed else entries.between(*bounds)
     selected = islice(records, count)
     prefix = list(islice(selected, ELEMENTS_AT_ONCE + 1))
-    return keyspace.build_reply(map(entry_reply, chain(prefix, selected)), len(prefix), tuple)
+    return build_reply(keyspace, map(entry_reply, chain(prefix, selected)), len(prefix), tuple)
 
 
 def read_bounds(first: bytes, last: bytes) -> tuple[StreamId, StreamId]:
@@ -409,13 +431,3 @@ def _read_bound(text: bytes, default_sequence: int) -> StreamId | None:
 def entry_reply(record: bytes) -> tuple[Reply, ...]:
     """Format an entry record for a reply: its id, and its fields and values."""
     return format_id(record), decode_entry_fields(record)
-
-
-def has_newest_options(request: Request) -> bool:
-    """Return whether an XADD or XTRIM request uses options that need `REDIS_8_LEVEL`."""
-    options = _Options(REDIS_8_LEVEL)
-    try:  # noqa: SIM105 - `suppress` would double the time of this function
-        options.read(request, is_adding=request[0].upper() == b"XADD")
-    except CommandError:
-        pass
-    return bool(options.policy or options.producer)

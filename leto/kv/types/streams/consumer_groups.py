@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Final
 
 from leto.kv import errors
+from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import read_at_least, read_integer
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
@@ -148,16 +149,31 @@ def _xgroup_destroy(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> R
     return 1
 
 
+def _find_read_options(request: Request) -> Request:
+    """Return the CLAIM option of an XREADGROUP request, if it has it."""
+    options = XreadOptions()
+    try:  # noqa: SIM105 - `suppress` would double the time of this function
+        options.read(request, is_group=True)
+    except CommandError:
+        pass
+    return () if options.claim_min_idle_ms is None else (b"CLAIM",)
+
+
+_READ_OPTION_LEVELS: Final = OptionLevels({b"CLAIM": REDIS_8_LEVEL}, _find_read_options)
+
+
 @command(
     "XREADGROUP (GROUP group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key ... id ...",
     "write blocking; RO access; 5.0.0",
     "Deliver entries to a consumer of a group, or wait for new ones",
     differs="A client that waits with `CLAIM` gets new entries, but no entries that become idle while it waits.",
+    option_levels=_READ_OPTION_LEVELS,
 )
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     options = XreadOptions(keyspace.command_level)
     options.read(arguments, is_group=True)
-    if options.claim_min_idle_ms is not None and keyspace.command_level < REDIS_8_LEVEL:
+    claims = options.claim_min_idle_ms is not None
+    if claims and not _READ_OPTION_LEVELS.allows(b"CLAIM", keyspace.command_level):
         return errors.SYNTAX
     assert options.group is not None, "it was read"
     after_ids: list[StreamId] = []

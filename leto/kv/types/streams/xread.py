@@ -10,6 +10,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
+from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
@@ -72,7 +73,7 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
             replies.append((key, tuple((yield from collect(records)))))
         return MapReply(tuple(replies), is_nested=True)
 
-    return keyspace.run_steps(reply_in_steps(), count)
+    return run_stepwise(keyspace, reply_in_steps(), count)
 
 
 def _read_start_id(stream: Stream | None, text: bytes) -> StreamId | None:
@@ -170,13 +171,3 @@ class XreadOptions:
         self.block_ms = required(parse_integer(text), errors.TIMEOUT_NOT_AN_INTEGER)
         if self.block_ms < 0:
             raise CommandError(errors.NEGATIVE_TIMEOUT)
-
-
-def has_claim_option(request: Request) -> bool:
-    """Return whether an XREADGROUP request uses the CLAIM option."""
-    options = XreadOptions()
-    try:  # noqa: SIM105 - `suppress` would double the time of this function
-        options.read(request, is_group=True)
-    except CommandError:
-        pass
-    return options.claim_min_idle_ms is not None

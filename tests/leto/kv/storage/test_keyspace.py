@@ -79,11 +79,11 @@ def test_what_was_cleared_leaves_memory_little_by_little(keyspace):
 
     keyspace.clear()
 
-    left = len(keyspace._buckets_to_free)
-    while keyspace._buckets_to_free:
+    left = keyspace.unfreed_count
+    while keyspace.unfreed_count:
         keyspace.advance_time(0)
-        assert len(keyspace._buckets_to_free) < left
-        left = len(keyspace._buckets_to_free)
+        assert keyspace.unfreed_count < left
+        left = keyspace.unfreed_count
 
 
 def test_memory_is_estimated_from_sizes_and_counts(keyspace):

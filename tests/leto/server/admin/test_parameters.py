@@ -133,7 +133,7 @@ def test_parameters_have_their_old_names_too(client):
 def test_at_each_command_level_a_setting_lasts_or_is_refused(world, level):
     machine = world.founded()
     assert OK == world.client(machine).execute("SET a b")
-    machine.node.status.machine._set_command_level(level)
+    machine.node.status.machine.set_command_level(level)
 
     reply = world.client(machine).execute("CONFIG SET maxmemory 100mb")
     machine.kill()

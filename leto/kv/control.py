@@ -1,0 +1,67 @@
+"""The execution of control commands, which servers write into the log on their own behalf.
+
+`leto.control_commands` and `leto.kv.requests.envelope` give their formats. The machine itself
+dispatches the three that contain other requests: TRANSACTION, OUTCOME and FORWARDED.
+"""
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from leto.control_commands import CLOCK, LEVEL
+from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, RELAYED
+from leto.kv.sharding.changes import CHANGE_SHARD_MAP
+from leto.kv.state import KeyValueState
+from leto.resp import OK, Reply, Request
+from leto.steps import Incremental, Steps
+
+ControlHandler: TypeAlias = Callable[[KeyValueState, Request], Reply | Incremental[Reply]]
+"""A function that executes a control command, given the arguments after its name."""
+
+
+def _raise_level(state: KeyValueState, args: Request) -> Reply:
+    state.set_command_level(max(int(args[0]), state.command_level))
+    return OK
+
+
+def _change_users(state: KeyValueState, args: Request) -> Reply:
+    return state.change_users(args)
+
+
+def _change_settings(state: KeyValueState, args: Request) -> Reply:
+    state.change_settings(dict(zip(args[::2], args[1::2], strict=True)))
+    return OK
+
+
+def _change_shard_map(state: KeyValueState, args: Request) -> Reply:
+    state.change_shard_map(args)
+    return OK
+
+
+def _correct_clock(state: KeyValueState, args: Request) -> Incremental[Reply]:
+    return Incremental(_ok_after(state.correct_time(int(args[0]))))
+
+
+def _check_consistency(state: KeyValueState, args: Request) -> Incremental[Reply]:
+    check_id, *nodes_to_repair = map(int, args)
+    return Incremental(_ok_after(state.run_consistency_check(check_id, nodes_to_repair)))
+
+
+def _publish_relayed(state: KeyValueState, args: Request) -> Reply:
+    state.publish(args[1], args[2], args[0].upper() == b"SPUBLISH")
+    return OK
+
+
+def _ok_after(steps: Steps[None]) -> Steps[Reply]:
+    yield from steps
+    return OK
+
+
+CONTROL_HANDLERS: Final[dict[bytes, ControlHandler]] = {
+    LEVEL: _raise_level,
+    CHANGE_USERS: _change_users,
+    CHANGE_SETTINGS: _change_settings,
+    CHANGE_SHARD_MAP: _change_shard_map,
+    CLOCK: _correct_clock,
+    COMPARE: _check_consistency,
+    RELAYED: _publish_relayed,
+}

@@ -1,0 +1,145 @@
+"""The recording of a script's writes on the leader's fork, and their replay on every node.
+
+`leto.kv.script_effects` explains effects replication, and builds the OUTCOME request that carries
+the recorded writes.
+"""
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from leto.kv import errors
+from leto.kv.commands.table import Command, Kind, command_for
+from leto.kv.errors import CommandError, call_or_error_reply
+from leto.kv.generic.dumps import has_large_value
+from leto.kv.requests.classify import runs_script
+from leto.kv.requests.envelope import unwrap_envelope
+from leto.kv.requests.sessions import apply_effects_in_session
+from leto.kv.requests.transactions import decode_requests
+from leto.kv.state import KeyValueState
+from leto.kv.storage.databases import Databases, ScriptRecord
+from leto.kv.storage.prng import Prng
+from leto.resp import ErrorReply, Reply, Request, decode_reply
+from leto.steps import Incremental, Steps, run_steps, run_to_end
+
+_ARGS_PER_STEP: Final = 3_000
+_WRITES_AT_ONCE_BYTES: Final = 16 * 1024  # larger script effects are replayed in steps
+
+ExecuteToEnd: TypeAlias = Callable[[int, Request], Reply]
+"""A function that executes a request in a database without pausing."""
+
+
+class ScriptRecorder:
+    """The executor of scripts' commands on a fork, which records their successful writes.
+
+    Args:
+        databases: The forked databases.
+        record: The record of the script that is running.
+        read_prng: The generator for random reads.
+    """
+
+    def __init__(self, databases: Databases, record: ScriptRecord, read_prng: Prng) -> None:
+        self._databases = databases
+        self._record = record
+        self._read_prng = read_prng
+        self._is_in_session = False  # true while a SESSION command of a script runs
+
+    def execute(
+        self, execute: ExecuteToEnd, db_index: int, request: Request
+    ) -> Reply | Incremental[Reply]:
+        """Execute a script's command with `execute`, and record it if it is a successful write.
+
+        Return an error instead if the script has exceeded a limit, or would exceed it with this
+        command.
+        """
+        record = self._record
+        if not record.is_open or self._is_in_session:  # the caller is a session, not a script
+            return execute(db_index, request)
+        if record.exceeded_reason:
+            return errors.script_limit_exceeded(record.exceeded_reason)
+        command = command_for(unwrap_envelope(request))
+        if not isinstance(command, Command) or command.group == "scripting":
+            return execute(db_index, request)  # a nested script records its own commands
+        if command.kind is not Kind.WRITE:
+            return self._read(execute, command, db_index, request)
+        if command.name == "restore" and has_large_value(request[3]):
+            return errors.DUMP_TOO_BIG_FOR_SCRIPT
+        if command.name == "session":
+            return self._execute_session(execute, db_index, request)
+        if not record.has_space_for(request):
+            return errors.script_limit_exceeded(record.exceeded_reason)
+        reply = execute(db_index, request)
+        if not isinstance(reply, ErrorReply):
+            record.add(db_index, request)
+        return reply
+
+    def _read(
+        self, execute: ExecuteToEnd, command: Command, db_index: int, request: Request
+    ) -> Reply | Incremental[Reply]:
+        """Execute a script's read, which is not recorded."""
+        keyspace = self._databases[db_index]
+        if command.random_function is not None:
+            # This read will not be replayed, so it must not advance the replicated PRNG.
+            return run_to_end(
+                call_or_error_reply(command.random_function, keyspace, request, self._read_prng)
+            )
+        if command.function is None:
+            return execute(db_index, request)
+        try:
+            return command.function(keyspace, request, self._databases.first.stamp_ms)
+        except CommandError as error:
+            return error.reply
+
+    def _execute_session(self, execute: ExecuteToEnd, db_index: int, request: Request) -> Reply:
+        """Execute a SESSION command that a script called, and record it as a single write.
+
+        Its inner command is not recorded, because replaying the SESSION command executes it again.
+        If the inner command is a script, only that script's writes are recorded.
+        """
+        if runs_script(unwrap_envelope(request)):
+            return execute(db_index, request)
+        self._is_in_session = True
+        reply = execute(db_index, request)
+        self._is_in_session = False
+        self._record.add(db_index, request)
+        return reply
+
+
+def apply_script_effects(
+    state: KeyValueState, replay: Callable[[Request], None], request: Request
+) -> Reply | Incremental[Reply]:
+    """Apply an OUTCOME request: pass a script's writes to `replay`, and return its recorded reply.
+
+    If the script was sent in a session, the writes are applied at most once.
+    """
+    has_read, reply, writes, session_args = request[1], request[2], request[3], request[4:]
+    if session_args:
+        return apply_effects_in_session(
+            state.session_table(),
+            session_args,
+            lambda: run_steps(_replay_in_steps(replay, writes)),
+            reply,
+        )
+    if has_read == b"1":
+        state.set_script_read_flag()
+    if len(writes) > _WRITES_AT_ONCE_BYTES:
+        return Incremental(_reply_after(_replay_in_steps(replay, writes), reply))
+    for write in decode_requests(writes):
+        replay(write)
+    return decode_reply(reply)
+
+
+def _reply_after(steps: Steps[None], encoded_reply: bytes) -> Steps[Reply]:
+    yield
+    yield from steps
+    return decode_reply(encoded_reply)
+
+
+def _replay_in_steps(replay: Callable[[Request], None], writes: bytes) -> Steps[None]:
+    """Replay a script's encoded writes, and yield after each batch of arguments."""
+    arg_count = 0  # since the last yield
+    for request in decode_requests(writes):
+        replay(request)
+        arg_count += len(request)
+        if arg_count >= _ARGS_PER_STEP:
+            arg_count = 0
+            yield

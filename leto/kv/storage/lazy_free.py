@@ -1,0 +1,51 @@
+"""Lazy freeing: deleted data is freed a little at a time, so that no deletion takes long."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from leto.kv.storage.collection import Collection, Value
+
+_BUCKETS_PER_STEP: Final = 64  # about 0.5 ms with a million keys
+_ELEMENTS_PER_STEP: Final = 4_000  # about 0.5 ms
+
+
+class LazyFreeQueue:
+    """The buckets and large collections that a keyspace no longer uses, until they are freed."""
+
+    def __init__(self) -> None:
+        self.unfreed_count = 0  # the buckets and collections in the queue
+        self._buckets: list[dict[bytes, Value]] = []
+        self._collections: list[Collection] = []
+
+    def add_buckets(self, buckets: Iterable[dict[bytes, Value]]) -> None:
+        """Queue the contents of buckets. Views may still share them, so they are never changed."""
+        self._buckets += buckets
+        self._recount()
+
+    def add_collection(self, collection: Collection) -> None:
+        """Queue a collection. Freeing destroys it, so nothing else may refer to it."""
+        self._collections.append(collection)
+        self._recount()
+
+    def withdraw(self, value: Value) -> None:
+        """Take a value out of the queue, because its deletion is being undone."""
+        self._collections = [other for other in self._collections if other is not value]
+        self._recount()
+
+    def take_buckets(self) -> list[dict[bytes, Value]]:
+        """Remove and return as many buckets as can be freed in one step."""
+        taken = self._buckets[-_BUCKETS_PER_STEP:]
+        del self._buckets[-_BUCKETS_PER_STEP:]
+        self._recount()
+        return taken
+
+    def free_elements(self) -> None:
+        """Free as many elements of a queued collection as fit in one step."""
+        if self._collections:
+            self._collections[-1].shrink(_ELEMENTS_PER_STEP)
+            if not len(self._collections[-1]):
+                self._collections.pop()
+                self._recount()
+
+    def _recount(self) -> None:
+        self.unfreed_count = len(self._buckets) + len(self._collections)
