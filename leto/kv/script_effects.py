@@ -188,7 +188,7 @@ class ScriptEffects:
         started = self._fork.begin(request, self._stamp_ms)
         reply = (yield from started.steps) if isinstance(started, Incremental) else started
         if record.exceeded_reason == TOO_MANY_COLLISIONS.reason and not is_jit:
-            # Retry in LuaJIT: see `leto.kv.lua.luajit_fallback`.
+            # Retry in LuaJIT: see `leto.kv.lua.engines`.
             yield from self._rebuild_fork()
             return (yield from self._run_script(request, growth_error, is_jit=True))
         has_read = self._fork.pop_script_read_flag()

@@ -8,13 +8,18 @@ Modules, in reading order:
 - `script_cache`: replicated storage for the source code of scripts and libraries.
 - `sandbox`: compiles scripts, and creates or reuses the interpreter that runs them.
 - `interpreter`: runs a script within limits on memory, steps and time.
-- `prelude`: Lua code that sets up the environment of a script.
-- `guards` and `patterns`: limits for the Lua built-ins that are written in C.
-- `luajit_fallback`: a second runtime for scripts that cause string hash collisions.
+- `engines`: Lua 5.1 and LuaJIT, and the modes in which scripts run.
+- `legacy`: the engine for scripts in old logs.
 - `conversion`: converts between Redis replies and Lua values.
 - `libraries`: cjson, cmsgpack, struct and bit.
 - `registration`: implements `redis.register_function`.
-- `lupa_loader`: imports lupa, the Python binding of Lua, on first use.
+- `lupa_loader`: loads lupa, the Python binding of Lua, and the Lua code on first use.
+
+Lua code:
+
+- `prelude.lua`: sets up the environment of a script.
+- `guards.lua` and `patterns.lua`: limits for the Lua built-ins that are written in C.
+- `luajit.lua`: makes LuaJIT deterministic.
 """
 
 from leto.kv.lua.interpreter import TOO_MANY_COLLISIONS, LimitExceeded, ScriptResult

@@ -111,33 +111,42 @@ def to_lua(lua: LuaContext, reply: Reply, *, is_resp3: bool) -> Value:
         case Double():
             if is_resp3:
                 return lua.make_table({b"double": reply.number})
-            # Legacy scripts must see the shorter format that earlier releases used.
-            exact_text = None if lua.is_legacy_script else reply.text
-            return exact_text or format_double(reply.number)
+            return reply.text or format_double(reply.number)
         case BigNumber(text=digits):
             return digits.encode()
         case Verbatim(text=verbatim_text):
             return verbatim_text
-        case MapReply(pairs=pairs, is_nested=True) if not is_resp3 and not lua.is_legacy_script:
-            return lua.make_table([to_lua(lua, pair, is_resp3=False) for pair in pairs])
-        case MapReply(pairs=pairs) if is_resp3:
-            members = {
-                to_lua(lua, key, is_resp3=True): to_lua(lua, member, is_resp3=True)
-                for key, member in pairs
-            }
-            return lua.make_table({b"map": lua.make_table(members)})
-        case SetReply(members=members_) if is_resp3:
-            members = {to_lua(lua, member, is_resp3=True): True for member in members_}
-            return lua.make_table({b"set": lua.make_table(members)})
-        case PairsReply(pairs=pairs) if is_resp3:
-            return lua.make_table([to_lua(lua, pair, is_resp3=True) for pair in pairs])
-        case MapReply(pairs=pairs) | PairsReply(pairs=pairs):
-            parts: tuple[Reply, ...] = tuple([part for pair in pairs for part in pair])
-            return to_lua(lua, parts, is_resp3=is_resp3)
-        case SetReply(members=members_) | Push(members=members_):
-            return to_lua(lua, tuple(members_), is_resp3=is_resp3)
         case tuple():
             return lua.make_table([to_lua(lua, member, is_resp3=is_resp3) for member in reply])
+        case Push(members=members):
+            return to_lua(lua, tuple(members), is_resp3=is_resp3)
+    if is_resp3:
+        return _aggregate_to_resp3_table(lua, reply)
+    return to_lua(lua, _aggregate_to_array(reply), is_resp3=False)
+
+
+def _aggregate_to_array(reply: MapReply | PairsReply | SetReply) -> tuple[Reply, ...]:
+    """Return the array that represents a map, a list of pairs or a set in RESP2."""
+    if isinstance(reply, SetReply):
+        return tuple(reply.members)
+    if isinstance(reply, MapReply) and reply.is_nested:
+        return tuple(reply.pairs)
+    return tuple([part for pair in reply.pairs for part in pair])
+
+
+def _aggregate_to_resp3_table(lua: LuaContext, reply: MapReply | PairsReply | SetReply) -> Value:
+    """Convert a map, a list of pairs or a set to a Lua table by the rules for RESP3."""
+    if isinstance(reply, PairsReply):
+        return lua.make_table([to_lua(lua, pair, is_resp3=True) for pair in reply.pairs])
+    members: dict[Value, Value]
+    if isinstance(reply, SetReply):
+        members = {to_lua(lua, member, is_resp3=True): True for member in reply.members}
+        return lua.make_table({b"set": lua.make_table(members)})
+    members = {
+        to_lua(lua, key, is_resp3=True): to_lua(lua, member, is_resp3=True)
+        for key, member in reply.pairs
+    }
+    return lua.make_table({b"map": lua.make_table(members)})
 
 
 def flat_array_bytes(members: tuple[Reply, ...]) -> int:
@@ -175,6 +184,8 @@ def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
     other table is an array.
     """
     fields = dict(lua.items(table))
+    for name in lua.ignored_reply_fields:
+        fields.pop(name, None)
     error, status, double = fields.get(b"err"), fields.get(b"ok"), fields.get(b"double")
     if isinstance(error, bytes):
         return ErrorReply(to_text(error))
@@ -182,9 +193,9 @@ def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
         return Simple(to_text(status))
     if isinstance(double, int | float):
         return Double(float(double))
-    if not lua.is_legacy_script and b"big_number" in fields:
+    if b"big_number" in fields:
         return BigNumber(to_text(fields[b"big_number"]))
-    if not lua.is_legacy_script and lua.is_table(fields.get(b"verbatim_string")):
+    if lua.is_table(fields.get(b"verbatim_string")):
         verbatim_fields = dict(lua.items(fields[b"verbatim_string"]))
         text, text_format = verbatim_fields.get(b"string"), verbatim_fields.get(b"format")
         if isinstance(text, bytes) and isinstance(text_format, bytes):

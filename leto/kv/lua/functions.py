@@ -15,10 +15,11 @@ from leto.kv.errors import CommandError
 from leto.kv.generic.dumps import decode_library_dump, dump_libraries
 from leto.kv.generic.glob import filter_by_glob
 from leto.kv.lua import FunctionInfo, Sandbox, check_name, compile_script, register_functions
+from leto.kv.lua.engines import ScriptMode
 from leto.kv.lua.interpreter import Interpreter
 from leto.kv.lua.sandbox import LIBRARY_CHUNK_NAME
 from leto.kv.lua.script_cache import SourceCache
-from leto.kv.lua.scripts import Execute, ScriptContext, apply_flags, read_key_count
+from leto.kv.lua.scripts import Execute, ScriptContext, apply_flags, read_key_count, script_mode
 from leto.kv.storage.databases import LIBRARIES_DB, Databases
 from leto.resp import OK, ErrorReply, MapReply, Reply, Request, SetReply, Simple
 from leto.resp.inline import split_inline
@@ -79,18 +80,13 @@ class Libraries:
         key_count = read_key_count(arguments, _BAD_KEY_COUNT)
         ((name, function, source),) = matches
         may_write = b"no-writes" not in function.flags
-        runs_as_read = not is_legacy_script and self._databases.script_record is None
-        if may_write and (command.name == "fcall_ro" or runs_as_read):
+        mode = script_mode(self._databases, is_legacy_script=is_legacy_script)
+        if may_write and (command.name == "fcall_ro" or mode is ScriptMode.READ):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
         execute = apply_flags(self._databases, execute, function.flags)
         keys, function_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         context = ScriptContext(
-            self._databases,
-            db_index,
-            stamp_ms,
-            execute,
-            may_write=may_write,
-            is_legacy_script=is_legacy_script,
+            self._databases, db_index, stamp_ms, execute, mode, may_write=may_write
         )
         compiled = compile_script(_strip_shebang(source), LIBRARY_CHUNK_NAME)
         assert not isinstance(compiled, ErrorReply), "a library that fails is not kept"
@@ -99,7 +95,6 @@ class Libraries:
             Interpreter.run_function,
             compiled,
             (name, stamp_ms, keys, function_args, context),
-            is_legacy_script=is_legacy_script,
         )
         return context.run(self._sandbox, run_function)
 

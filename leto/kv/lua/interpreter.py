@@ -36,11 +36,8 @@ from leto.kv.lua.conversion import (
     to_request,
     to_text,
 )
-from leto.kv.lua.guards import GUARDS
-from leto.kv.lua.libraries import LIBRARIES, Function, Library, LibraryError, LuaTable, Value
-from leto.kv.lua.luajit_fallback import JIT_PRELUDE
-from leto.kv.lua.patterns import PATTERNS
-from leto.kv.lua.prelude import PRELUDE
+from leto.kv.lua.engines import LUA51, Engine
+from leto.kv.lua.libraries import Function, Library, LibraryError, LuaTable, Value
 from leto.kv.lua.registration import Registration
 from leto.kv.storage.databases import request_size_bytes
 from leto.resp import OK, RESP3, ErrorReply, Reply, Request
@@ -49,9 +46,6 @@ from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, 
 if TYPE_CHECKING:
     from lupa.lua51 import LuaRuntime
 
-MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # for one script
-# The limit for legacy scripts, which every node runs from the log. It must match earlier releases.
-_LEGACY_MEMORY_BYTES_MAX: Final = 64 * 1024 * 1024
 _REPLY_BYTES_MAX: Final = 64 * 1024 * 1024  # for the reply to a command that a script calls
 # Limit on the strings that Python copies out of Lua for one command, library call or result. Lua's
 # memory limit is not enough, because a table can refer to the same string many times.
@@ -74,7 +68,7 @@ _SLOW_STEPS_PER_US: Final = 10
 _VALUE_STEPS: Final = 100  # steps charged for each value that a library such as cjson processes
 _BYTES_PER_STEP: Final = 8
 # Limit on the string comparisons that hash collisions may cause in one script: about 0.5 s. Beyond
-# it, see `luajit_fallback`. Chains of up to `_FREE_COLLISIONS` strings are not counted, because the
+# it, see `engines`. Chains of up to `_FREE_COLLISIONS` strings are not counted, because the
 # command itself takes longer.
 _COLLISIONS_MAX: Final = 50_000_000
 _FREE_COLLISIONS: Final = 1_000
@@ -167,11 +161,9 @@ def _reject_attribute_access(_owner: object, _name: object, _is_setting: bool) -
     raise AttributeError("a script sees nothing of Python's objects")
 
 
-def new_lua_runtime(
-    memory_bytes_max: int = MEMORY_BYTES_MAX, *, is_jit: bool = False
-) -> "LuaRuntime":
+def new_lua_runtime(module: str, memory_bytes_max: int) -> "LuaRuntime":
     """Create a bare Lua runtime with a memory limit and no access to Python."""
-    lua = lupa_loader.load_lupa(is_jit=is_jit).LuaRuntime(
+    lua = lupa_loader.load_lupa(module).LuaRuntime(
         encoding=None,
         register_eval=False,
         register_builtins=False,
@@ -192,9 +184,7 @@ class Interpreter:
     """A Lua runtime with the sandboxed Redis scripting environment loaded.
 
     Args:
-        is_legacy_script: Whether the log contains the scripts themselves (command level 2 or less).
-            The environment must then behave exactly as in earlier releases.
-        is_jit: Whether to use LuaJIT instead of Lua 5.1.
+        engine: The Lua implementation and its environment.
         clock: The clock for the time limit. Without one, only steps and memory are limited.
     """
 
@@ -210,21 +200,18 @@ class Interpreter:
         "null",
     ]
 
-    def __init__(
-        self, *, is_legacy_script: bool = False, is_jit: bool = False, clock: Clock | None = None
-    ) -> None:
-        assert clock is None or not is_legacy_script, (
-            "all nodes must agree on how a script of the log ends"
-        )
+    def __init__(self, engine: Engine = LUA51, clock: Clock | None = None) -> None:
+        assert clock is None or engine.is_guarded, "all nodes must agree on how a script ends"
+        self.engine = engine
+        self.ignored_reply_fields = engine.ignored_reply_fields
         self._clock = clock
-        self.is_legacy_script = is_legacy_script
-        self.is_jit = is_jit
-        self._lupa = lupa_loader.load_lupa(is_jit=is_jit)
+        self._is_guarded = engine.is_guarded
+        self._lupa = lupa_loader.load_lupa(engine.module)
         self.is_tainted = False  # a script left state that the next script could observe
         self.json_settings: dict[bytes, Value] = {}  # cjson settings that the script has changed
         self.registration = Registration(self)
-        self._bytes_max = _LEGACY_MEMORY_BYTES_MAX if is_legacy_script else MEMORY_BYTES_MAX
-        self._lua = new_lua_runtime(self._bytes_max + _RESERVE_BYTES, is_jit=is_jit)
+        self._bytes_max = engine.memory_bytes_max
+        self._lua = new_lua_runtime(engine.module, self._bytes_max + _RESERVE_BYTES)
         self._used_bytes: Callable[[], int] = self._lua.get_memory_used
         self._functions: dict[bytes, Value] = {}  # loaded chunks, keyed by their bytecode
         # State of the running script:
@@ -248,13 +235,7 @@ class Interpreter:
         self._prng_state = 0
         self._idle_bytes = 0  # Lua's memory use before any script runs
         self.null: object = self._lua.eval(b"newproxy()")
-        ordered_next = self._lua.execute(JIT_PRELUDE) if is_jit else None
-        run_prelude = self._lua.eval(b"loadstring(...)", PRELUDE)
-        patterns = None if is_legacy_script else self._lua.execute(PATTERNS, name=b"=guards")
-        add_guards = None if is_legacy_script else self._lua.compile(GUARDS, name=b"=guards")
-        entry_points = run_prelude(
-            self.make_table(self._prelude_bindings()), ordered_next, patterns, add_guards
-        )
+        entry_points = self._run_prelude()
         self._idle_bytes = self._used_bytes()
         (
             self._prepare,
@@ -263,6 +244,19 @@ class Interpreter:
             self._run_function,
             self._resume,
         ) = entry_points
+
+    def _run_prelude(self) -> tuple[Callable[..., Value], ...]:
+        """Load the Lua side of the sandbox, and return its entry points."""
+        lua, read = self._lua, lupa_loader.read_lua_file
+        setup_file = self.engine.setup_file
+        ordered_next = None if setup_file is None else lua.execute(read(setup_file))
+        run_prelude = lua.eval(b"loadstring(...)", read("prelude.lua"))
+        patterns = add_guards = None
+        if self._is_guarded:
+            patterns = lua.execute(read("patterns.lua"), name=b"=guards")
+            add_guards = lua.compile(read("guards.lua"), name=b"=guards")
+        bindings = self.make_table(self._prelude_bindings())
+        return tuple(run_prelude(bindings, ordered_next, patterns, add_guards))
 
     def close(self) -> None:
         """Free Lua's memory now, without waiting for Python's garbage collector."""
@@ -432,37 +426,38 @@ class Interpreter:
     def _prelude_bindings(self) -> Mapping[Value, Value]:
         """Return the callbacks and constants for the Lua prelude's `python` table."""
         libraries = {
-            name: self.make_library_table(library(self)) for name, library in LIBRARIES.items()
+            name: self.make_library_table(library(self))
+            for name, library in self.engine.libraries.items()
         }
         return {
             b"call": self._call_command,
-            b"wait": self._resume_command,
-            b"more": self._next_reply_chunk,
-            b"ticked": self._on_tick,
-            b"is_late": self._poll_limits,
-            b"spread": self._call_with_unpacked_table,
-            b"spoil": self._mark_tainted,
+            b"resume_command": self._resume_command,
+            b"next_reply_chunk": self._next_reply_chunk,
+            b"on_tick": self._on_tick,
+            b"poll_limits": self._poll_limits,
+            b"apply": self._call_with_unpacked_table,
+            b"mark_tainted": self._mark_tainted,
             b"random": self._random,
             b"seed": self._seed,
             b"setresp": self._set_protocol,
             b"sha1hex": partial(self._call_library_function, _sha1hex),
-            b"allows": partial(self._call_library_function, self._acl_check_cmd),
+            b"acl_check_cmd": partial(self._call_library_function, self._acl_check_cmd),
             b"register": partial(self._call_library_function, self._register_function),
             b"check_syntax": partial(self._call_library_function, self._check_syntax),
             b"libraries": self.make_table(libraries),
             b"null": self.null,
-            b"tick": _TICK_STEPS,
+            b"hook_interval": _TICK_STEPS,
             b"memory_bytes_max": self._bytes_max,
-            b"many": _DIRECT_VALUES_MAX,
+            b"direct_values_max": _DIRECT_VALUES_MAX,
             b"depth_max": DEPTH_MAX,
             b"version": REDIS_VERSION.encode(),
             b"version_number": _version_number(REDIS_VERSION),
             b"DONE": _DONE,
-            b"PLAIN": _FLAT_ARRAY,
+            b"FLAT_ARRAY": _FLAT_ARRAY,
             b"FAILED": _FAILED,
             b"PAUSED": _PAUSED,
             b"PAUSE": _PAUSE,
-            b"OVER": _ABORT,
+            b"ABORT": _ABORT,
             b"WAIT": _WAIT,
             b"MORE": _MORE,
             b"ARRAY": _ARRAY,
@@ -489,9 +484,7 @@ class Interpreter:
                 reply = run_steps(reply.steps)
         except BaseException as exception:  # noqa: BLE001 - raised again once Lua has returned
             return self._abort_with_exception(exception)
-        return (
-            self._return_reply(reply) if self.is_legacy_script else self._return_small_reply(reply)
-        )
+        return self._return_small_reply(reply) if self._is_guarded else self._return_reply(reply)
 
     def _return_small_reply(self, reply: Reply) -> Value:
         """Pass a command's reply to Lua, using a fast path for small replies.
@@ -545,7 +538,7 @@ class Interpreter:
         self._other_steps += self._host.call_steps
         if self._other_steps >= STEPS_MAX and not self._host.may_pause:
             return self._abort_script(_TOO_MANY_STEPS)
-        if type(reply) is tuple and len(reply) > ELEMENTS_AT_ONCE and not self.is_legacy_script:
+        if type(reply) is tuple and len(reply) > ELEMENTS_AT_ONCE and self._is_guarded:
             if not self._has_memory_for_reply(reply):
                 return self._abort_script(_TOO_MUCH_MEMORY)
             starts = range(0, len(reply), ELEMENTS_PER_STEP)
@@ -592,7 +585,8 @@ class Interpreter:
         return value
 
     def _to_lua(self, reply: Reply) -> Value:
-        return to_lua(self, reply, is_resp3=self._is_resp3)
+        adapt = self.engine.adapt_reply
+        return to_lua(self, reply if adapt is None else adapt(reply), is_resp3=self._is_resp3)
 
     def _has_memory_for_reply(self, reply: Reply) -> bool:
         """Return whether the reply's strings and table slots fit in the script's memory."""
@@ -712,7 +706,7 @@ class Interpreter:
         assert isinstance(text, bytes), "the prelude has checked it"
         self.charge_steps(len(text))
         try:
-            new_lua_runtime().compile(text, name=name, mode="t")
+            new_lua_runtime(LUA51.module, self._bytes_max).compile(text, name=name, mode="t")
         except lupa_loader.load_lupa().LuaError as error:
             return _encode_text(to_text(error.args[0])) if error.args else b"not enough memory"
         return None
@@ -743,10 +737,10 @@ class Interpreter:
             pairs.append(pair)
             if isinstance(pair[1], bytes):
                 self._copied_bytes += len(pair[1])
-                if self._copied_bytes > _COPIED_BYTES_MAX and not self.is_legacy_script:
+                if self._copied_bytes > _COPIED_BYTES_MAX and self._is_guarded:
                     self._exceeded_limit = _TOO_MUCH_MEMORY
                     raise LibraryError("ERR too much memory")
-        return sorted(pairs, key=_jit_key_order) if self.is_jit else pairs
+        return pairs if self.engine.setup_file is None else sorted(pairs, key=_jit_key_order)
 
     def make_table(
         self, values: Mapping[Value, Value] | Mapping[bytes, Value] | Sequence[Value]
@@ -766,7 +760,7 @@ class Interpreter:
         long_strings = [
             value for value in values if type(value) is bytes and len(value) >= SAMPLED_BYTES
         ]
-        if not long_strings or self.is_legacy_script or self.is_jit:
+        if not long_strings or not self.engine.counts_collisions:
             return
         used_bytes, comparisons = self._used_bytes() - self._idle_bytes, 0
         for text in long_strings:
@@ -803,7 +797,7 @@ class Interpreter:
 
 
 def _jit_key_order(pair: tuple[Value, Value]) -> tuple[int, float, bytes]:
-    """Return the sort key for the order of `luajit_fallback`: numbers, strings, then booleans."""
+    """Return the sort key for the order of `luajit.lua`: numbers, strings, then booleans."""
     key = pair[0]
     if isinstance(key, bytes):
         return 2, 0, key
@@ -814,7 +808,7 @@ def _jit_key_order(pair: tuple[Value, Value]) -> tuple[int, float, bytes]:
 
 def _sha1hex(text: Value) -> bytes:
     """Implement `redis.sha1hex`."""
-    assert isinstance(text, bytes), "the prelude has made a text of it"
+    assert isinstance(text, bytes), "the prelude has converted it"
     return sha1(text, usedforsecurity=False).hexdigest().encode()
 
 

@@ -1,4 +1,4 @@
-"""Lazy import of lupa, the Python binding of Lua.
+"""Lazy loading of lupa, the Python binding of Lua, and of this package's Lua code.
 
 Each runtime is imported on first use, so a node without a key-value store never imports lupa. Where
 lupa is not available, such as in a browser, Leto serves everything except scripts.
@@ -6,6 +6,7 @@ lupa is not available, such as in a browser, Leto serves everything except scrip
 
 from functools import cache
 from importlib import import_module
+from importlib.resources import files
 from importlib.util import find_spec
 from types import ModuleType
 from typing import Final
@@ -15,15 +16,23 @@ from leto.resp import ErrorReply
 HAS_LUA: Final = find_spec("lupa") is not None
 NO_LUA: Final = ErrorReply("ERR this node cannot run scripts, because lupa is not installed")
 
-_JIT_MODULE: Final = "lupa.luajit21"
+LUA51_MODULE: Final = "lupa.lua51"
+LUAJIT_MODULE: Final = "lupa.luajit21"
 
 
-def load_lupa(*, is_jit: bool = False) -> ModuleType:
+def load_lupa(module: str = LUA51_MODULE) -> ModuleType:
     """Import lupa's module for Lua 5.1 or LuaJIT.
 
     Each module has its own `LuaRuntime`, `lua_type` and exception classes.
     """
-    return import_module(_JIT_MODULE if is_jit else "lupa.lua51")
+    return import_module(module)
+
+
+@cache
+def read_lua_file(name: str) -> bytes:
+    """Return the code in one of this package's `.lua` files, without its header comment."""
+    source = files("leto.kv.lua").joinpath(name).read_bytes().replace(b"\r\n", b"\n")
+    return source[source.index(b"\n\n") + 1 :]
 
 
 @cache
@@ -33,6 +42,6 @@ def has_jit() -> bool:
     With a limit, LuaJIT allocates through the C library. LuaJIT stores only 47 bits of an address,
     and architectures other than x86-64 may use more.
     """
-    if find_spec(_JIT_MODULE) is None:
+    if find_spec(LUAJIT_MODULE) is None:
         return False
-    return bool(load_lupa(is_jit=True).LuaRuntime().eval("jit.arch") == "x64")
+    return bool(load_lupa(LUAJIT_MODULE).LuaRuntime().eval("jit.arch") == "x64")

@@ -1,8 +1,8 @@
 """Compilation of scripts, and management of the interpreters that run them.
 
 Creating an interpreter takes longer than running most scripts, so each state machine keeps one for
-reuse. `prelude` ensures that a script cannot observe earlier ones. A LuaJIT interpreter (see
-`luajit_fallback`) is never reused.
+reuse. `prelude.lua` ensures that a script cannot observe earlier ones. Only interpreters of the
+usual engine, Lua 5.1, are reused.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,6 +13,7 @@ import attrs
 
 from leto.kv.lua import lupa_loader
 from leto.kv.lua.conversion import to_text
+from leto.kv.lua.engines import LUA51, LUAJIT, Engine
 from leto.kv.lua.interpreter import (
     TIME_MAX_US,
     TOO_MANY_COLLISIONS,
@@ -71,24 +72,18 @@ class Sandbox:
         run: Callable[[Interpreter, bytes, *Arguments], ScriptResult | Incremental[ScriptResult]],
         compiled: CompiledScript,
         arguments: tuple[*Arguments],
-        *,
-        is_legacy_script: bool,
-        is_jit: bool = False,
+        engine: Engine,
     ) -> ScriptResult | Incremental[ScriptResult]:
         """Run a script or function in a suitable interpreter.
 
-        At command level 2 or less, the log contains the scripts themselves, and every node runs
-        them. The nodes must agree even on whether a script exceeds a limit, so each such script
-        gets a new interpreter. `is_legacy_script` can be removed everywhere once upgrades from that
-        level are no longer supported.
+        The nodes must agree even on whether a legacy script exceeds a limit, so each of those gets
+        a new interpreter without a clock.
 
         Args:
             run: `Interpreter.run_script` or `Interpreter.run_function`.
             compiled: The script or library.
             arguments: The arguments for `run` that follow the bytecode.
-            is_legacy_script: Whether the log contains the script itself.
-            is_jit: Whether to use LuaJIT, after the script caused too many hash collisions in Lua
-                5.1.
+            engine: The engine to use.
 
         Returns:
             The script's reply or the exceeded limit, wrapped in `Incremental` if the script has
@@ -96,20 +91,20 @@ class Sandbox:
         """
         if not lupa_loader.HAS_LUA:
             return lupa_loader.NO_LUA
-        if is_legacy_script:
-            lua = Interpreter(is_legacy_script=True)
+        if not engine.is_guarded:
+            lua = Interpreter(engine)
             result = run_to_end(run(lua, compiled.code, *arguments))
             lua.close()
             return result
         if self._clock is not None and self._clock() > TIME_MAX_US:
             return TOO_MUCH_TIME
-        if is_jit:
+        if engine is LUAJIT:
             if not lupa_loader.has_jit():
                 return TOO_MANY_COLLISIONS
-            code = _compile_to_bytecode(compiled.source, compiled.name, is_jit=True)
+            code = _compile_to_bytecode(compiled.source, compiled.name, LUAJIT)
             if isinstance(code, ErrorReply):  # LuaJIT rejects unknown escapes in strings
                 return TOO_MANY_COLLISIONS
-            lua = Interpreter(is_jit=True, clock=self._clock)
+            lua = Interpreter(LUAJIT, self._clock)
         else:
             code, lua = compiled.code, self._idle_interpreter or Interpreter(clock=self._clock)
             self._idle_interpreter = None  # a script that pauses keeps its interpreter
@@ -149,7 +144,7 @@ class Sandbox:
 
     def _reuse_or_close(self, lua: Interpreter) -> None:
         """Keep the interpreter for the next script if it is reusable and needed; else close it."""
-        if lua.is_tainted or lua.is_jit or self._idle_interpreter is not None:
+        if lua.is_tainted or lua.engine is not LUA51 or self._idle_interpreter is not None:
             lua.close()
         else:
             self._idle_interpreter = lua
@@ -165,13 +160,14 @@ def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledSc
         return lupa_loader.NO_LUA
     if source.startswith(_BYTECODE_PREFIX):
         return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: precompiled code is not loaded")
-    code = _compile_to_bytecode(source, name, is_jit=False)
+    code = _compile_to_bytecode(source, name, LUA51)
     return code if isinstance(code, ErrorReply) else CompiledScript(source, name, code)
 
 
-def _compile_to_bytecode(source: bytes, name: bytes, *, is_jit: bool) -> bytes | ErrorReply:
+def _compile_to_bytecode(source: bytes, name: bytes, engine: Engine) -> bytes | ErrorReply:
     """Compile source code in a temporary runtime; return the bytecode or an error reply."""
-    lupa, lua = lupa_loader.load_lupa(is_jit=is_jit), new_lua_runtime(is_jit=is_jit)
+    lupa = lupa_loader.load_lupa(engine.module)
+    lua = new_lua_runtime(engine.module, engine.memory_bytes_max)
     try:
         code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
     except lupa.LuaMemoryError:

@@ -22,8 +22,9 @@ from leto.kv.acl import User
 from leto.kv.commands.table import Command, Kind, find_command, help_or_error
 from leto.kv.errors import CommandError, call_or_error_reply, required
 from leto.kv.generic.dumps import dump_bytes_min
-from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, compile_script
-from leto.kv.lua.interpreter import MEMORY_BYTES_MAX, TOO_MANY_COLLISIONS, Interpreter
+from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, compile_script, legacy
+from leto.kv.lua.engines import LUA51, LUAJIT, MEMORY_BYTES_MAX, Engine, ScriptMode
+from leto.kv.lua.interpreter import TOO_MANY_COLLISIONS, Interpreter
 from leto.kv.lua.sandbox import CompiledScript
 from leto.kv.lua.script_cache import SourceCache
 from leto.kv.requests.blocking import may_block
@@ -39,7 +40,6 @@ _EVAL_CACHE_TTL_MS: Final = 3_600_000
 # Steps charged to a script for each command, and for each unit of work that the command does.
 _CALL_STEPS: Final = 400
 _STEPS_PER_WORK_UNIT: Final = 5
-_LEGACY_CALL_STEPS: Final = 500  # for legacy scripts; must match earlier releases
 _CONNECTION_COMMANDS: Final = frozenset({"echo", "ping", "select", "time"})
 _SHEBANG: Final = b"#!"
 _UNKNOWN_COMMAND: Final = ErrorReply("ERR Unknown Redis command called from script")
@@ -81,9 +81,8 @@ class Scripts:
         """
         if command.name == "script":
             return self._run_script_subcommand(arguments)
-        return self._eval(
-            db_index, command, arguments, stamp_ms, execute, is_legacy_script=is_legacy_script
-        )
+        mode = script_mode(self._databases, is_legacy_script=is_legacy_script)
+        return self._eval(db_index, command, arguments, stamp_ms, execute, mode)
 
     def _eval(
         self,
@@ -92,8 +91,7 @@ class Scripts:
         arguments: Request,
         stamp_ms: int,
         execute: Execute,
-        *,
-        is_legacy_script: bool,
+        mode: ScriptMode,
     ) -> Reply | Incremental[Reply]:
         """Execute EVAL, EVALSHA, EVAL_RO or EVALSHA_RO.
 
@@ -108,29 +106,21 @@ class Scripts:
         if source is None:
             return _NO_SCRIPT
         compiled, flags = _compile_with_flags(source)
-        runs_as_read = not is_legacy_script and self._databases.script_record is None
-        may_write = not runs_as_read and (flags is None or b"no-writes" not in flags)
-        if name.endswith("_ro"):
-            may_write = False
-        elif not runs_as_read:
+        is_read = mode is ScriptMode.READ or name.endswith("_ro")
+        may_write = not is_read and (flags is None or b"no-writes" not in flags)
+        if not is_read:
             self._sources.store_for(_EVAL_CACHE_TTL_MS, digest, source)
         if flags is not None:
             execute = apply_flags(self._databases, execute, flags)
         keys, script_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         context = ScriptContext(
-            self._databases,
-            db_index,
-            stamp_ms,
-            execute,
-            may_write=may_write,
-            is_legacy_script=is_legacy_script,
+            self._databases, db_index, stamp_ms, execute, mode, may_write=may_write
         )
         run_script = partial(
             self._sandbox.run,
             Interpreter.run_script,
             compiled,
             (digest.decode(), stamp_ms, keys, script_args, context),
-            is_legacy_script=is_legacy_script,
         )
         return context.run(self._sandbox, run_script)
 
@@ -177,7 +167,7 @@ class Scripts:
 
 def _finish_in_steps(record: ScriptRecord, steps: Steps[ScriptResult]) -> Steps[Reply]:
     """Run a paused script to its end, and convert its result to a reply."""
-    return _result_to_reply(record, (yield from steps))
+    return _record_result(record, (yield from steps))
 
 
 def _reply_after_yield(reply: Reply) -> Steps[Reply]:
@@ -186,12 +176,25 @@ def _reply_after_yield(reply: Reply) -> Steps[Reply]:
     return reply
 
 
-def _result_to_reply(record: ScriptRecord, result: ScriptResult) -> Reply:
+def _record_result(record: ScriptRecord, result: ScriptResult) -> Reply:
     """Convert a script's result to a reply, and note an exceeded limit in its record."""
     if isinstance(result, LimitExceeded):
         record.set_exceeded(result.reason)
+    return _to_reply(result)
+
+
+def _to_reply(result: ScriptResult) -> Reply:
+    """Convert a script's result to a reply."""
+    if isinstance(result, LimitExceeded):
         return errors.script_limit_exceeded(result.reason)
     return result
+
+
+def script_mode(databases: Databases, *, is_legacy_script: bool) -> ScriptMode:
+    """Return the mode in which a scripting command runs on these databases."""
+    if is_legacy_script:
+        return ScriptMode.LEGACY
+    return ScriptMode.READ if databases.script_record is None else ScriptMode.RECORD
 
 
 def read_key_count(arguments: Request, not_an_integer_error: ErrorReply) -> int:
@@ -269,8 +272,8 @@ class ScriptContext:
     _db_index: int
     _stamp_ms: int
     _execute: Execute
+    _mode: ScriptMode
     _may_write: bool
-    is_legacy_script: bool
     call_steps: int = 0  # steps to charge for the last command
     may_pause: bool = False
     _steps: int = 0  # total steps, counted here only if there is no `script_record`
@@ -280,51 +283,47 @@ class ScriptContext:
         self.may_pause = record is not None and record.may_pause
 
     def run(
-        self, sandbox: Sandbox, run: Callable[..., ScriptResult | Incremental[ScriptResult]]
+        self, sandbox: Sandbox, run: Callable[[Engine], ScriptResult | Incremental[ScriptResult]]
     ) -> Reply | Incremental[Reply]:
         """Run the script and return its reply. A script that exceeds a limit has no effect.
 
         When the leader records the script's effects, the script runs on a fork of the data, and
-        `leto.kv.script_effects` discards the fork on failure. A legacy script that may write is
+        `leto.kv.script_effects` discards the fork on failure. A legacy script is
         rolled back here. A read-only script that causes too many hash collisions is retried in
         LuaJIT.
 
         Args:
             sandbox: The sandbox in which the script runs.
-            run: `Sandbox.run` with all arguments bound except `is_jit`.
+            run: `Sandbox.run` with all arguments bound except the engine.
         """
         record = self._databases.script_record
         if record is not None:
-            result = run(is_jit=record.is_jit)
+            result = run(LUAJIT if record.is_jit else LUA51)
             if isinstance(result, Incremental):
                 return Incremental(_finish_in_steps(record, result.steps))
-            return _result_to_reply(record, result)
-        if self._may_write:
+            return _record_result(record, result)
+        if self._mode is ScriptMode.LEGACY:
             with self._databases.undoable() as undo_log:
-                result = run_to_end(run())
-                if isinstance(result, LimitExceeded):
+                result = run_to_end(run(legacy.LEVEL_2))
+                if self._may_write and isinstance(result, LimitExceeded):
                     undo_log.undo()
-        else:
-            initial_db_index = self._db_index  # the script may select another database
-            result = run_to_end(run())
-            if result is TOO_MANY_COLLISIONS:
-                self._db_index = initial_db_index
-                result = run_to_end(run(is_jit=True))
-        reply = (
-            errors.script_limit_exceeded(result.reason)
-            if isinstance(result, LimitExceeded)
-            else result
-        )
-        if not self.is_legacy_script and sandbox.should_end_turn(self._steps):
-            return Incremental(_reply_after_yield(reply))
-        return reply
+            return _to_reply(result)
+        initial_db_index = self._db_index  # the script may select another database
+        result = run_to_end(run(LUA51))
+        if result is TOO_MANY_COLLISIONS:
+            self._db_index = initial_db_index
+            result = run_to_end(run(LUAJIT))
+        if sandbox.should_end_turn(self._steps):
+            return Incremental(_reply_after_yield(_to_reply(result)))
+        return _to_reply(result)
 
     def call(self, request: Request) -> Reply | Incremental[Reply]:
         """Execute a command that the script has called, or return why it is not allowed.
 
         Also set `call_steps` to the cost of the command.
         """
-        self.call_steps = _LEGACY_CALL_STEPS if self.is_legacy_script else _CALL_STEPS
+        is_legacy = self._mode is ScriptMode.LEGACY
+        self.call_steps = legacy.CALL_STEPS if is_legacy else _CALL_STEPS
         command = find_command(request[0])
         if command is None:
             return _UNKNOWN_COMMAND
@@ -332,18 +331,8 @@ class ScriptContext:
             return _WRONG_ARITY
         if command.name in _CONNECTION_COMMANDS:
             return self._run_connection_command(command.name, request)
-        # As in a transaction, a blocking pop returns immediately. Legacy scripts reject it, as
-        # Redis 7.0 does.
-        is_blocking_pop = (
-            command.is_blocking and command.group != "stream" and not self.is_legacy_script
-        )
-        if not command.runs_in_machine or ("noscript" in command.flags and not is_blocking_pop):
-            return _NOT_ALLOWED
-        if command.name == "session" and not self.is_legacy_script and runs_script(request):
-            return _NOT_ALLOWED
-        if command.is_blocking and not is_blocking_pop and may_block(request):
-            name = request[0].decode("utf-8", "surrogateescape")
-            return ErrorReply(f"ERR {name} command is not allowed with BLOCK option from scripts")
+        if (rejection := self._check_command(command, request)) is not None:
+            return rejection
         if command.kind is Kind.WRITE and not self._may_write:
             return _READ_ONLY
         if command.kind is Kind.WRITE and (rejection := self._admit(command, request)) is not None:
@@ -354,15 +343,31 @@ class ScriptContext:
         if self._databases.on_script_call is not None:
             self._databases.on_script_call(self._db_index, request)
         keyspace = self._databases[self._db_index]
-        is_dump = command.name == "dump" and not self.is_legacy_script
-        if is_dump and dump_bytes_min(keyspace.get(request[1])) > MEMORY_BYTES_MAX:
+        if is_legacy:
+            return self._execute(self._db_index, request)
+        if command.name == "dump" and dump_bytes_min(keyspace.get(request[1])) > MEMORY_BYTES_MAX:
             return _TOO_LARGE_TO_DUMP  # fail now, not after seconds of computing the checksum
         work_before = keyspace.work_done
         reply = self._execute(self._db_index, request)
-        if not self.is_legacy_script:
-            self.call_steps += (keyspace.work_done - work_before) * _STEPS_PER_WORK_UNIT
-            self.count_steps(self.call_steps)
+        self.call_steps += (keyspace.work_done - work_before) * _STEPS_PER_WORK_UNIT
+        self.count_steps(self.call_steps)
         return reply
+
+    def _check_command(self, command: Command, request: Request) -> ErrorReply | None:
+        """Return an error if scripts may not call this command, else None."""
+        if not command.runs_in_machine:
+            return _NOT_ALLOWED
+        if self._mode is not ScriptMode.LEGACY:
+            if command.is_blocking and command.group != "stream":
+                return None  # as in a transaction, a blocking pop returns immediately
+            if command.name == "session" and runs_script(request):
+                return _NOT_ALLOWED
+        if "noscript" in command.flags:
+            return _NOT_ALLOWED
+        if command.is_blocking and may_block(request):
+            name = request[0].decode("utf-8", "surrogateescape")
+            return ErrorReply(f"ERR {name} command is not allowed with BLOCK option from scripts")
+        return None
 
     def _admit(self, command: Command, request: Request) -> ErrorReply | None:
         """Return an error if memory or disk space is too low for this write, else None."""

@@ -8,10 +8,7 @@ which the interpreter turns into a Lua error.
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from leto.kv.lua.libraries.bits import bit
-from leto.kv.lua.libraries.cjson import cjson
-from leto.kv.lua.libraries.cmsgpack import cmsgpack
-from leto.kv.lua.libraries.structs import struct_
+from leto.kv.lua.libraries import bits, cjson, cmsgpack, structs
 from leto.kv.lua.libraries.values import (
     Function,
     Library,
@@ -22,10 +19,10 @@ from leto.kv.lua.libraries.values import (
 )
 
 LIBRARIES: Final[Mapping[bytes, Callable[[LuaContext], Library]]] = {
-    b"bit": bit,
-    b"cjson": cjson,
-    b"cmsgpack": cmsgpack,
-    b"struct": struct_,
+    b"bit": bits.bit,
+    b"cjson": cjson.cjson,
+    b"cmsgpack": cmsgpack.cmsgpack,
+    b"struct": structs.struct_,
 }
 
 __all__ = [

@@ -16,12 +16,23 @@ def _to_int32(number: int) -> int:
     return number - _UINT32_LIMIT if number >= _UINT32_LIMIT // 2 else number
 
 
-def bit(lua: LuaContext) -> Library:
-    """Build the `bit` library: a mapping from Lua function names to their implementations."""
+def _round(value: Value) -> int:
+    return round(to_number(value))
 
-    def to_int(value: Value) -> int:
-        """Round a Lua number to an integer. Legacy scripts truncate, as earlier releases did."""
-        return int(to_number(value)) if lua.is_legacy_script else round(to_number(value))
+
+def to_hex(number: int, digits: int) -> bytes:
+    """Implement `bit.tohex`. A negative number of digits selects upper case."""
+    text = (b"%08X" if digits < 0 else b"%08x") % (number % _UINT32_LIMIT)
+    return text[-min(abs(digits), 8) :]
+
+
+def bit(_lua: LuaContext) -> Library:
+    """Build the `bit` library: a mapping from Lua function names to their implementations."""
+    return bit_operations(_round)
+
+
+def bit_operations(to_int: Callable[[Value], int]) -> dict[bytes, Function]:
+    """Build the functions of the library. `to_int` converts each operand to an integer."""
 
     def make_fold(operation: Callable[[int, int], int]) -> Function:
         """Make a Lua function that combines any number of arguments with `operation`."""
@@ -33,12 +44,6 @@ def bit(lua: LuaContext) -> Library:
 
     def rotate_left(number: int, bit_count: int) -> int:
         return number % _UINT32_LIMIT << bit_count | number % _UINT32_LIMIT >> (32 - bit_count)
-
-    def to_hex(number: Value, digits: Value = 8) -> bytes:
-        """Implement `bit.tohex`. A negative number of digits selects upper case."""
-        text, count = b"%08x" % (to_int(number) % _UINT32_LIMIT), to_int(digits)
-        text = text.upper() if count < 0 else text
-        return text[-min(abs(count), 8) :]
 
     return {
         b"tobit": lambda number: _to_int32(to_int(number)),
@@ -54,5 +59,5 @@ def bit(lua: LuaContext) -> Library:
         b"bswap": lambda number: _to_int32(
             int.from_bytes((to_int(number) % _UINT32_LIMIT).to_bytes(4, "little"), "big")
         ),
-        b"tohex": to_hex,
+        b"tohex": lambda number, digits=8: to_hex(to_int(number), to_int(digits)),
     }

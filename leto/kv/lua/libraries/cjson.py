@@ -19,7 +19,7 @@ from leto.kv.lua.libraries.values import (
 _DEPTH_MAX: Final = 100  # each level of nesting uses several of Python's 1,000 stack frames
 
 _SPARSE_SETTINGS: Final = (b"sparse_converts", b"sparse_ratio", b"sparse_least")
-_SETTINGS: Final[Mapping[bytes, Value]] = {
+SETTINGS: Final[Mapping[bytes, Value]] = {
     b"encode_invalid_numbers": False,
     b"encode_keep_buffer": True,
     b"encode_max_depth": 1000,
@@ -28,7 +28,7 @@ _SETTINGS: Final[Mapping[bytes, Value]] = {
     b"decode_max_depth": 1000,
 }
 _DEFAULTS: Final[Mapping[bytes, Value]] = {
-    **_SETTINGS,
+    **SETTINGS,
     # An array is sparse if its highest index exceeds both `sparse_least` and `sparse_ratio` times
     # its number of members. A ratio of 0 turns the check off.
     **dict(zip(_SPARSE_SETTINGS, (0, 2, 10), strict=True)),
@@ -73,20 +73,26 @@ def _normalize_number(lua: LuaContext, match: re.Match[str]) -> str:
     return json.dumps(float.fromhex(sign + hexadecimal) if hexadecimal else float(sign + decimal))
 
 
-class _Settings:
-    """The settings of one `cjson` instance: the defaults plus the script's overrides."""
+class JsonCodec:
+    """One instance of `cjson`: an encoder and a decoder with their settings.
 
-    def __init__(self, overrides: dict[bytes, Value]) -> None:
+    Args:
+        lua: The interpreter that runs the script.
+        overrides: Stores the settings that the script has changed.
+    """
+
+    def __init__(self, lua: LuaContext, overrides: dict[bytes, Value]) -> None:
+        self._lua = lua
         self._overrides = overrides
 
-    def __getitem__(self, name: bytes) -> Value:
+    def _setting(self, name: bytes) -> Value:
         return self._overrides.get(name, _DEFAULTS[name])
 
     def configure(self, name: bytes, value: Value = None) -> Value:
         """Set the setting `name` if a value is given, and return its current value."""
         if value is not None:
             self._overrides[name] = value
-        return self[name]
+        return self._setting(name)
 
     def configure_sparse(self, *values: Value) -> Value:
         """Implement `cjson.encode_sparse_array(convert, ratio, safe)`, and return these settings.
@@ -96,85 +102,52 @@ class _Settings:
         """
         numbers = [int(value) if isinstance(value, bool) else to_number(value) for value in values]
         self._overrides.update(zip(_SPARSE_SETTINGS, numbers, strict=False))
-        converts, ratio, safe_size = [self[name] for name in _SPARSE_SETTINGS]
+        converts, ratio, safe_size = [self._setting(name) for name in _SPARSE_SETTINGS]
         return bool(converts), ratio, safe_size
 
-
-def _key_to_string(key: Value) -> bytes:
-    """Convert a table key, which is a string or a number, to a JSON object key."""
-    if isinstance(key, bytes):
-        return key
-    assert isinstance(key, int | float), "`serializable_pairs` lets no other through"
-    return b"%.14g" % key
-
-
-def _encode_number(settings: _Settings, value: float) -> bytes:
-    """Encode a number with the configured precision. The settings decide on NaN and infinity."""
-    allow_invalid, precision = (
-        settings[b"encode_invalid_numbers"],
-        settings[b"encode_number_precision"],
-    )
-    if not math.isfinite(value):
-        if not allow_invalid:
-            raise ValueError("Cannot serialise number: must not be NaN or Inf")
-        if allow_invalid == b"null":
-            return b"null"
-    return b"%.*g" % (precision if isinstance(precision, int) else 14, value)
-
-
-def _parse_json(lua: LuaContext, text: str, settings: _Settings) -> object:
-    """Parse JSON as leniently as lua-cjson does.
-
-    Control characters are allowed in strings. With `decode_invalid_numbers`, so are numbers in C
-    syntax.
-    """
-    if lua.is_legacy_script:  # earlier releases rejected unescaped tabs and newlines
-        return json.loads(text)
-    loads = partial(json.loads, strict=False, parse_int=float)
-    try:
-        return loads(text)
-    except json.JSONDecodeError:
-        if not settings[b"decode_invalid_numbers"]:
-            raise
-    return loads(_NONSTANDARD_NUMBERS.sub(partial(_normalize_number, lua), text))
-
-
-def cjson(lua: LuaContext, overrides: dict[bytes, Value] | None = None) -> Library:
-    """Build the `cjson` library: a mapping from Lua function names to their implementations.
-
-    `overrides` stores the settings of an instance from `cjson.new()`. The global instance stores
-    them in `lua.json_settings`.
-    """
-    settings = _Settings(lua.json_settings if overrides is None else overrides)
-
-    # Return whether `depth` exceeds the setting `name` or Leto's own limit.
-    def is_too_deep(depth: int, name: bytes) -> bool:
-        depth_max = settings[name]
+    def _is_too_deep(self, depth: int, name: bytes) -> bool:
+        """Return whether `depth` exceeds the setting `name` or Leto's own limit."""
+        depth_max = self._setting(name)
         return depth > _DEPTH_MAX or (isinstance(depth_max, int) and depth > depth_max)
 
-    # Implement `cjson.encode`: serialize a Lua value as JSON.
-    def encode(value: Value, depth: int = 0) -> bytes:
-        lua.charge_steps(len(value) if isinstance(value, bytes) else 0)
+    def encode(self, value: Value, depth: int = 0) -> bytes:
+        """Implement `cjson.encode`: serialize a Lua value as JSON."""
+        self._lua.charge_steps(len(value) if isinstance(value, bytes) else 0)
         match value:
             case bytes():
                 return b'"%b"' % _escape(value)
             case bool() | None:
                 return {True: b"true", False: b"false", None: b"null"}[value]
             case int() | float():
-                return _encode_number(settings, value)
-        if not lua.is_table(value):
-            type_name = lua.type_of(value)
-            if type_name != "userdata" and not lua.is_legacy_script:
-                raise TypeError(f"Cannot serialise {type_name}: type not supported")
-            return b"null"
-        if is_too_deep(depth + 1, b"encode_max_depth"):
+                return self._encode_number(value)
+        if not self._lua.is_table(value):
+            return self.encode_opaque(value)
+        if self._is_too_deep(depth + 1, b"encode_max_depth"):
             raise ValueError(f"Cannot serialise, excessive nesting ({depth + 1})")
-        return encode_table(serializable_pairs(lua, value), depth + 1)
+        return self._encode_table(serializable_pairs(self._lua, value), depth + 1)
 
-    # Encode a table as an array if its keys are dense indices, and otherwise as an object.
-    def encode_table(pairs: list[tuple[Value, Value]], depth: int) -> bytes:
-        size = array_size(pairs)
-        converts, ratio, safe_size = [to_number(settings[name]) for name in _SPARSE_SETTINGS]
+    def encode_opaque(self, value: Value, /) -> bytes:
+        """Encode `cjson.null`; raise `TypeError` for a function or a coroutine."""
+        type_name = self._lua.type_of(value)
+        if type_name != "userdata":
+            raise TypeError(f"Cannot serialise {type_name}: type not supported")
+        return b"null"
+
+    def _encode_number(self, value: float) -> bytes:
+        """Encode a number with the configured precision. A setting decides on NaN and infinity."""
+        if not math.isfinite(value):
+            allow_invalid = self._setting(b"encode_invalid_numbers")
+            if not allow_invalid:
+                raise ValueError("Cannot serialise number: must not be NaN or Inf")
+            if allow_invalid == b"null":
+                return b"null"
+        precision = self._setting(b"encode_number_precision")
+        return b"%.*g" % (precision if isinstance(precision, int) else 14, value)
+
+    def _encode_table(self, pairs: list[tuple[Value, Value]], depth: int) -> bytes:
+        """Encode a table as an array if its keys are dense indices, and otherwise as an object."""
+        size, encode = array_size(pairs), self.encode
+        converts, ratio, safe_size = [to_number(self._setting(name)) for name in _SPARSE_SETTINGS]
         is_sparse = ratio > 0 and size > safe_size and size > ratio * len(pairs)
         if is_sparse and not converts:
             raise ValueError("Cannot serialise table: excessively sparse array")
@@ -187,21 +160,36 @@ def cjson(lua: LuaContext, overrides: dict[bytes, Value] | None = None) -> Libra
             [b"%b:%b" % (encode(key), encode(value, depth)) for key, value in fields]
         )
 
-    # Implement `cjson.decode`: parse JSON into Lua values.
-    def decode(text: Value) -> Value:
+    def decode(self, text: Value) -> Value:
+        """Implement `cjson.decode`: parse JSON into Lua values."""
         if not isinstance(text, bytes):
             raise TypeError("bad argument #1 to 'decode' (string expected)")
-        lua.charge_steps(len(text))
+        self._lua.charge_steps(len(text))
         try:
-            value = _parse_json(lua, text.decode("utf-8", "surrogateescape"), settings)
+            value = self.parse(text.decode("utf-8", "surrogateescape"))
         except json.JSONDecodeError as error:
             raise ValueError(f"{error.msg} at character {error.pos + 1}") from None
-        return to_lua(value)
+        return self._to_lua(value)
 
-    # Convert a parsed JSON value to a Lua value.
-    def to_lua(value: object, depth: int = 1) -> Value:
+    def parse(self, text: str) -> object:
+        """Parse JSON as leniently as lua-cjson does.
+
+        Control characters are allowed in strings. With `decode_invalid_numbers`, so are numbers in
+        C syntax.
+        """
+        loads = partial(json.loads, strict=False, parse_int=float)
+        try:
+            return loads(text)
+        except json.JSONDecodeError:
+            if not self._setting(b"decode_invalid_numbers"):
+                raise
+        return loads(_NONSTANDARD_NUMBERS.sub(partial(_normalize_number, self._lua), text))
+
+    def _to_lua(self, value: object, depth: int = 1) -> Value:
+        """Convert a parsed JSON value to a Lua value."""
+        lua, to_lua = self._lua, self._to_lua
         lua.charge_steps()
-        if isinstance(value, list | dict) and is_too_deep(depth, b"decode_max_depth"):
+        if isinstance(value, list | dict) and self._is_too_deep(depth, b"decode_max_depth"):
             raise ValueError(f"Found too many nested data structures ({depth})")
         match value:
             case str():
@@ -219,10 +207,27 @@ def cjson(lua: LuaContext, overrides: dict[bytes, Value] | None = None) -> Libra
                 )
         return value
 
-    library = {b"encode": encode, b"decode": decode, b"null": lua.null}
-    library |= {name: partial(settings.configure, name) for name in _SETTINGS}
-    if lua.is_legacy_script:
-        return library
-    library[b"encode_sparse_array"] = settings.configure_sparse
-    library[b"new"] = lambda: lua.make_library_table(cjson(lua, {}))  # has its own settings
-    return library
+
+def _key_to_string(key: Value) -> bytes:
+    """Convert a table key, which is a string or a number, to a JSON object key."""
+    if isinstance(key, bytes):
+        return key
+    assert isinstance(key, int | float), "`serializable_pairs` rejects other keys"
+    return b"%.14g" % key
+
+
+def cjson(lua: LuaContext, overrides: dict[bytes, Value] | None = None) -> Library:
+    """Build the `cjson` library: a mapping from Lua function names to their implementations.
+
+    `overrides` stores the settings of an instance from `cjson.new()`. The global instance stores
+    them in `lua.json_settings`.
+    """
+    codec = JsonCodec(lua, lua.json_settings if overrides is None else overrides)
+    return {
+        b"encode": codec.encode,
+        b"decode": codec.decode,
+        b"null": lua.null,
+        **{name: partial(codec.configure, name) for name in SETTINGS},
+        b"encode_sparse_array": codec.configure_sparse,
+        b"new": lambda: lua.make_library_table(cjson(lua, {})),
+    }

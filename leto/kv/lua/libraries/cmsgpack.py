@@ -2,6 +2,7 @@
 
 import math
 import struct
+from collections.abc import Callable
 from typing import Final
 
 from leto.kv.lua.libraries.values import (
@@ -9,8 +10,8 @@ from leto.kv.lua.libraries.values import (
     LibraryError,
     LuaContext,
     Value,
-    allow_large_integer,
     array_size,
+    number_to_string,
     serializable_pairs,
 )
 from leto.resp import INTEGER_MAX
@@ -41,49 +42,100 @@ _NUMBER_FORMATS: Final = {
     0xD3: ">q",
 }
 _CONSTANTS: Final = {0xC0: None, 0xC2: False, 0xC3: True}
-_UNLIMITED: Final = 2**31
+UNLIMITED: Final = 2**31
 _NESTED_MAX: Final = 16  # tables that are nested more deeply are encoded as nil
 
 
 def cmsgpack(lua: LuaContext) -> Library:
     """Build the `cmsgpack` library: a mapping from Lua function names to their implementations."""
-    return {**_pack_functions(lua), **_unpack_functions(lua)}
-
-
-def _pack_functions(lua: LuaContext) -> Library:
-    """Return the encoding half of the library, `cmsgpack.pack`."""
+    codec = MessagePackCodec(lua, encode_float, _to_signed)
 
     def pack(*values: Value) -> bytes:
-        if not values and not lua.is_legacy_script:
+        if not values:
             raise ValueError("bad argument #0 to 'pack' (MessagePack pack needs input.)")
-        return b"".join([encode(value, 0) for value in values])
+        return codec.encode_values(values)
 
-    def encode(value: Value, depth: int) -> bytes:
+    def unpack(data: Value, limit: Value, offset: Value) -> tuple[Value, ...]:
+        text, count, start = check_unpack_arguments(number_to_string(data), limit, offset)
+        if count < 0 or start < 0:
+            raise ValueError(
+                f"Invalid request to unpack with offset of {start} and limit of {count}."
+            )
+        return codec.decode_values(text, count or UNLIMITED, start)
+
+    def unpack_limit(data: Value, limit: Value, offset: Value = 0) -> Value:
+        results = unpack(data, limit, offset)
+        # Redis omits the next offset if both the limit and the offset are zero.
+        return results if limit or offset else results[1:]
+
+    return {
+        b"pack": pack,
+        b"unpack": lambda data: unpack(data, UNLIMITED, 0)[1:],
+        b"unpack_one": lambda data, offset=0: unpack(data, 1, offset),
+        b"unpack_limit": unpack_limit,
+    }
+
+
+def check_unpack_arguments(data: Value, limit: Value, offset: Value) -> tuple[bytes, int, int]:
+    """Return the arguments if they are a string and two integers; else raise `TypeError`."""
+    if not isinstance(data, bytes) or not isinstance(limit, int) or not isinstance(offset, int):
+        raise TypeError("bad argument to 'unpack' (string expected)")
+    return data, limit, offset
+
+
+def encode_float(value: float) -> bytes:
+    """Encode a float in 32 bits if that loses nothing, and otherwise in 64."""
+    if abs(value) < 2.0**127 or math.isinf(value):
+        float32 = struct.pack(">f", value)
+        if struct.unpack(">f", float32)[0] == value:
+            return b"\xca" + float32
+    return b"\xcb" + struct.pack(">d", value)
+
+
+def _to_signed(number: int) -> int:
+    """Read an unsigned 64-bit integer whose highest bit is set as signed, as Redis does."""
+    return number - 2**64
+
+
+class MessagePackCodec:
+    """An encoder and decoder of Lua values.
+
+    Args:
+        lua: The interpreter that runs the script.
+        float_encoder: Encodes a number that is not a 64-bit integer.
+        wrap_large_integer: Converts a decoded integer above `INTEGER_MAX`.
+    """
+
+    def __init__(
+        self,
+        lua: LuaContext,
+        float_encoder: Callable[[float], bytes],
+        wrap_large_integer: Callable[[int], int],
+    ) -> None:
+        self._lua = lua
+        self._encode_float = float_encoder
+        self._wrap_large_integer = wrap_large_integer
+
+    def encode_values(self, values: tuple[Value, ...]) -> bytes:
+        """Encode the values one after the other."""
+        return b"".join([self._encode(value, 0) for value in values])
+
+    def _encode(self, value: Value, depth: int) -> bytes:
         """Encode one Lua value. A table becomes an array if its keys are 1 to n, else a map."""
-        lua.charge_steps(len(value) if isinstance(value, bytes) else 0)
+        self._lua.charge_steps(len(value) if isinstance(value, bytes) else 0)
         match value:
             case bytes():
-                return (
-                    _encode_size_header(
-                        len(value), 0xA0, 32, ((0xD9, ">B"), (0xDA, ">H"), (0xDB, ">I"))
-                    )
-                    + value
-                )
+                formats = ((0xD9, ">B"), (0xDA, ">H"), (0xDB, ">I"))
+                return _encode_size_header(len(value), 0xA0, 32, formats) + value
             case bool() | None:
                 return {None: b"\xc0", False: b"\xc2", True: b"\xc3"}[value]
             case int() if -(2**63) <= value < 2**64:
                 return _encode_integer(value)
             case int() | float():
-                in_float32_range = abs(value) < 2.0**127 or (
-                    math.isinf(value) and not lua.is_legacy_script
-                )
-                float32 = struct.pack(">f", value) if in_float32_range else b""
-                if float32 and struct.unpack(">f", float32)[0] == value:
-                    return b"\xca" + float32
-                return b"\xcb" + struct.pack(">d", value)
-        if not lua.is_table(value) or depth >= _NESTED_MAX:
+                return self._encode_float(float(value))
+        if not self._lua.is_table(value) or depth >= _NESTED_MAX:
             return b"\xc0"
-        pairs = serializable_pairs(lua, value)
+        pairs = serializable_pairs(self._lua, value)
         members = dict(pairs)
         if array_size(pairs) == len(pairs):
             header = _encode_size_header(len(pairs), 0x90, 16, ((0xDC, ">H"), (0xDD, ">I")))
@@ -91,87 +143,51 @@ def _pack_functions(lua: LuaContext) -> Library:
         else:
             header = _encode_size_header(len(pairs), 0x80, 16, ((0xDE, ">H"), (0xDF, ">I")))
             elements = [part for pair in pairs for part in pair]
-        return header + b"".join([encode(part, depth + 1) for part in elements])
+        return header + b"".join([self._encode(part, depth + 1) for part in elements])
 
-    return {b"pack": pack}
-
-
-def _decode(lua: LuaContext, data: bytes, offset: int) -> tuple[Value, int]:
-    """Decode the MessagePack value at `offset`; return it and the offset of the next value."""
-    lua.charge_steps()
-    if offset >= len(data):
-        raise ValueError("Missing bytes in input.")
-    tag, offset = data[offset], offset + 1
-    if 0xA0 <= tag < 0xC0 and (end := offset + tag - 0xA0) <= len(data):
-        return data[offset:end], end  # fast path for short strings, the most common values
-    if tag in _CONSTANTS:
-        return _CONSTANTS[tag], offset
-    if tag < 0x80 or tag >= 0xE0:
-        return tag if tag < 0x80 else tag - 256, offset
-    if tag in _NUMBER_FORMATS:
-        (number,) = struct.unpack_from(_NUMBER_FORMATS[tag], data, offset)
-        if isinstance(number, int) and number > INTEGER_MAX:
-            number = allow_large_integer(lua, number) - 2**64  # Redis reads it as signed
-        return number, offset + struct.calcsize(_NUMBER_FORMATS[tag])
-    size, offset = _read_size(tag, data, offset)
-    if 0xA0 <= tag < 0xDC:
-        if offset + size > len(data):
-            raise ValueError("Missing bytes in input.")
-        return data[offset : offset + size], offset + size
-    is_map = tag < 0x90 or tag >= 0xDE
-    parts: list[Value] = []
-    for _ in range(size * 2 if is_map else size):
-        part, offset = _decode(lua, data, offset)
-        parts.append(part)
-    if not is_map:
-        return lua.make_table(parts), offset
-    for key in parts[::2]:
-        if key is None or key != key:  # noqa: PLR0124 - tests for NaN
-            raise LibraryError(f"ERR table index is {'nil' if key is None else 'NaN'}")
-    return lua.make_table(dict(zip(parts[::2], parts[1::2], strict=True))), offset
-
-
-def _unpack_functions(lua: LuaContext) -> Library:
-    """Return the decoding half of the library: `unpack`, `unpack_one` and `unpack_limit`."""
-
-    def unpack(
-        data: Value, limit: Value = _UNLIMITED, offset: Value = 0
-    ) -> tuple[int, list[Value]]:
-        """Decode up to `limit` values; return the next offset (-1 at the end) and the values."""
-        if (
-            isinstance(data, int | float)
-            and not isinstance(data, bool)
-            and not lua.is_legacy_script
-        ):
-            data = b"%.14g" % data
-        if not isinstance(data, bytes) or not isinstance(limit, int) or not isinstance(offset, int):
-            raise TypeError("bad argument to 'unpack' (string expected)")
-        if not lua.is_legacy_script:
-            if limit < 0 or offset < 0:
-                raise ValueError(
-                    f"Invalid request to unpack with offset of {offset} and limit of {limit}."
-                )
-            limit = limit or _UNLIMITED
+    def decode_values(self, data: bytes, limit: int, offset: int) -> tuple[Value, ...]:
+        """Decode up to `limit` values; return the next offset (-1 at the end), then the values."""
         values: list[Value] = []
         while offset < len(data) and len(values) < limit:
-            value, offset = _decode(lua, data, offset)
+            value, offset = self._decode(data, offset)
             values.append(value)
-        return offset if offset < len(data) else -1, values
+        return (offset if offset < len(data) else -1, *values)
 
-    def unpack_limit(data: Value, limit: Value, offset: Value = 0) -> Value:
-        result = unpack(data, limit, offset)
-        # Redis omits the next offset if both the limit and the offset are zero.
-        return (
-            _offset_and_values(result)
-            if limit or offset or lua.is_legacy_script
-            else tuple(result[1])
-        )
+    def _decode(self, data: bytes, offset: int) -> tuple[Value, int]:
+        """Decode the value at `offset`; return it and the offset of the next value."""
+        self._lua.charge_steps()
+        if offset >= len(data):
+            raise ValueError("Missing bytes in input.")
+        tag, offset = data[offset], offset + 1
+        if 0xA0 <= tag < 0xC0 and (end := offset + tag - 0xA0) <= len(data):
+            return data[offset:end], end  # fast path for short strings, the most common values
+        if tag in _CONSTANTS:
+            return _CONSTANTS[tag], offset
+        if tag < 0x80 or tag >= 0xE0:
+            return tag if tag < 0x80 else tag - 256, offset
+        if tag in _NUMBER_FORMATS:
+            (number,) = struct.unpack_from(_NUMBER_FORMATS[tag], data, offset)
+            if isinstance(number, int) and number > INTEGER_MAX:
+                number = self._wrap_large_integer(number)
+            return number, offset + struct.calcsize(_NUMBER_FORMATS[tag])
+        size, offset = _read_size(tag, data, offset)
+        if 0xA0 <= tag < 0xDC:
+            if offset + size > len(data):
+                raise ValueError("Missing bytes in input.")
+            return data[offset : offset + size], offset + size
+        is_map = tag < 0x90 or tag >= 0xDE
+        parts: list[Value] = []
+        for _ in range(size * 2 if is_map else size):
+            part, offset = self._decode(data, offset)
+            parts.append(part)
+        return self._make_map(parts) if is_map else self._lua.make_table(parts), offset
 
-    return {
-        b"unpack": lambda data: tuple(unpack(data)[1]),
-        b"unpack_one": lambda data, offset=0: _offset_and_values(unpack(data, 1, offset)),
-        b"unpack_limit": unpack_limit,
-    }
+    def _make_map(self, parts: list[Value]) -> Value:
+        """Create a Lua table from alternating keys and values."""
+        for key in parts[::2]:
+            if key is None or key != key:  # noqa: PLR0124 - tests for NaN
+                raise LibraryError(f"ERR table index is {'nil' if key is None else 'NaN'}")
+        return self._lua.make_table(dict(zip(parts[::2], parts[1::2], strict=True)))
 
 
 def _read_size(tag: int, data: bytes, offset: int) -> tuple[int, int]:
@@ -185,11 +201,6 @@ def _read_size(tag: int, data: bytes, offset: int) -> tuple[int, int]:
     if tag < 0xC0:
         return tag & (0x1F if tag >= 0xA0 else 0x0F), offset
     raise ValueError("Bad data format in input.")
-
-
-def _offset_and_values(result: tuple[int, list[Value]]) -> Value:
-    """Flatten `(offset, values)` into multiple Lua return values."""
-    return (result[0], *result[1])
 
 
 def _encode_size_header(

@@ -27,7 +27,7 @@ class LuaContext(Protocol):
     """The interface of the interpreter that libraries and conversions use."""
 
     null: object  # the value of `cjson.null`
-    is_legacy_script: bool  # every node runs the script, so it must behave as in earlier releases
+    ignored_reply_fields: tuple[bytes, ...]  # see `Engine`
     json_settings: dict[bytes, Value]  # cjson settings that the script has changed
 
     def is_table(self, value: Value) -> bool:
@@ -65,15 +65,13 @@ def to_number(value: Value) -> float:
     raise TypeError("number expected")
 
 
-def allow_large_integer(lua: LuaContext, number: int) -> int:
-    """Return an integer outside the signed 64-bit range unchanged, unless the script is legacy.
-
-    Earlier releases raised `OverflowError` for such integers, and legacy scripts must get the same
-    error.
-    """
-    if lua.is_legacy_script:
-        raise OverflowError("Python int too large to convert to C long")
-    return number
+def number_to_string(value: Value) -> Value:
+    """Coerce a number to a string, as Lua does. Return any other value unchanged."""
+    return (
+        b"%.14g" % value
+        if isinstance(value, int | float) and not isinstance(value, bool)
+        else value
+    )
 
 
 def serializable_pairs(lua: LuaContext, value: Value) -> list[tuple[Value, Value]]:

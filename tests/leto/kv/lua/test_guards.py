@@ -8,8 +8,7 @@ import pytest
 
 from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
-from leto.kv.lua import Sandbox, interpreter
-from leto.kv.lua.patterns import PATTERNS
+from leto.kv.lua import Sandbox, lupa_loader
 from leto.kv.script_effects import ScriptEffects
 from leto.resp import ErrorReply
 from leto.steps import Incremental, run_steps, run_to_end
@@ -126,15 +125,16 @@ ONLY_IN_LUA = {"= 1e6": "= -1", "#pattern > 1000": "true", "is_forced or not": "
 def test_the_matcher_in_lua_gives_the_results_and_errors_of_the_matcher_in_c(
     monkeypatch, attempts, seeds
 ):
-    guards = interpreter.GUARDS.decode()
+    files = {name: lupa_loader.read_lua_file(name) for name in ("guards.lua", "patterns.lua")}
     for old, new in ONLY_IN_LUA.items():
-        assert 1 == guards.count(old)
-        guards = guards.replace(old, new)
-    monkeypatch.setattr(interpreter, "GUARDS", guards.encode())
+        assert 1 == files["guards.lua"].count(old.encode())
+        files["guards.lua"] = files["guards.lua"].replace(old.encode(), new.encode())
     if attempts == "in Lua":
-        patterns = PATTERNS.replace(b"plan.anchored = plan", b"plan.anchored = false and plan")
-        assert patterns != PATTERNS
-        monkeypatch.setattr(interpreter, "PATTERNS", patterns)
+        old = b"plan.anchored = plan"
+        assert old in files["patterns.lua"]
+        files["patterns.lua"] = files["patterns.lua"].replace(old, old + b" and false and plan")
+    files["prelude.lua"] = lupa_loader.read_lua_file("prelude.lua")
+    monkeypatch.setattr(lupa_loader, "read_lua_file", files.__getitem__)
     do = leader()
 
     for seed in seeds:

@@ -1,0 +1,65 @@
+"""The engines that run scripts, and the modes that select one.
+
+Scripts normally run in Lua 5.1, whose error messages and key order are closest to Redis's. Lua 5.1
+hashes at most 32 characters of a string, so creating many long and nearly identical strings takes
+quadratic time. (Redis has patched its copy of Lua.) LuaJIT implements the same language, and hashes
+all characters when strings collide. A script that causes too many collisions is therefore stopped,
+rolled back, and run again in LuaJIT.
+
+A third engine, `legacy.LEVEL_2`, runs the scripts in old logs.
+"""
+
+from collections.abc import Callable, Mapping
+from enum import Enum, auto
+from typing import Final
+
+import attrs
+
+from leto.kv.lua.libraries import LIBRARIES, Library, LuaContext
+from leto.kv.lua.lupa_loader import LUA51_MODULE, LUAJIT_MODULE
+from leto.resp import Reply
+
+MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # for one script
+
+
+class ScriptMode(Enum):
+    """The way in which a scripting command runs."""
+
+    READ = auto()
+    """On one node, outside the log. The script cannot write."""
+
+    RECORD = auto()
+    """On a fork of the leader's data. The log gets the script's effects."""
+
+    LEGACY = auto()
+    """On every node, because the log contains the script itself (command level 2 or less)."""
+
+
+@attrs.frozen
+class Engine:
+    """A Lua implementation, together with the environment that it gives to scripts.
+
+    Attributes:
+        module: The lupa module that contains the implementation.
+        setup_file: Lua code that runs before the prelude. It returns a replacement for `next` that
+            sorts the keys.
+        is_guarded: Whether built-ins and copies are limited, and the prelude's fast paths are used.
+        counts_collisions: Whether a script is stopped if too many of its strings collide.
+        memory_bytes_max: The memory limit for one script.
+        libraries: A function that builds each Python library, by its name in Lua.
+        adapt_reply: Rewrites a command's reply before it is converted for the script.
+        ignored_reply_fields: Fields of a returned table that do not select a reply type.
+    """
+
+    module: str
+    setup_file: str | None = None
+    is_guarded: bool = True
+    counts_collisions: bool = False
+    memory_bytes_max: int = MEMORY_BYTES_MAX
+    libraries: Mapping[bytes, Callable[[LuaContext], Library]] = LIBRARIES
+    adapt_reply: Callable[[Reply], Reply] | None = None
+    ignored_reply_fields: tuple[bytes, ...] = ()
+
+
+LUA51: Final = Engine(LUA51_MODULE, counts_collisions=True)
+LUAJIT: Final = Engine(LUAJIT_MODULE, setup_file="luajit.lua")
