@@ -592,9 +592,7 @@ if add_guards then
     return load_text(text, name)
   end
 
-  function globals.load()
-    error('load is not supported, use loadstring', 2)
-  end
+  _G.loadstring = globals.loadstring  -- `load` passes it the text that it has collected
 end
 
 return prepare, run_script, run_library, run_function, resume_script

@@ -38,9 +38,9 @@ def run(request):
         (r"loadstring('\239\187\191' .. bytecode)", "unexpected symbol"),
         ("loadstring(reader(bytecode))", "string expected, got function"),
         ("loadstring(reader('return 1'))", "string expected, got function"),
-        ("load(reader(bytecode))", "use loadstring"),
-        ("load(reader('return 1'))", "use loadstring"),
-        ("load(bytecode)", "use loadstring"),
+        ("load(reader(bytecode))", "precompiled code is not loaded"),
+        ("load(reader('return 1LL'))", "(load):1: malformed number near '1LL'"),
+        ("load(bytecode)", "attempt to call a string value"),
         ("loadstring('return 1LL')", "malformed number near '1LL'"),
         ("loadstring('return {0x1ull}')", "malformed number near '0x1ull'"),
         ("loadstring('return 2i', '=name')", "name:1: malformed number near '2i'"),
@@ -55,6 +55,10 @@ def test_everything_else_is_rejected(run, call, message):
 
 def test_source_text_is_loaded(run):
     assert (b"1LL", 2) == run("""return {loadstring("return '1LL', ... -- 2i", 'name')(2)}""")
+
+
+def test_source_text_is_loaded_from_a_reader_in_pieces(run):
+    assert b"OK" == run("""return load(("return redis.call('echo', 'OK')"):gmatch('..?'))()""")
 
 
 def test_a_script_in_an_old_log_can_still_use_a_reader():
