@@ -56,7 +56,8 @@ local function check_xpcall(name, ok, ...)
   raise_for_caller(name, reason)
 end
 
--- Argument conversions as in Lua 5.1's C API. They return nil for an invalid argument.
+-- Argument conversions as in Lua 5.1's C API. They return nil for an invalid argument. A guard must
+-- pass on the integer that it has checked, because LuaJIT converts huge numbers differently.
 
 local function to_string(value)
   return type(value) == 'string' and value or type(value) == 'number' and value .. '' or nil
@@ -209,9 +210,8 @@ end
 function string.rep(...)
   local text, count = ...
   text, count = to_string(text), to_int(count)
-  if not text or not count or count * (#text + 1) < 65536 then
-    return select(1, check_pcall('rep', pcall(rep, ...)))
-  end
+  if not text or not count then return select(1, check_pcall('rep', pcall(rep, ...))) end
+  if count * (#text + 1) < 65536 then return rep(text, count) end
   if #text == 0 then return '' end
   -- `..` builds the result in a buffer, and then copies it.
   if 2 * count * #text > memory_bytes_max then error('not enough memory', 0) end
@@ -232,10 +232,14 @@ local function check_moves(count)
 end
 
 function table.insert(...)
-  local values, position = ...
+  local values, position, value = ...
   if type(values) == 'table' then
     if select('#', ...) == 2 then return insert(values, position) end
-    check_moves(#values - (to_int(position) or #values))
+    position = select('#', ...) == 3 and to_int(position)
+    if position then
+      check_moves(#values - position)
+      return insert(values, position, value)
+    end
   end
   return select(1, check_pcall('insert', pcall(insert, ...)))
 end
@@ -245,7 +249,10 @@ function table.remove(...)
   if type(values) == 'table' then
     if position == nil then return remove(values) end
     position = to_int(position)
-    if position and position >= 1 then check_moves(#values - position) end
+    if position then
+      if position >= 1 then check_moves(#values - position) end
+      return remove(values, position)
+    end
   end
   return select(1, check_pcall('remove', pcall(remove, ...)))
 end
@@ -278,8 +285,11 @@ function _G.unpack(...)
   if type(values) == 'table' then
     if first == nil and last == nil and #values < UNPACKED_MAX / 2 then return unpack(values) end
     first, last = to_int(first, 1), to_int(last, #values)
-    if first and last and last - first >= UNPACKED_MAX then
-      check_pcall('unpack', false, 'too many results to unpack')
+    if first and last then
+      if last - first >= UNPACKED_MAX then
+        check_pcall('unpack', false, 'too many results to unpack')
+      end
+      return select(1, check_pcall('unpack', pcall(unpack, values, first, last)))
     end
   end
   return select(1, check_pcall('unpack', pcall(unpack, ...)))

@@ -81,3 +81,19 @@ def test_a_loop_continues_while_keys_are_removed_and_another_loop_starts():
         return seen"""
 
     assert (b"a b", b"b d", b"d true", b"true nil") == run(script)
+
+
+@pytest.mark.parametrize("number", ["2^32 + 2", "-2^32 + 2", "2^63", "1/0", "0/0"])
+@pytest.mark.parametrize(
+    "call",
+    [
+        "table.insert(t, N, 9)",
+        "table.remove(t, N)",
+        "t = {unpack(t, N, 3)}",
+        "t = {string.rep('a', N, 'separator')}",
+    ],
+)
+def test_a_guard_passes_on_the_number_that_it_has_checked(call, number):
+    script = f"local t = {{1, 2, 3}} {call.replace('N', number)} return t"
+
+    assert run(script, is_jit=False) == run(script)
