@@ -23,7 +23,7 @@ def _round(value: Value) -> int:
 def to_hex(number: int, digits: int) -> bytes:
     """Implement `bit.tohex`. A negative number of digits selects upper case."""
     text = (b"%08X" if digits < 0 else b"%08x") % (number % _UINT32_LIMIT)
-    return text[-min(abs(digits), 8) :]
+    return text[8 - min(abs(digits), 8) :]
 
 
 def bit(_lua: LuaContext) -> Library:
@@ -59,5 +59,5 @@ def bit_operations(to_int: Callable[[Value], int]) -> dict[bytes, Function]:
         b"bswap": lambda number: _to_int32(
             int.from_bytes((to_int(number) % _UINT32_LIMIT).to_bytes(4, "little"), "big")
         ),
-        b"tohex": lambda number, digits=8: to_hex(to_int(number), to_int(digits)),
+        b"tohex": lambda number, digits=8: to_hex(to_int(number), _to_int32(to_int(digits))),
     }

@@ -124,9 +124,12 @@ class StructCodec:
 
     def to_offset(self, position: Value) -> int:
         """Convert a position, which starts at 1 as in Lua, to an offset."""
-        if not isinstance(position, int):
-            raise TypeError("bad argument #2 to 'unpack' (string expected)")
-        return position - 1
+        number = 1 if position is None else int(to_number(position))
+        if number == 0:
+            raise ValueError("bad argument #3 to 'unpack' (offset must be 1 or greater)")
+        if number < 0:  # Redis reads it as a huge unsigned number
+            raise ValueError("bad argument #2 to 'unpack' (data string too short)")
+        return number - 1
 
     def wrap_large_integer(self, number: int) -> int:
         """Reduce an integer outside the signed 64-bit range to its lowest 64 bits."""
