@@ -73,7 +73,7 @@ class Upgrade:
         return errors.needs_raft_upgrade(command_name) if self.is_level_known else errors.LOADING
 
     def enable_control_commands(self) -> Request | None:
-        """Return the request that must precede a control command, or None if a member lacks them."""
+        """Return the request that must precede a control command; None if a member is too old."""
         view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
         assert view is not None, "only a leader asks"
         if self._machine.command_level < level and view.members_below(level):
