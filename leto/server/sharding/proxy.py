@@ -5,6 +5,9 @@ connections to the other shards, set up with its database, protocol version and 
 sends the client's commands, and returns the reply bytes unchanged. It retries a request only if it
 is a read, or was certainly not executed.
 
+An unrestricted user who does not exist in the other shard is served there as the default user,
+except for SESSION commands, because a session would get the wrong owner.
+
 Invariants:
     1. A client's requests take effect in order: a request is proxied only after all earlier ones
        have their replies, and later ones wait for its reply.
@@ -40,6 +43,8 @@ from leto.kv.storage.databases import SCRIPTS_DB
 from leto.levels import SESSION_OWNERS_LEVEL
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Protocol, Reply, Request, encode_reply
+from leto.resp.quoting import quote_arg
+from leto.server.clients.auth import WRONG_PASSWORD
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
@@ -61,6 +66,7 @@ _REDIRECT_PREFIXES: Final = (b"-MOVED ", b"-not leader ")
 _NOT_EXECUTED_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ")
 _SCRIPT_WAS_LOST: Final = encode_reply(errors.SCRIPT_LOST_WITH_LEADER, RESP2)
 _EVALSHA_TO_EVAL: Final = {b"EVALSHA": b"EVAL", b"EVALSHA_RO": b"EVAL_RO"}
+_UNKNOWN_USER: Final = ConnectionFailure(WRONG_PASSWORD.message, was_sent=False)  # from RAFT AS
 _REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)
 
 
@@ -125,6 +131,15 @@ def _encode_unreachable_error(request: _ProxyRequest, node: ShardNode, reason: s
     return encode_reply(ErrorReply(f"{text} ({node.name}: {reason})"), request.protocol)
 
 
+def _encode_unknown_owner_error(request: _ProxyRequest, user: bytes) -> bytes:
+    """Encode the error for a SESSION command of a user who does not exist in the other shard."""
+    text = (
+        f"NOPERM user {quote_arg(user)} does not exist in the shard of slot {request.slot}, and"
+        " cannot own a session there: send ACL SETUSER to that shard"
+    )
+    return encode_reply(ErrorReply(text), request.protocol)
+
+
 class _ProxySession:
     """The proxy's queue and connections for one client, or for the node itself.
 
@@ -138,6 +153,8 @@ class _ProxySession:
         self._queue: deque[_ProxyRequest] = deque()
         # By shard id: the setup requests, and the connection that was opened with them.
         self._connections: dict[int, tuple[list[Request], ShardConnection]] = {}
+        # By shard id: the client's unrestricted user, if that shard does not know it.
+        self._unknown_users: dict[int, bytes] = {}
         self._in_flight: tuple[RemoteShard, ShardNode, ShardConnection] | None = None
         self._sent_at: Micros = 0
         self._check_count = 0  # timer checks since the request was sent
@@ -216,9 +233,10 @@ class _ProxySession:
             setup_requests.append((b"HELLO", b"3"))
         if request.db_index:
             setup_requests.append((b"SELECT", b"%d" % request.db_index))
-        if self._client is not None and self._proxy.must_send_user(self._client):
-            setup_requests.append((b"RAFT", b"AS", self._client.identity.name))
         shard_id, address = remote.shard.shard_id, remote.likely_leader.inner_address
+        user = self._user_to_send(shard_id, request)
+        if user is not None:
+            setup_requests.append((b"RAFT", b"AS", user))
         existing = self._connections.get(shard_id)
         if existing is not None:
             if (
@@ -231,6 +249,29 @@ class _ProxySession:
         connection = ShardConnection(self._host, address, shard_id, setup_requests)
         self._connections[shard_id] = setup_requests, connection
         return connection
+
+    def _user_to_send(self, shard_id: int, request: _ProxyRequest) -> bytes | None:
+        """Return the user as whom the other shard should run a request; None for its default."""
+        client = self._client
+        if client is None:
+            return None
+        name = client.identity.name
+        if client.guard is not None:
+            return name
+        if name == DEFAULT_USER or not self._host.cluster_secret.is_set:
+            return None
+        if self._proxy.needs_session_owner(request.commands):
+            self._unknown_users.pop(shard_id, None)  # the user may have been created since
+        return None if self._unknown_users.get(shard_id) == name else name
+
+    def _on_unknown_user(self, shard_id: int, name: bytes) -> None:
+        """Repeat the first request without its unrestricted user, unless a session needs it."""
+        request = self._queue[0]
+        self._unknown_users[shard_id] = name
+        if self._proxy.needs_session_owner(request.commands):
+            self._finish(_encode_unknown_owner_error(request, name))
+        else:
+            self._advance()
 
     def _prepare_commands(
         self, request: _ProxyRequest, connection: ShardConnection
@@ -300,11 +341,7 @@ class _ProxySession:
             # now.
             request.deadline = self._host.turn.now + self._proxy.retry_timeout_us
         if isinstance(replies, ConnectionFailure):
-            remote.on_node_failure(node)
-            if replies.was_sent and not request.is_read:
-                self._finish(encode_reply(errors.UNKNOWN, request.protocol))  # invariant 2
-                return
-            self._retry_or_fail(_encode_unreachable_error(request, node, replies.reason))
+            self._on_failure(remote, node, replies)
             return
         rejection = next(
             (reply for reply in replies if reply.startswith(_NOT_EXECUTED_PREFIXES)), None
@@ -326,6 +363,23 @@ class _ProxySession:
             if request.commands[0][0] == WATCH and not replies[-1].startswith(b"-"):
                 self._record_watched_keys(request)
             self._finish(replies[-1])
+
+    def _on_failure(self, remote: RemoteShard, node: ShardNode, failure: ConnectionFailure) -> None:
+        """Handle a failed connection: retry the request in flight if that is safe."""
+        request, client, shard_id = self._queue[0], self._client, remote.shard.shard_id
+        if (
+            failure == _UNKNOWN_USER
+            and client is not None
+            and client.guard is None
+            and self._unknown_users.get(shard_id) != client.identity.name
+        ):
+            self._on_unknown_user(shard_id, client.identity.name)
+            return
+        remote.on_node_failure(node)
+        if failure.was_sent and not request.is_read:
+            self._finish(encode_reply(errors.UNKNOWN, request.protocol))  # invariant 2
+        else:
+            self._retry_or_fail(_encode_unreachable_error(request, node, failure.reason))
 
     def _choose_next_node(
         self, remote: RemoteShard, node: ShardNode, slot: int, rejection: Reply
@@ -450,20 +504,20 @@ class ShardProxy:
             and (client.guard is None or self.host.cluster_secret.is_set)
         )
 
-    def must_send_user(self, client: ClientConnection) -> bool:
-        """Return whether proxy connections must name the client's user, for ACL and sessions."""
-        is_non_default_user = client.identity.name != DEFAULT_USER
-        return client.guard is not None or (is_non_default_user and self.host.cluster_secret.is_set)
+    def needs_session_owner(self, commands: Sequence[Request]) -> bool:
+        """Return whether these commands use a session that belongs to their user."""
+        return self._machine.command_level >= SESSION_OWNERS_LEVEL and any(
+            command[0].upper() == b"SESSION" for command in commands
+        )
 
     def would_lose_session_owner(
         self, client: ClientConnection, commands: Sequence[Request]
     ) -> bool:
-        """Return whether proxying would run this client's SESSION commands as the default user."""
+        """Return whether these commands need a user that cannot be named without a secret."""
         return (
             client.identity.name != DEFAULT_USER
-            and not self.must_send_user(client)
-            and self._machine.command_level >= SESSION_OWNERS_LEVEL
-            and any(command[0].upper() == b"SESSION" for command in commands)
+            and not self.host.cluster_secret.is_set
+            and self.needs_session_owner(commands)
         )
 
     def submit(self, client: ClientConnection, request: Request) -> None:

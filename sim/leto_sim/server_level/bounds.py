@@ -85,6 +85,7 @@ _FOR_EACH_NODE: Final = (  # counting the nodes of all shards
         "ShardMap._first_slots",
         "ShardGossip.remote_shards",
         "_ProxySession._connections",
+        "_ProxySession._unknown_users",
         "ShardSplitter._moved_node_ids",
     ),
     *("Links.rejection_reasons", "LogClock._next_warning_at"),

@@ -301,3 +301,28 @@ def test_without_a_secret_only_the_default_users_sessions_are_passed_on(with_lea
     assert admin.execute("SESSION REGISTER FOR a").message.startswith("MOVED 15495 ")
     assert b"moves" == admin.execute("GET a")
     assert isinstance(cluster.execute(cluster.leader, "SESSION REGISTER FOR a"), int)
+
+
+def test_an_unrestricted_user_of_one_shard_is_proxied_but_gets_no_session(divided, client, world):
+    create = "ACL SETUSER admin on >pw ~* &* +@all"
+    assert OK == divided.execute(divided.leader, create)
+    assert OK == client.execute("AUTH admin pw")
+
+    assert b"moves" == client.execute("GET a")
+    assert b"moves" == client.execute("EVAL return(redis.call('GET',KEYS[1])) 1 a")
+    assert (OK,) == ask(world, client, "WATCH a", "MULTI", "SET a 1", "EXEC")[-1]
+    assert client.execute("SESSION REGISTER FOR a").message.startswith("NOPERM user admin ")
+    assert b"1" == client.execute("GET a")
+
+    assert OK == divided.execute(divided.new_leader, create)
+    session = client.execute("SESSION REGISTER FOR a")
+    close = f"SESSION CLOSE {session} FOR a"
+    assert divided.execute(divided.new_leader, close).message.startswith("NOSESSION")
+    assert OK == client.execute(close)
+
+
+def test_a_restricted_user_of_one_shard_never_runs_as_the_default_user(divided, client):
+    assert OK == divided.execute(divided.leader, "ACL SETUSER eve on >pw ~a +@all")
+    assert OK == client.execute("AUTH eve pw")
+
+    assert "WRONGPASS" in client.execute("GET a").message
