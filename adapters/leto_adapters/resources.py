@@ -1,7 +1,7 @@
 """The limits on this process's memory and open files.
 
-The memory limit is the physical memory, or less if a container, systemd's `MemoryMax=` or `ulimit
--v` restricts it.
+The memory limit is the physical memory, or less if a container, systemd's `MemoryMax=` or
+`MemoryHigh=`, or `ulimit -v` restricts it.
 """
 
 import os
@@ -13,6 +13,8 @@ from typing import Final
 
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUPS: Final = Path("/proc/self/cgroup")
+# Above memory.high, the kernel throttles a process so much that a node is as good as dead.
+_V2_LIMIT_FILES: Final = ("memory.max", "memory.high")
 _FILES_ON_MACOS: Final = 10_240  # OPEN_MAX; macOS rejects more despite an unlimited hard limit
 
 
@@ -47,7 +49,7 @@ def cgroup_limit_files(own_cgroups: Path, cgroups: Path) -> Iterator[Path]:
     A line of `own_cgroups` looks like `0::/system.slice/leto.service` (cgroup v2) or
     `7:memory:/docker/0123` (v1). Inside a container, the path may be the host's.
     """
-    yield cgroups / "memory.max"
+    yield from [cgroups / name for name in _V2_LIMIT_FILES]
     yield cgroups / "memory" / "memory.limit_in_bytes"
     with suppress(OSError):
         for line in own_cgroups.read_text().splitlines():
@@ -55,7 +57,7 @@ def cgroup_limit_files(own_cgroups: Path, cgroups: Path) -> Iterator[Path]:
             cgroup_path = PurePosixPath(path_text.strip("/"))
             for cgroup in [cgroup_path, *cgroup_path.parents][:-1]:
                 if not controllers:
-                    yield cgroups / cgroup / "memory.max"
+                    yield from [cgroups / cgroup / name for name in _V2_LIMIT_FILES]
                 elif "memory" in controllers.split(","):
                     yield cgroups / "memory" / cgroup / "memory.limit_in_bytes"
 

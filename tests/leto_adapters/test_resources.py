@@ -16,6 +16,8 @@ from leto_adapters.resources import cgroup_limit_files, raise_file_limit
         ("0::/system.slice/leto.service", "system.slice/memory.max"),
         ("7:cpu,memory:/docker/01", "memory/docker/01/memory.limit_in_bytes"),
         ("0::/", "memory.max"),
+        ("0::/", "memory.high"),
+        ("0::/system.slice/leto.service", "system.slice/leto.service/memory.high"),
     ],
 )
 def test_the_limits_of_a_unit_and_of_what_is_around_it_are_found(line, file, tmp_path):
