@@ -21,7 +21,9 @@ from leto_adapters.version import running_version
 
 HTTP_PORT: Final = 9379
 WATCHDOG_MIN_US: Final = 5_000_000
+_WATCHDOG_MAX_US: Final = 10**13  # four months; the system's timers reject far longer times
 _FILE_PREFIX: Final = "file:"
+_DIGITS_MAX: Final = 100  # Python cannot print or convert numbers with thousands of digits
 
 ChoiceT = TypeVar("ChoiceT", bound=Enum)
 
@@ -108,7 +110,7 @@ def parse_indexes(text: str) -> tuple[int, ...]:
     """
     indexes = [index.strip() for index in text.split(",")] if text else []
     for index in indexes:
-        if not (index.isascii() and index.isdecimal()):
+        if not (index.isascii() and _is_whole_number(index)):
             raise WrongOption(f"-pass-over {text!r}: {index!r} is not an index of an entry")
     return tuple(map(int, indexes))
 
@@ -131,6 +133,25 @@ def read_cluster_secrets(flags: Mapping[str, str]) -> tuple[str, ...]:
     return tuple([line for line in _read_value_lines(flags, "secret") if line])
 
 
+def read_secret_file(path: Path) -> tuple[str, ...]:
+    """Return the lines of a file of passwords or secrets, for nodes and subcommands alike.
+
+    A byte-order mark and the line ends are dropped. Spaces are kept, because clients and other
+    nodes may already use a value that has them.
+
+    Raises:
+        OSError: The file is unreadable.
+        UnicodeDecodeError: The file is not UTF-8.
+    """
+    return tuple(path.read_text("utf-8-sig").splitlines())
+
+
+def flags_with_outer_spaces(settings: Settings) -> list[str]:
+    """Return the flags whose password or secret begins or ends with white space."""
+    values = {"-requirepass": (settings.requirepass,), "-secret": settings.secrets}
+    return [flag for flag, texts in values.items() if any(text != text.strip() for text in texts)]
+
+
 def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
     """Return the lines of the file if the flag's value is `file:PATH`, else the value itself."""
     text = flags[name]
@@ -138,13 +159,13 @@ def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
         return (text,)
     path = Path(text.removeprefix(_FILE_PREFIX))
     try:
-        lines = path.read_text("utf-8-sig").splitlines()
+        lines = read_secret_file(path)
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
         raise FileMissing(f"-{name} {path}: {reason}") from error
     if not lines or not lines[0]:
         raise FileMissing(f"-{name} {path}: its first line is empty")
-    return tuple(lines)
+    return lines
 
 
 def _limits_from(flags: Mapping[str, str]) -> Limits:
@@ -159,7 +180,7 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
             f"-leader-wait {flags['leader-wait']!r} is not a time up to 4s: write it as 500ms or 3s"
         )
     clients_max = flags["maxclients"].strip()
-    if not clients_max.isdecimal() or not int(clients_max):
+    if not _is_whole_number(clients_max) or not int(clients_max):
         raise WrongOption(f"-maxclients {clients_max!r} is not a number of clients")
     timeout = flags["timeout"].strip()
     idle_us = parse_duration_us(f"{timeout}s" if timeout.isdecimal() else timeout)
@@ -170,7 +191,7 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
         0 if is_auto else _parse_size_flag(flags, "maxmemory", "512mb or 2gb, or auto")
     )
     percent, percent_sign, rest = flags["maxmemory-clients"].strip().partition("%")
-    if percent_sign and percent.isdecimal() and not rest:
+    if percent_sign and _is_whole_number(percent) and not rest:
         client_memory_max_bytes = memory_bytes() * int(percent) // 100
     else:
         client_memory_max_bytes = _parse_size_flag(flags, "maxmemory-clients", "512mb or 25%")
@@ -209,7 +230,7 @@ def watchdog_s(flags: Mapping[str, str]) -> float:
         raise WrongOption(
             f"-watchdog {text!r} is not a time from 5s: use a value such as 30s or 2min, or 0"
         )
-    return timeout_us / 1_000_000
+    return min(timeout_us, _WATCHDOG_MAX_US) / 1_000_000
 
 
 def http_address(flags: Mapping[str, str]) -> Address | None:
@@ -282,11 +303,16 @@ def parse_duration_us(text: str) -> int | None:
     return _parse_quantity(text, _TIME_UNITS_US)
 
 
+def _is_whole_number(text: str) -> bool:
+    return text.isdecimal() and len(text) <= _DIGITS_MAX
+
+
 def _parse_quantity(text: str, units: Mapping[str, int]) -> int | None:
     """Parse a decimal number with a suffix from `units`; return their product, or None."""
     number = text.strip().rstrip(string.ascii_letters)
     multiplier = units.get(text.strip()[len(number) :].lower())
-    if multiplier is None or not set(number.strip()) <= set(string.digits + "."):
+    is_decimal = set(number.strip()) <= set(string.digits + ".")
+    if multiplier is None or not is_decimal or len(number) > _DIGITS_MAX:
         return None
     try:
         return int(Decimal(number.strip()) * multiplier)

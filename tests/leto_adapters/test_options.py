@@ -1,9 +1,17 @@
 """Settings from a file and from the environment, as people write them."""
 
+from contextlib import suppress
+
 import pytest
 
-from leto_adapters.option_values import WrongOption
-from leto_adapters.options import read_file, read_options, unknown_variables
+from leto_adapters.commands import subcommand
+from leto_adapters.option_values import (
+    WrongOption,
+    flags_with_outer_spaces,
+    http_address,
+    watchdog_s,
+)
+from leto_adapters.options import FLAGS, read_file, read_options, unknown_variables
 
 SETTINGS = """
 id = "id1"
@@ -97,3 +105,36 @@ def test_a_wrong_value_names_the_place_to_mend(saved):
 
     with pytest.raises(WrongOption, match=r"leto\.toml: -reads 'stale' is none of"):
         read_options(["-config", str(path)], {}).settings()
+
+
+@pytest.mark.parametrize("content", [b"\xef\xbb\xbfhunter2\r\n", b"hunter2\n   \n", b"hunter2"])
+def test_a_node_and_a_subcommand_read_the_same_password_from_a_file(content, saved):
+    path = saved(content)
+    parser = subcommand.Parser("status")
+    subcommand.add_client_flags(parser)
+
+    settings = read_options(["-id", "a", "-requirepass", f"file:{path}"], {}).settings()
+    credentials = subcommand.load_credentials(parser.parse_args(["--password-file", str(path)]))
+
+    assert "hunter2" == settings.requirepass == credentials.password
+    assert [] == flags_with_outer_spaces(settings)
+
+
+@pytest.mark.parametrize("flag", ["-requirepass", "-secret"])
+def test_a_trailing_space_in_a_secret_is_kept_and_reported(flag, saved):
+    path = saved(b"hunter2 \n")
+
+    settings = read_options(["-id", "a", flag, f"file:{path}"], {}).settings()
+
+    assert "hunter2 " in (settings.requirepass, settings.secret)
+    assert [flag] == flags_with_outer_spaces(settings)
+
+
+@pytest.mark.parametrize("suffix", ["", "%", "s", "mb"])
+def test_a_number_with_thousands_of_digits_gives_no_traceback_in_any_flag(suffix):
+    for flag in FLAGS:
+        with suppress(WrongOption):
+            options = read_options(["-id", "a", f"-{flag.name}", "9" * 5000 + suffix], {})
+            assert repr(options.settings())  # fails for a number that is too long to print
+            watchdog_s(options.values)
+            http_address(options.values)
