@@ -20,6 +20,7 @@ from queue import Full, Queue
 from threading import Thread
 from typing import Final
 
+from leto.resp.quoting import escape_unprintable
 from leto.server.world import LogLevel, LogLine
 
 PENDING_LINES_MAX = 10_000
@@ -51,12 +52,16 @@ def log(level: LogLevel, event: str, /, **fields: str | int) -> None:
 
 def format_event(event: str, fields: Sequence[tuple[str, str | int]]) -> str:
     """Format an event as `event name=value ...`, quoting values with special characters."""
-    return " ".join([event, *(f"{name}={_format_value(value)}" for name, value in fields)])
+    pairs = [f"{name}={_format_value(value)}" for name, value in fields]
+    return " ".join([escape_unprintable(event), *pairs])
 
 
 def _format_value(value: str | int) -> str:
     text = str(value)
-    return text if _UNQUOTED_PATTERN.fullmatch(text) else json.dumps(text, ensure_ascii=False)
+    if _UNQUOTED_PATTERN.fullmatch(text):
+        return text
+    # JSON itself escapes only the first 32 characters, but terminals obey some later ones too.
+    return json.dumps(text, ensure_ascii=not text.isprintable())
 
 
 class LineFormatter(logging.Formatter):

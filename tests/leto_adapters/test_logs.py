@@ -69,3 +69,9 @@ def test_lines_that_are_not_taken_are_dropped_and_counted():
     taken += [lines.get().getMessage(), lines.get().getMessage()]
     missing = "log lines were dropped: their reader is too slow count=3"
     assert ["0", "1", missing, "5"] == taken
+
+
+def test_no_control_character_reaches_the_log():
+    text = "a\x1b[2J\n\x7f\x9b\u2028"
+
+    assert format_event(text, (("key", text),)).isprintable()

@@ -13,10 +13,10 @@ from typing import Final
 
 from leto.kv.rdb import ChunkedCollection, Key, RdbInput, read_dump
 from leto.kv.types.expiring_hashes import ExpiringHash
+from leto.resp.quoting import quote_arg
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup, fetch_backup
 from leto_adapters.commands.backup_file import Description, atomic_write
-from leto_adapters.commands.subcommand import quote_arg
 
 LISTED_KEYS_MAX: Final = 20
 

@@ -11,11 +11,12 @@ from typing import Final
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.resp import Request, RequestParser
+from leto.resp.quoting import quote_arg
 from leto.server.log.entries import batch_spans, decode_stamp
 from leto.wal import Corrupt
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.stored_node import open_stopped_directory, read_log
-from leto_adapters.commands.subcommand import Failed, quote_arg
+from leto_adapters.commands.subcommand import Failed
 
 _NO_LIMIT: Final = 1 << 30
 

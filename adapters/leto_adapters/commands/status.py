@@ -13,6 +13,7 @@ from typing import Final
 
 import attrs
 
+from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_address
 from leto.server.admin.health import memory_remedy
 from leto_adapters.commands import subcommand
@@ -357,7 +358,8 @@ def format_report(report: Report, shard_reports: Sequence[Report]) -> str:
             slots_text = f" of slots {shard.slots}" if len(shard_reports) > 1 else ""
             lines.append(f"content{slots_text}: {shard.check_result}")
     lines += [f"problem: {problem}" for problem in report.problems]
-    return "\n".join([*lines, *[f"warning: {warning}" for warning in report.warnings]])
+    lines += [f"warning: {warning}" for warning in report.warnings]
+    return "\n".join(map(escape_unprintable, lines))  # older nodes report key names unescaped
 
 
 def _shard_row(shard: Report) -> Sequence[object]:

@@ -13,16 +13,16 @@ from typing import Final, NoReturn, Self
 import attrs
 
 from leto.resp import ErrorReply, Reply, ReplyParser, Request, encode_requests
+from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_partial_address
 from leto.server.log.errors import LOADING_DISK_FULL
 from leto_adapters.commands import COMMANDS
-from leto_adapters.option_values import WrongOption, read_secret
+from leto_adapters.option_values import WrongOption, read_secret, read_secret_file
 from leto_adapters.options import read_options
 
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 PORT: Final = 5379
-DISPLAY_LENGTH_MAX: Final = 200  # characters printed of a key or value
 REPLY_TIMEOUT_S: Final = 10.0  # a node replies within 4 s, if only with an error
 
 _RECV_BYTES: Final = 1 << 20
@@ -42,7 +42,7 @@ def run(name: str, body: Callable[[], int]) -> int:
     try:
         return body()
     except Failed as failed:
-        print(f"leto {name}: {failed}", file=sys.stderr)
+        print(f"leto {name}: {escape_unprintable(str(failed))}", file=sys.stderr)
         return EXIT_FAILURE
     except BrokenPipeError:  # the reader has exited, as in `leto inspect DIR | head`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -149,9 +149,8 @@ def load_credentials(options: Namespace) -> Credentials:
     try:
         if password_path is not None or options.user:
             user = options.user
-            password = (
-                "" if password_path is None else password_path.read_text("utf-8").strip("\r\n")
-            )
+            lines = () if password_path is None else read_secret_file(password_path)
+            password = next(filter(None, lines), "")
     except (OSError, UnicodeError) as error:
         reason = _describe_os_error(error) if isinstance(error, OSError) else "it is not text"
         raise Failed(f"cannot use {password_path}: {reason}") from error
@@ -227,7 +226,9 @@ class Client:
                 if reply.message.startswith("LOADING"):
                     hint = ", but its disk is full: make room" if reply == LOADING_DISK_FULL else ""
                     raise Unreachable(f"{address} is still starting{hint}")
-                raise Failed(f"{address} does not let us in: {reply.message}")
+                has_spaces = credentials.password != credentials.password.strip()
+                hint = " (the password begins or ends with a space)" if has_spaces else ""
+                raise Failed(f"{address} does not let us in: {reply.message}{hint}")
 
     def __enter__(self) -> Self:
         return self
@@ -402,24 +403,3 @@ def _describe_connection_error(error: OSError) -> str:
             )
         return f"has a certificate that is not accepted: {error.verify_message}"
     return f"does not answer: {_describe_os_error(error)}"
-
-
-# --- displaying client data -------------------------------------------------------------
-
-
-def quote_arg(arg: bytes) -> str:
-    """Format an argument as redis-cli accepts it: escaped, quoted if needed, and cut if long."""
-    # 4 bytes per character.
-    text = arg[: 4 * DISPLAY_LENGTH_MAX].decode("utf-8", "surrogateescape")
-    escaped = "".join(map(_escape_character, text[:DISPLAY_LENGTH_MAX]))
-    if not escaped or set(escaped) & set(" \"'\\"):
-        escaped = f'"{escaped}"'
-    return escaped if len(text) <= DISPLAY_LENGTH_MAX else f"{escaped}... ({len(arg)} bytes)"
-
-
-def _escape_character(character: str) -> str:
-    if character in {'"', "\\"}:
-        return f"\\{character}"
-    if character.isprintable():
-        return character
-    return "".join([f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape")])

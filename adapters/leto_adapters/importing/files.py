@@ -193,6 +193,8 @@ def _read_manifest(manifest: Path) -> list[Path]:
             sequence_number, file_type = int(fields["seq"]), fields["type"]
         except (KeyError, ValueError) as error:
             raise Failed(f"{manifest} has a line that Redis does not write: {line!r}") from error
+        if "\0" in fields["file"]:
+            raise Failed(f"{manifest} has an invalid file name: {line!r}")
         if file_type == "b":
             bases.append(path)
         elif file_type == "i":

@@ -12,7 +12,8 @@ from typing import Final
 from leto.kv import DATABASE_COUNT, command_for
 from leto.kv.rdb import Key, StringBatch, Unsupported
 from leto.resp import ErrorReply, Request
-from leto_adapters.commands.subcommand import Failed, quote_arg
+from leto.resp.quoting import quote_arg
+from leto_adapters.commands.subcommand import Failed
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.files import DataFiles, FileItem
 from leto_adapters.importing.report import NO_DATABASE, Report

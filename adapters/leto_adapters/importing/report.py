@@ -9,8 +9,8 @@ import time
 from typing import Final
 
 from leto.kv import DATABASE_COUNT
+from leto.resp.quoting import escape_unprintable, quote_arg
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import quote_arg
 
 LISTED_KEYS_MAX: Final = 1_000
 NO_DATABASE: Final = f"Leto has {DATABASE_COUNT} databases"
@@ -51,10 +51,12 @@ class Report:
             self.print_message(f"not taken, or not all of it: {self._unlisted_count} more")
 
     def print_message(self, text: str) -> None:
-        """Print a permanent line to stderr, replacing any progress line."""
-        print(
-            f"{_CLEAR_LINE if self._progress_printed_at else ''}{text}", file=sys.stderr, flush=True
-        )
+        """Print a permanent line to stderr, replacing any progress line.
+
+        Unprintable characters are escaped, because error replies quote a command's arguments.
+        """
+        prefix = _CLEAR_LINE if self._progress_printed_at else ""
+        print(f"{prefix}{escape_unprintable(text)}", file=sys.stderr, flush=True)
 
     def print_progress(self, text: str) -> None:
         """Update the progress line if stderr is a terminal, at most twice a second."""

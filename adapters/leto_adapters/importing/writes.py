@@ -8,8 +8,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from leto.kv import DATABASE_COUNT
-from leto.resp import Request, parse_integer
+from leto.kv import DATABASE_COUNT, command_for
+from leto.resp import ErrorReply, Request, parse_integer
+from leto.resp.quoting import quote_arg
+from leto_adapters.commands.subcommand import Failed
 from leto_adapters.importing.report import NO_DATABASE, Report
 from leto_adapters.importing.target import Target
 
@@ -43,16 +45,31 @@ class WriteStream:
         """Return the write for a command sent at Unix time `sent_ms`, or None if it needs none.
 
         MULTI and EXEC are dropped: atomicity is unnecessary, since no client reads during the
-        import.
+        import. A command with the wrong number of arguments is returned as it is, so that it is
+        reported like any other that Leto rejects.
+
+        Raises:
+            Failed: A SELECT is malformed, so the database of the later writes is unknown.
         """
         name = request[0].upper()
         if name == b"SELECT":
-            self.database = int(request[1])
+            self.database = _selected_database(request)
             return None
         if name in _IGNORED_COMMANDS or name.startswith(_ANNOTATION):
             return None
         rewrite = _EXPIRY_REWRITERS.get(name)
-        return request if rewrite is None else rewrite(request, sent_ms)
+        if rewrite is None or isinstance(command_for(request), ErrorReply):
+            return request
+        return rewrite(request, sent_ms)
+
+
+def _selected_database(request: Request) -> int:
+    """Return the database that a SELECT names, or raise `Failed` if it names none."""
+    database = parse_integer(b" ".join(request[1:]))
+    if database is None or database < 0:
+        command = " ".join(map(quote_arg, request[:3]))
+        raise Failed(f"the writes to import are damaged: {command} names no database")
+    return database
 
 
 def _rewrite_expire(unit_ms: int, request: Request, sent_ms: int) -> Request:

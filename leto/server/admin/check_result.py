@@ -12,6 +12,7 @@ import attrs
 
 from leto.raft.types import NodeId
 from leto.resp import RESP3, Reply, ReplyParser, encode_reply
+from leto.resp.quoting import quote_arg
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -41,7 +42,7 @@ class CheckResult:
         if not self.diverged_nodes:
             return "equal"
         names = ", ".join([node.name for node in self.diverged_nodes])
-        keys = " ".join([key.decode("utf-8", "backslashreplace") for key in self.keys])
+        keys = " ".join(map(quote_arg, self.keys))
         difference = f"keys {keys}" if keys else "what belongs to no key"
         return (
             f"{names} differs: {difference}" if self.has_majority else f"nodes differ: {difference}"
