@@ -20,8 +20,9 @@ import signal
 import socket
 import sys
 import traceback
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Final
@@ -42,6 +43,7 @@ from leto_adapters.logs import LogThread, format_exit_message, write, write_exit
 from leto_adapters.option_values import (
     FileMissing,
     WrongOption,
+    flags_with_outer_spaces,
     http_address,
     log_style,
     parse_size,
@@ -139,18 +141,14 @@ def run_node(
         for name, hint in unknown_variables(os.environ).items():
             fields = (("name", name), ("remedy", hint))
             write(LogLine(LogLevel.WARNING, "unknown environment variable is ignored", fields))
+        for flag in flags_with_outer_spaces(settings):
+            fields = (("flag", flag), ("remedy", "remove the space unless it is intended"))
+            write(LogLine(LogLevel.WARNING, "a secret begins or ends with a space", fields))
         runner = exit_stack.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
-        serving = _serve(settings, directory, listeners, http_sockets, tls, read_secrets)
+        new_watchdog = partial(Watchdog, watchdog_s, log[0]) if watchdog_s else None
         return runner.run(
-            _run_with_watchdog(serving, watchdog_s, log[0]) if watchdog_s else serving
+            _serve(settings, directory, listeners, http_sockets, tls, read_secrets, new_watchdog)
         )
-
-
-async def _run_with_watchdog(
-    serving: Coroutine[None, None, Stop], timeout_s: float, log_format: str
-) -> Stop:
-    with closing(Watchdog(timeout_s, log_format)):
-        return await serving
 
 
 async def _serve(
@@ -160,6 +158,7 @@ async def _serve(
     http_sockets: Sequence[socket.socket],
     tls: Tls | None,
     read_secrets: ReadSecrets | None,
+    new_watchdog: Callable[[Callable[[], int | None]], Watchdog] | None,
 ) -> Stop:
     """Run the server until it stops, with signal handlers, file reloading and the HTTP port."""
     rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys
@@ -173,6 +172,9 @@ async def _serve(
     loop.add_signal_handler(signal.SIGHUP, reloader.reload_all)
     reloader.watch(loop)
     with ExitStack() as exit_stack:
+        if new_watchdog is not None:
+            watchdog = new_watchdog(lambda: server.status.applier.running_index)
+            exit_stack.enter_context(closing(watchdog))
         exit_stack.enter_context(collect_garbage_between_turns(loop))
         if http_sockets:
             from leto_adapters.http import HttpPort  # noqa: PLC0415 - a slow import, rarely needed

@@ -5,15 +5,18 @@ ports and its directory lock, but ignore clients and even SIGTERM.
 
 A thread counts consecutive checks without a heartbeat from the loop. It does not compare times, so
 pausing the whole process, in a debugger or a system suspend, does not trigger it. A call that holds
-the GIL also blocks this thread; in that case, a `faulthandler` timer, which needs no GIL, exits the
-process after twice the timeout.
+the GIL also blocks this thread. For that case the thread keeps resetting a timer of the kernel,
+which ends the process with SIGPROF after twice the timeout. That timer counts processor time, so a
+pause does not trigger it either.
 """
 
 import asyncio
 import faulthandler
 import os
+import signal
 import sys
 import traceback
+from collections.abc import Callable
 from threading import Event, Thread, main_thread
 from typing import Final
 
@@ -30,9 +33,17 @@ class Watchdog:
     Args:
         timeout_s: How long the loop may stall.
         log_format: The format of the exit message.
+        running_entry: Returns the index of the log entry that the loop is applying, if any. It is
+            called from the watchdog's thread.
     """
 
-    def __init__(self, timeout_s: float, log_format: str = "text") -> None:
+    def __init__(
+        self,
+        timeout_s: float,
+        log_format: str = "text",
+        running_entry: Callable[[], int | None] = lambda: None,
+    ) -> None:
+        self._running_entry = running_entry
         self._timeout_s = timeout_s
         self._log_format = log_format
         self._interval_s = timeout_s / CHECKS_PER_TIMEOUT
@@ -41,6 +52,10 @@ class Watchdog:
         self._next_beat = self._loop.call_soon(self._beat)
         self._is_closed = Event()
         self._thread = Thread(target=self._watch, name="leto-watchdog", daemon=True)
+        # On SIGPROF, `faulthandler` prints all stacks without the GIL, and then chains to the
+        # default action, which ends the process.
+        signal.signal(signal.SIGPROF, signal.SIG_DFL)
+        faulthandler.register(signal.SIGPROF, chain=True)
         self._thread.start()
 
     def close(self) -> None:
@@ -48,6 +63,7 @@ class Watchdog:
         self._next_beat.cancel()
         self._is_closed.set()
         self._thread.join()
+        faulthandler.unregister(signal.SIGPROF)
 
     def _beat(self) -> None:
         self._beats += 1
@@ -57,12 +73,12 @@ class Watchdog:
         """Check the heartbeat periodically, and exit the process after too many missed checks."""
         last_beats, missed_checks = 0, 0
         while not self._is_closed.wait(self._interval_s):
-            faulthandler.dump_traceback_later(2 * self._timeout_s, exit=True)
+            signal.setitimer(signal.ITIMER_PROF, 2 * self._timeout_s)
             missed_checks = missed_checks + 1 if self._beats == last_beats else 0
             last_beats = self._beats
             if missed_checks > CHECKS_PER_TIMEOUT:
                 self._end_process()
-        faulthandler.cancel_dump_traceback_later()
+        signal.setitimer(signal.ITIMER_PROF, 0)
 
     def _end_process(self) -> None:
         """Write the main thread's stack trace and an exit message, then exit immediately."""
@@ -70,6 +86,12 @@ class Watchdog:
             f"ended, since its event loop stood still for {self._timeout_s:g} s: what was"
             " acknowledged is on the disk; please report the lines above, then start it again"
         )
+        index = self._running_entry()
+        if index is not None:
+            message += (
+                f". It was applying entry {index} of the log; if no node can finish that entry,"
+                f" start each with -pass-over {index}"
+            )
         frame = sys._current_frames().get(main_thread().ident or 0)  # noqa: SLF001 - documented
         trace = "".join(traceback.format_stack(frame))
         write_exit_message(format_exit_message(self._log_format, message, trace))

@@ -65,6 +65,7 @@ class Applier:
         self.commands_applied = 0  # since startup; reported by INFO
         self._steps: Steps[None] | None = None  # the remaining work of the current entry
         self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
+        self.running_index: Index | None = None  # set while a step runs, for the watchdog
         self.is_paused = False  # the current entry is waiting for another node; see `pause`
         # The sender of the request that is being executed, if it is a client of this node.
         self.current_requester: Requester | None = None
@@ -115,6 +116,7 @@ class Applier:
                 return True
             self._machine.begin_entry(entry.id.index)
             self._steps = self._apply_entry(entry.id.term, entry.payload.data)
+        self.running_index = entry.id.index
         try:
             for _ in self._steps:
                 self.is_mid_entry = True
@@ -123,6 +125,8 @@ class Applier:
             raise  # its message already tells the operator what to do
         except Exception as error:
             raise CannotApply(entry.id.index, error) from error
+        finally:
+            self.running_index = None
         self._steps, self.is_mid_entry = None, False
         return True
 
