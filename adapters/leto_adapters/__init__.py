@@ -5,7 +5,7 @@ core in `leto`, and reports the resulting events to it as facts.
 
 The server, in reading order:
 
-- `command_line`: the entry point of the `leto` program
+- `launcher` and `command_line`: the entry point of the `leto` program
 - `options` and `option_values`: where settings come from, and how they are parsed
 - `directory`, `listening` and `resources`: the data directory, the ports, and process limits
 - `runtime`, `turns`, `program` and `clock`: the driver, its main loop, the interface of the program
