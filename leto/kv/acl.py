@@ -24,7 +24,7 @@ from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.key_specs import keys_with_access
 from leto.kv.commands.options import option_arg_counts
 from leto.kv.commands.table import FORMER_NAMES, Command, command_for, find_command
-from leto.kv.generic.glob import compile_glob
+from leto.kv.generic.glob import Glob, compile_glob
 from leto.kv.requests.classify import session_inner_request
 from leto.kv.storage.databases import USERS_DB, Databases
 from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL, level_of_version
@@ -659,12 +659,12 @@ def _channels_of(command: Command, request: Request) -> Request:
 
 
 @lru_cache(maxsize=1024)
-def _compile_cached(pattern: bytes) -> re.Pattern[bytes]:
+def _compile_cached(pattern: bytes) -> Glob:
     return compile_glob(pattern)
 
 
 def _matches_glob(pattern: bytes, name: bytes) -> bool:
-    return pattern == b"*" or _compile_cached(pattern).fullmatch(name) is not None
+    return pattern == b"*" or _compile_cached(pattern).matches(name)
 
 
 _ALL_KEYS: Final = ((b"*", "RW"),)

@@ -102,6 +102,9 @@ BITFIELD_TYPE: Final = ErrorReply(
 OVERFLOW_TYPE: Final = ErrorReply("ERR Invalid OVERFLOW type specified")
 BUSY_KEY: Final = ErrorReply("BUSYKEY Target key name already exists.")
 PATTERN_TOO_LONG: Final = ErrorReply("ERR a pattern has at most 4096 bytes")
+PATTERNS_TOO_LONG: Final = ErrorReply(
+    "ERR the patterns of one command have at most 512 KB in total"
+)
 TYPE_NOT_DUMPABLE: Final = ErrorReply("ERR values of this type cannot be dumped")
 NOT_A_DUMP: Final = ErrorReply("ERR DUMP payload version or checksum are wrong")
 BAD_DUMP: Final = ErrorReply("ERR Bad data format")

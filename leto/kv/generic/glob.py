@@ -5,28 +5,63 @@ r"""Redis's glob-style patterns (`stringmatchlen`), as used by KEYS and SCAN.
 backslash matches itself, and a range may be reversed. Only the empty pattern matches the empty key,
 except that `filter_by_glob` returns all keys for a lone `*`.
 
-A pattern is compiled to a regular expression in which each `*` commits to the first match of the
-text after it (an atomic group). That is always correct for globs, and prevents exponential
-backtracking.
+Patterns come from clients, so compiling takes time in proportion to the pattern, and matching in
+proportion to the key. Regular expressions offer neither: they are slow to compile, and backtrack.
+A pattern of only text and stars is matched with substring searches. Any other is matched by
+simulating its automaton in the bits of an integer (the Shift-And algorithm).
 """
 
 import re
-from collections.abc import Iterable
-from functools import lru_cache
-from typing import Final, TypeAlias
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache, partial
+from operator import methodcaller
+from typing import Final
+
+import attrs
+
+from leto.kv import errors
+from leto.resp import ErrorReply
 
 PATTERN_BYTES_MAX: Final = 4096
-"""The longest pattern that commands accept. Compiling one of this length takes up to 40 ms."""
+"""The longest pattern that commands accept."""
 
-_STAR: Final = ord("*")
-_ANY: Final = ord("?")
-_CLASS: Final = ord("[")
-_CLASS_END: Final = ord("]")
-_ESCAPE: Final = ord("\\")
-_LITERAL: Final = re.compile(rb"[^*?\[\\]+")
+PATTERNS_BYTES_MAX: Final = 512 * 1024
+"""The limit on the total length of the patterns in one command."""
 
-_RegexAndOffset: TypeAlias = tuple[bytes, int]
-"""A regular expression that matches one byte, and the offset of the rest of the pattern."""
+_BYTE_VALUES: Final = 256
+_ALL_BYTES: Final = (1 << _BYTE_VALUES) - 1  # a set of byte values has one bit for each
+_PREFIX: Final = re.compile(rb"[^*?\[\\]*")
+_NEEDS_AUTOMATON: Final = re.compile(rb"[?\[\\]")
+_TOKEN: Final = re.compile(rb"\*+|\[\^?(?:\\.|[^\]]-.|[^\]])*\]?|\\?.", re.DOTALL)
+_CLASS_ITEM: Final = re.compile(rb"\\.|[^\]]-.|[^\]]", re.DOTALL)
+
+_AUTOMATON_COST: Final = 128  # in `Glob.cost_per_byte`
+_OBJECT_BYTES: Final = 64  # about the memory of a small Python object and a reference to it
+
+
+@attrs.frozen
+class Glob:
+    """A compiled pattern.
+
+    Attributes:
+        matches: Returns whether a key matches.
+        prefix: The text with which every matching key starts.
+        cost_per_byte: About how many nanoseconds `matches` may take for each byte of the key.
+        size_bytes: An estimate of the memory that this object uses.
+    """
+
+    matches: Callable[[bytes], bool]
+    prefix: bytes
+    cost_per_byte: int
+    size_bytes: int
+
+
+def check_patterns(patterns: Sequence[bytes]) -> ErrorReply | None:
+    """Return an error if one of a command's patterns is too long, or all of them together."""
+    lengths = list(map(len, patterns))
+    if max(lengths) > PATTERN_BYTES_MAX:
+        return errors.PATTERN_TOO_LONG
+    return errors.PATTERNS_TOO_LONG if sum(lengths) > PATTERNS_BYTES_MAX else None
 
 
 def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
@@ -35,63 +70,109 @@ def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
         return tuple(keys)
     if len(pattern) > PATTERN_BYTES_MAX:
         return ()
-    return tuple(filter(compile_glob(pattern).fullmatch, keys))
+    return tuple(filter(compile_glob(pattern).matches, keys))
 
 
 @lru_cache(maxsize=64)
-def compile_glob(pattern: bytes) -> re.Pattern[bytes]:
-    """Compile a glob pattern to a regular expression, to be used with `fullmatch`."""
-    segments: list[list[bytes]] = [[]]  # the expressions between the stars
-    offset = 0
-    while offset < len(pattern):
-        if pattern[offset] == _STAR:
-            segments.append([])
-            offset += 1
-            continue
-        literal = _LITERAL.match(pattern, offset)
-        if literal is not None:
-            segments[-1].append(re.escape(literal[0]))
-            offset = literal.end()
-            continue
-        byte_regex, offset = _translate_one(pattern, offset)
-        segments[-1].append(byte_regex)
-    first, *others = [b"".join(segment) for segment in segments]
-    if pattern:
-        first = b"(?=.)" + first
-    if not others:
-        return re.compile(first, re.DOTALL)
-    middle = b"".join([b"(?>.*?%b)" % segment for segment in others[:-1] if segment])
-    return re.compile(b"%b%b.*%b" % (first, middle, others[-1]), re.DOTALL)
+def compile_glob(pattern: bytes) -> Glob:
+    """Compile a glob pattern, choosing the fastest matcher that supports it."""
+    prefix_match = _PREFIX.match(pattern)
+    assert prefix_match is not None, "the prefix may be empty"
+    prefix, rest = prefix_match[0], pattern[prefix_match.end() :]
+    size_bytes = 8 * _OBJECT_BYTES + 2 * len(pattern)
+    if not rest:
+        return Glob(pattern.__eq__, prefix, 0, size_bytes)
+    if prefix and rest == b"*":
+        return Glob(methodcaller("startswith", prefix), prefix, 0, size_bytes)
+    if _NEEDS_AUTOMATON.search(rest) is None:
+        *parts, suffix = rest.split(b"*")
+        middle = list(filter(None, parts))
+        matches = partial(_match_texts, prefix, middle, suffix)
+        return Glob(matches, prefix, int(bool(middle)), size_bytes + len(middle) * _OBJECT_BYTES)
+    automaton = _Automaton(prefix, _TOKEN.findall(rest))
+    return Glob(automaton.matches, prefix, _AUTOMATON_COST, size_bytes + automaton.size_bytes)
 
 
-def _translate_one(pattern: bytes, offset: int) -> _RegexAndOffset:
-    """Translate the `?`, class or escaped byte at this offset into a regular expression."""
-    byte = pattern[offset]
-    if byte == _ANY:
-        return b".", offset + 1
-    if byte == _CLASS:
-        return _translate_class(pattern, offset + 1)
-    if byte == _ESCAPE and offset + 1 < len(pattern):
-        offset += 1
-    return re.escape(pattern[offset : offset + 1]), offset + 1
+def _match_texts(prefix: bytes, middle: list[bytes], suffix: bytes, key: bytes) -> bool:
+    """Match the texts between the stars in order. The first occurrence of each is always best."""
+    if not (key and key.startswith(prefix) and key.endswith(suffix)):
+        return False
+    start, end = len(prefix), len(key) - len(suffix)
+    for text in middle:
+        start = key.find(text, start, end)
+        if start < 0:
+            return False
+        start += len(text)
+    return start <= end
 
 
-def _translate_class(pattern: bytes, offset: int) -> _RegexAndOffset:
-    """Translate the character class that starts at this offset, just after its `[`."""
-    negated = pattern[offset : offset + 1] == b"^"
-    offset += negated
-    ranges: list[bytes] = []
-    while offset < len(pattern) and pattern[offset] != _CLASS_END:
-        low = high = pattern[offset]
-        if low == _ESCAPE and offset + 1 < len(pattern):
-            low = high = pattern[offset + 1]
-            offset += 2
-        elif pattern[offset + 1 : offset + 2] == b"-" and offset + 2 < len(pattern):
-            low, high = sorted((low, pattern[offset + 2]))
-            offset += 3
-        else:
-            offset += 1
-        ranges.append(b"\\x%02x-\\x%02x" % (low, high))
-    if not ranges:
-        return b"." if negated else b"(?!)", offset + 1
-    return b"[%b%b]" % (b"^" * negated, b"".join(ranges)), offset + 1
+class _Automaton:
+    """The nondeterministic automaton for what follows a pattern's prefix.
+
+    Each token other than a star consumes one byte. Bit `i` of a state is set if the bytes so far
+    can match the first `i` such tokens.
+    """
+
+    def __init__(self, prefix: bytes, tokens: Iterable[bytes]) -> None:
+        self._prefix = prefix
+        self._stars = 0  # the bits that stay set, because a star follows their token
+        places: dict[bytes, int] = {}  # the bits of each distinct token
+        bit = 1
+        for token in tokens:
+            if token.startswith(b"*"):
+                self._stars |= bit
+            else:
+                places[token] = places.get(token, 0) | bit
+                bit <<= 1
+        self._final = bit
+        # For each byte value, the bits of the tokens that accept it.
+        self._masks = _masks_by_byte(places)
+        mask_bytes = _OBJECT_BYTES + bit.bit_length() // 7
+        self.size_bytes = 8 * _BYTE_VALUES + len(set(self._masks)) * mask_bytes
+
+    def matches(self, key: bytes) -> bool:
+        """Return whether the key matches the pattern."""
+        if not key.startswith(self._prefix):
+            return False
+        masks, stars, state = self._masks, self._stars, 1
+        accepts_any_rest = self._final & stars
+        for byte in key[len(self._prefix) :]:
+            state = ((state & masks[byte]) << 1) | (state & stars)
+            if not state or state & accepts_any_rest:
+                break
+        return state >= self._final
+
+
+def _masks_by_byte(places: dict[bytes, int]) -> list[int]:
+    """Return, for each byte value, the union of the `places` of the tokens that accept it.
+
+    Only the two ends of each range of bytes are visited, so a wide class costs no more than a byte.
+    """
+    toggles: dict[int, int] = {}  # by byte value, the bits that differ from the previous value's
+    for token, bits in places.items():
+        accepted = _accepted_bytes(token)
+        ends = accepted ^ (accepted << 1)
+        while ends:
+            value = ends.bit_length() - 1
+            toggles[value] = toggles.get(value, 0) ^ bits
+            ends ^= 1 << value
+    masks: list[int] = []
+    mask = 0
+    for value in sorted(toggles):
+        masks += [mask] * (value - len(masks))
+        mask ^= toggles[value]
+    return masks + [0] * (_BYTE_VALUES - len(masks))
+
+
+def _accepted_bytes(token: bytes) -> int:
+    """Return the set of byte values that a `?`, a class, or a plain or escaped byte accepts."""
+    if token == b"?":
+        return _ALL_BYTES
+    if not token.startswith(b"["):
+        return 1 << token[-1]
+    is_negated = token.startswith(b"[^")
+    accepted = 0
+    for item in dict.fromkeys(_CLASS_ITEM.findall(token, 1 + is_negated)):
+        first, last = item[-1 if item.startswith(b"\\") else 0], item[-1]
+        accepted |= (2 << max(first, last)) - (1 << min(first, last))
+    return accepted ^ _ALL_BYTES if is_negated else accepted

@@ -16,8 +16,9 @@ from typing import Final
 import attrs
 
 from leto.kv import DATABASE_COUNT, errors
+from leto.kv.errors import PATTERNS_TOO_LONG
 from leto.kv.events import ALL_EVENT_CLASSES, SPECIAL_EVENT_CLASSES, parse_event_classes
-from leto.kv.generic.glob import filter_by_glob
+from leto.kv.generic.glob import PATTERNS_BYTES_MAX, filter_by_glob
 from leto.resp import ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
 from leto.server.world import KeepAlive
@@ -148,6 +149,8 @@ def config_get(status: ServerStatus, patterns: Request) -> Reply:
 
     A parameter that is named exactly keeps the client's capitalisation.
     """
+    if sum(map(len, patterns)) > PATTERNS_BYTES_MAX:
+        return PATTERNS_TOO_LONG
     parameters, reply_names = _current_parameters(status), dict[bytes, bytes]()
     for pattern in patterns:
         for name in filter_by_glob(pattern.lower(), parameters):

@@ -3,23 +3,24 @@
 PUBLISH goes through the log like a write. Each node applies it and delivers the message to its own
 subscribers, so all clients see messages and writes in the same order, and a connected client
 receives each message once. A node that installs a snapshot may have skipped messages, so it closes
-its subscribers' connections.
+its subscribers' connections. So does a node for the subscribers of slow patterns, if a channel is
+so long that matching it against them would stall the node.
 
 Channels, patterns and shard channels are separate namespaces.
 """
 
-import re
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from leto.kv import Command, CommandGroup, help_or_error
 from leto.kv import Kind as CommandKind
-from leto.kv.errors import PATTERN_TOO_LONG
-from leto.kv.generic.glob import PATTERN_BYTES_MAX, compile_glob, filter_by_glob
+from leto.kv.generic.glob import Glob, check_patterns, compile_glob, filter_by_glob
 from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_reply
 from leto.server.clients.connection_state import ClientState, SubscriptionKind
 from leto.server.clients.connections import ClientConnection, CommandHandler
 
+_MATCHING_COST_MAX: Final = 1 << 30  # for one message; about a second (see `Glob.cost_per_byte`)
 _FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the (un)subscribe commands
 
 command = CommandGroup("pubsub", kind=CommandKind.CONNECTION)
@@ -65,7 +66,8 @@ class PubSub:
         self.subscribers: dict[SubscriptionKind, dict[bytes, dict[ClientConnection, None]]] = {
             kind: {} for kind in SubscriptionKind
         }
-        self._compiled_patterns = dict[bytes, re.Pattern[bytes]]()
+        self._compiled_patterns = dict[bytes, Glob]()
+        self._cost_per_byte = 0  # of matching a channel against all patterns
         self.handlers: Final[dict[str, CommandHandler]] = {}
         for kind in SubscriptionKind:
             self.handlers[f"{kind.value}subscribe"] = partial(self._subscribe, kind)
@@ -93,8 +95,11 @@ class PubSub:
         )
         if is_sharded:
             return receiver_count
-        for pattern, subscribers in self.subscribers[SubscriptionKind.PATTERN].items():
-            if self._compiled_patterns[pattern].fullmatch(channel):
+        if self._cost_per_byte * len(channel) > _MATCHING_COST_MAX:
+            self._close_slow_patterns(channel)
+        for pattern, glob in self._compiled_patterns.items():
+            if channel.startswith(glob.prefix) and glob.matches(channel):
+                subscribers = self.subscribers[SubscriptionKind.PATTERN][pattern]
                 receiver_count += _push_to_subscribers(
                     subscribers, (b"pmessage", pattern, channel, message)
                 )
@@ -102,13 +107,24 @@ class PubSub:
 
     def close_all_subscribers(self) -> None:
         """Unsubscribe and close all subscribers, so that they notice that messages were missed."""
-        subscribers = [
-            subscriber
-            for by_name in self.subscribers.values()
-            for connections in by_name.values()
-            for subscriber in connections
-        ]
-        for connection in dict.fromkeys(subscribers):
+        self._close_subscribers(
+            [group for by_name in self.subscribers.values() for group in by_name.values()]
+        )
+
+    def _close_slow_patterns(self, channel: bytes) -> None:
+        """Close the subscribers of patterns that must search the channel, if that is too slow."""
+        costs = {
+            pattern: glob.cost_per_byte
+            for pattern, glob in self._compiled_patterns.items()
+            if glob.cost_per_byte and channel.startswith(glob.prefix)
+        }
+        if sum(costs.values()) * len(channel) > _MATCHING_COST_MAX:
+            by_pattern = self.subscribers[SubscriptionKind.PATTERN]
+            self._close_subscribers([by_pattern[pattern] for pattern in costs])
+
+    def _close_subscribers(self, groups: list[dict[ClientConnection, None]]) -> None:
+        """Unsubscribe and close each of these clients once."""
+        for connection in dict.fromkeys(chain.from_iterable(groups)):
             self.unsubscribe_all(connection)
             connection.drain_and_close()
 
@@ -123,15 +139,17 @@ class PubSub:
         self, kind: SubscriptionKind, connection: ClientConnection, request: Request
     ) -> None:
         """Serve SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE, confirming each channel or pattern."""
-        if kind is SubscriptionKind.PATTERN and max(map(len, request[1:])) > PATTERN_BYTES_MAX:
-            connection.reply(PATTERN_TOO_LONG)
+        rejection = check_patterns(request[1:]) if kind is SubscriptionKind.PATTERN else None
+        if rejection is not None:
+            connection.reply(rejection)
             return
         names = connection.subscriptions.setdefault(kind, {})
         for name in request[1:]:
             names[name] = None
             self.subscribers[kind].setdefault(name, {})[connection] = None
             if kind is SubscriptionKind.PATTERN and name not in self._compiled_patterns:
-                self._compiled_patterns[name] = compile_glob(name)
+                glob = self._compiled_patterns[name] = compile_glob(name)
+                self._cost_per_byte += glob.cost_per_byte
             _send_confirmation(connection, kind, "subscribe", name)
 
     def _unsubscribe(
@@ -160,7 +178,7 @@ class PubSub:
         if not subscribers:
             del self.subscribers[kind][name]
             if kind is SubscriptionKind.PATTERN:
-                del self._compiled_patterns[name]
+                self._cost_per_byte -= self._compiled_patterns.pop(name).cost_per_byte
 
     def pubsub_reply(self, request: Request) -> Reply:
         """Build the reply to a PUBSUB subcommand, counting only this node's clients."""

@@ -10,7 +10,7 @@ from leto.kv.generic.glob import PATTERN_BYTES_MAX, compile_glob
 
 
 def fits(pattern, key):
-    return compile_glob(pattern).fullmatch(key) is not None
+    return compile_glob(pattern).matches(key)
 
 
 @pytest.mark.parametrize(
@@ -62,6 +62,14 @@ def test_taking_the_first_match_behind_a_star_loses_nothing(pattern, key):
     backtracking = pattern.replace(b"*", b".*").replace(b"?", b".")
 
     assert (re.fullmatch(backtracking, key) is not None) == fits(pattern, key)
+
+
+def test_matching_is_linear_in_the_key_however_long_the_pattern_is():
+    """A matcher that retries the pattern at each position would make billions of comparisons."""
+    pattern = b"*" + b"?" * 4_000 + b"b*"
+
+    assert not fits(pattern, b"a" * 500_000)
+    assert fits(pattern, b"a" * 4_000 + b"b")
 
 
 def test_no_pattern_takes_exponential_time():

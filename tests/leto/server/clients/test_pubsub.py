@@ -1,9 +1,10 @@
 """SUBSCRIBE, PUBLISH and their relatives, as clients of several nodes meet them."""
 
 import attrs
+import pytest
 
-from leto.kv.errors import PATTERN_TOO_LONG
-from leto.resp import OK, PONG, ErrorReply, Push
+from leto.kv.errors import PATTERN_TOO_LONG, PATTERNS_TOO_LONG
+from leto.resp import OK, PONG, ErrorReply, Push, encode_request
 from leto.server.clients.pubsub import PubSub
 
 REFUSED = ErrorReply(
@@ -146,3 +147,28 @@ def test_a_pattern_that_takes_long_to_compile_is_refused(world):
     refused, pong, rule = heard(client)
     assert refused == rule == PATTERN_TOO_LONG
     assert "PONG" == pong.text
+
+
+@pytest.mark.parametrize("command", ["PSUBSCRIBE", "CONFIG GET"])
+def test_many_long_patterns_in_one_command_are_rejected(world, command):
+    client = world.client(world.founded())
+    patterns = [f"{number}{'[^a]' * 1000}" for number in range(200)]
+
+    client.send_raw(encode_request(tuple(" ".join([command, *patterns]).encode().split())))
+
+    assert [PATTERNS_TOO_LONG] == heard(client)
+    assert 0 == client.execute("PUBSUB NUMPAT")
+
+
+def test_a_channel_too_long_to_match_closes_only_the_subscribers_of_slow_patterns(world):
+    machine = world.founded()
+    slow, fast, unrelated, speaker = [world.client(machine) for _ in range(4)]
+    slow.send("PSUBSCRIBE " + " ".join([f"*?{number}" for number in range(500)]))
+    fast.send("PSUBSCRIBE a*")
+    unrelated.send("PSUBSCRIBE b*?")
+    assert [500, 1, 1] == [len(heard(client)) for client in (slow, fast, unrelated)]
+
+    speaker.execute(f"PUBLISH {'a' * 20_000} text")
+
+    assert [(b"pmessage", b"a*", b"a" * 20_000, b"text")] == heard(fast)
+    assert [True, False, False] == [client.is_closed for client in (slow, fast, unrelated)]

@@ -53,3 +53,13 @@ def test_a_read_that_was_answered_meanwhile_is_not_done_again(world):
     assert [None] == client.received()
     machines[0].release_disk()
     assert [OK] == client.received()
+
+
+def test_the_applier_shows_which_entry_it_is_executing(machine):
+    seen = []
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    applier = Applier(machine, batches, (), lambda *_: seen.append(applier.running_index))
+
+    applier.apply(batch(5, (b"SET", b"a", b"1")))
+
+    assert ([1], None) == (seen, applier.running_index)
