@@ -10,6 +10,7 @@ the meaning of a command. Reading order:
 - `reply_parser`: the reply parser, for when Leto is the client.
 - `reply_splitter`: finds the boundaries between replies, for proxying.
 - `stream`, `integers` and `doubles`: buffering and number formats that the parsers share.
+- `quoting`: safe display of arguments in terminals and logs.
 """
 
 from leto.resp.doubles import format_double, parse_double
