@@ -7,7 +7,7 @@ needs no changes. The rules are in `table`, and the encoding is in `client`.
 
 from struct import error as StructError  # noqa: N812 - an exception, named like one
 
-from leto.machine import StateMachine
+from leto.machine import SnapshotUnreadable, StateMachine
 from leto.sessions.client import COMMAND, SESSION, Kind, encode_reply
 from leto.sessions.snapshot import SessionsReader, write_sessions
 from leto.sessions.table import SESSION_TTL_MS, SESSIONS_MAX, Reply, SessionTable, Verdict
@@ -58,10 +58,14 @@ class Sessions:
 
         Args:
             content: Bytes that `snapshot` returned.
+
+        Raises:
+            SnapshotUnreadable: The snapshot ends before the last session does.
         """
         reader = SessionsReader(self._table)
         machine_offset = reader.read(content, 0)
-        assert reader.is_done, "a snapshot of sessions has all of them"
+        if not reader.is_done:
+            raise SnapshotUnreadable("the snapshot ends in the middle of its sessions")
         self._machine.restore(content[machine_offset:])
 
     def _execute(self, command: bytes) -> Reply:

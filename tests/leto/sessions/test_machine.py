@@ -1,8 +1,10 @@
 """Sessions: each command once, however often it comes."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from leto.machine import SnapshotUnreadable
 from leto.sessions import Reply, Session, Sessions, Verdict, register, registered, reply_of
 from tests.support.machines import Adder
 
@@ -10,6 +12,15 @@ from tests.support.machines import Adder
 def opened(sessions, stamp_ms=0):
     """A session that was just registered."""
     return Session(registered(reply_of(sessions.apply(register(stamp_ms)))))
+
+
+@pytest.mark.parametrize("size_bytes", [0, 1, 30])
+def test_a_truncated_snapshot_is_unreadable(size_bytes):
+    sessions = Sessions(Adder())
+    opened(sessions)
+
+    with pytest.raises(SnapshotUnreadable):
+        Sessions(Adder()).restore(sessions.snapshot()[:size_bytes])
 
 
 def test_commands_of_two_sessions_with_the_same_number_are_two_commands():
