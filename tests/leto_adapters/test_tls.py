@@ -1,6 +1,7 @@
 """TLS between real sockets, on asyncio's own loop and on uvloop's, and the files it needs."""
 
 import asyncio
+import os
 import re
 import shutil
 import socket
@@ -266,6 +267,22 @@ def test_files_of_no_use_are_one_line_and_a_code_that_units_repeat(
 
     assert 1 == exit_code
     assert re.fullmatch(f"leto: -tls-.*{complaint}.*\n", capsys.readouterr().err)
+
+
+def test_certificates_are_synced_before_they_are_renamed(tmp_path, monkeypatch):
+    synced = []  # the inode of each synced file, and the files that had their final names then
+
+    def record(descriptor):
+        names = {path.name for path in tmp_path.iterdir() if path.suffix != ".new"}
+        synced.append((os.fstat(descriptor).st_ino, names))
+
+    monkeypatch.setattr(os, "fsync", record)
+
+    certs.create_certificates(tmp_path, [])
+
+    for path in tmp_path.iterdir():
+        assert path.name not in dict(synced)[path.stat().st_ino]
+    assert (tmp_path.stat().st_ino, {path.name for path in tmp_path.iterdir()}) == synced[-1]
 
 
 def test_new_certificates_are_found_by_themselves(tmp_path, monkeypatch, logged):

@@ -5,6 +5,7 @@ already has a CA from this command, that CA signs the new certificates. An organ
 CA does not need this command.
 """
 
+import os
 import re
 from argparse import ArgumentTypeError
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from leto_adapters.commands.subcommand import Failed, Parser, run
+from leto_adapters.directory import sync_directory
 
 try:
     from cryptography import x509
@@ -200,9 +202,13 @@ def _encode_private_key(key: "ec.EllipticCurvePrivateKey") -> bytes:
 
 
 def _write_atomically(path: Path, content: bytes) -> None:
-    """Replace a file atomically. A `.key` file is readable only by its owner."""
+    """Replace a file atomically and durably. A `.key` file is readable only by its owner."""
     temporary_path = path.with_name(f"{path.name}.new")
     temporary_path.unlink(missing_ok=True)
     temporary_path.touch(mode=0o600 if path.suffix == ".key" else 0o644, exist_ok=False)
-    temporary_path.write_bytes(content)
+    with temporary_path.open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())  # otherwise a power failure could leave an empty file at `path`
     temporary_path.replace(path)
+    sync_directory(path.parent)
