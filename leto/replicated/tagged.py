@@ -39,44 +39,70 @@ def register_tagged(
 
     `legacy_converter` decodes the untagged unions that earlier releases wrote.
     """
+    hooks = _TagHooks(converter, legacy_converter, codec_of)
+    for predicate, write, read in (
+        (_has_fields, hooks.write_class, hooks.read_class),
+        (is_union, hooks.write_union, hooks.read_union),
+    ):
+        converter.register_unstructure_hook_factory(predicate, write)
+        converter.register_structure_hook_factory(predicate, read)
+    converter.register_structure_hook_func(_is_list_of_any, lambda plain, _: hooks.read_any(plain))
+    converter.register_structure_hook_func(
+        _is_tuple_of_any, lambda plain, _: tuple(map(hooks.read_any, plain))
+    )
+    converter.register_unstructure_hook_func(_is_any, hooks.write_any)
+    converter.register_structure_hook_func(_is_any, hooks.read_any)
 
-    def write_any(value: Any) -> Any:  # noqa: ANN401 - anything
+
+@attrs.frozen
+class _TagHooks:
+    """The cattrs hooks and hook factories that `register_tagged` registers."""
+
+    _converter: Converter
+    _legacy_converter: Converter
+    _codec_of: Callable[[Type], Codec]
+
+    def write_any(self, value: Any) -> Any:  # noqa: ANN401 - anything
         """Encode a value annotated as `Any`, tagged with its type unless JSON preserves that."""
         value_type = type(value)
         if value_type in _UNTAGGED_TYPES:
-            return codec_of(value_type).encode(value)
+            return self._codec_of(value_type).encode(value)
         if isinstance(value, list):
-            return [write_any(item) for item in value]
+            return [self.write_any(item) for item in value]
         if value_type is tuple:
-            return {_TUPLE: [write_any(item) for item in value]}
+            return {_TUPLE: [self.write_any(item) for item in value]}
         if isinstance(value, dict):
-            return {_DICT: [[write_any(key), write_any(item)] for key, item in value.items()]}
+            return {
+                _DICT: [[self.write_any(key), self.write_any(item)] for key, item in value.items()]
+            }
         if value_type is object:
             raise NotPlain("it has no content")
         return {
-            f"{value_type.__module__}:{value_type.__qualname__}": codec_of(value_type).encode(value)
+            f"{value_type.__module__}:{value_type.__qualname__}": self._codec_of(value_type).encode(
+                value
+            )
         }
 
-    def read_any(plain: Any, _: Type = Any) -> Any:  # noqa: ANN401 - anything
+    def read_any(self, plain: Any, _: Type = Any) -> Any:  # noqa: ANN401 - anything
         """Decode the output of `write_any`."""
         if isinstance(plain, list):
-            return [read_any(item) for item in plain]
+            return [self.read_any(item) for item in plain]
         if not isinstance(plain, dict):
             return plain
         ((tag, content),) = plain.items()
         if tag == _TUPLE:
-            return tuple(map(read_any, content))
+            return tuple(map(self.read_any, content))
         if tag == _DICT:
-            return {read_any(key): read_any(item) for key, item in content}
-        return codec_of(find_class(*tag.split(":"))).decode(content)
+            return {self.read_any(key): self.read_any(item) for key, item in content}
+        return self._codec_of(find_class(*tag.split(":"))).decode(content)
 
-    def write_class(annotation: Type) -> Convert:
-        # The hook encodes a class's fields, and tags instances of its subclasses.
+    def write_class(self, annotation: Type) -> Convert:
+        """Return a hook that encodes a class's fields, and tags instances of its subclasses."""
         origin = origin_of(annotation)
         write = (
             _write_model
             if is_pydantic_model(origin)
-            else converter.gen_unstructure_attrs_fromdict(annotation)
+            else self._converter.gen_unstructure_attrs_fromdict(annotation)
         )
 
         def write_instance(value: Any) -> Any:  # noqa: ANN401 - checked below
@@ -84,43 +110,43 @@ def register_tagged(
                 return write(value)
             if not isinstance(value, origin):
                 raise NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
-            return write_any(value)
+            return self.write_any(value)
 
         return write_instance
 
-    def read_class(annotation: Type) -> Structure:
-        # The hook decodes an instance of a class, or a tagged instance of a subclass.
+    def read_class(self, annotation: Type) -> Structure:
+        """Return a hook that decodes an instance of a class, or a tagged instance of a subclass."""
         origin = origin_of(annotation)
         read = (
             _read_model
             if is_pydantic_model(origin)
-            else converter.gen_structure_attrs_fromdict(annotation)
+            else self._converter.gen_structure_attrs_fromdict(annotation)
         )
 
         def read_instance(plain: Any, _: Type) -> Any:  # noqa: ANN401 - any instance
             is_tagged = isinstance(plain, dict) and len(plain) == 1 and ":" in next(iter(plain))
-            return read_any(plain) if is_tagged else read(plain, annotation)
+            return self.read_any(plain) if is_tagged else read(plain, annotation)
 
         return read_instance
 
-    def write_union(annotation: Type) -> Convert:
-        # The hook tags a value with the index of the first union member that fits.
+    def write_union(self, annotation: Type) -> Convert:
+        """Return a hook that tags a value with the index of the first union member that fits."""
         member_types = get_args(annotation)
 
         def write_member(value: Any) -> Any:  # noqa: ANN401 - any member of the union
             if type(value) in member_types and type(value) in SCALARS:
-                return codec_of(type(value)).encode(value)
+                return self._codec_of(type(value)).encode(value)
             for index, item in enumerate(member_types):
                 try:
-                    return {str(index): codec_of(item).encode(value)}
+                    return {str(index): self._codec_of(item).encode(value)}
                 except NotPlain:
                     continue
             raise NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
 
         return write_member
 
-    def read_union(annotation: Type) -> Structure:
-        # The hook decodes a union's value, with or without a tag.
+    def read_union(self, annotation: Type) -> Structure:
+        """Return a hook that decodes a union's value, with or without a tag."""
         member_types = get_args(annotation)
 
         def read_member(plain: Any, _: Type) -> Any:  # noqa: ANN401 - any member of the union
@@ -128,28 +154,15 @@ def register_tagged(
                 return plain
             if isinstance(plain, dict) and len(plain) == 1 and next(iter(plain)).isdecimal():
                 ((index, content),) = plain.items()
-                return codec_of(member_types[int(index)]).decode(content)
+                return self._codec_of(member_types[int(index)]).decode(content)
             non_null_types = [item for item in member_types if item is not NoneType]
             return (
-                codec_of(non_null_types[0]).decode(plain)
+                self._codec_of(non_null_types[0]).decode(plain)
                 if len(non_null_types) == 1
-                else legacy_converter.structure(plain, annotation)
+                else self._legacy_converter.structure(plain, annotation)
             )
 
         return read_member
-
-    for predicate, write, read in (
-        (_has_fields, write_class, read_class),
-        (is_union, write_union, read_union),
-    ):
-        converter.register_unstructure_hook_factory(predicate, write)
-        converter.register_structure_hook_factory(predicate, read)
-    converter.register_structure_hook_func(_is_list_of_any, lambda plain, _: read_any(plain))
-    converter.register_structure_hook_func(
-        _is_tuple_of_any, lambda plain, _: tuple(map(read_any, plain))
-    )
-    converter.register_unstructure_hook_func(_is_any, write_any)
-    converter.register_structure_hook_func(_is_any, read_any)
 
 
 def find_class(module: str, name: str) -> type[Any]:
