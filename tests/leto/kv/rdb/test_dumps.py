@@ -131,7 +131,7 @@ SMALL_DUMP = dump_of(filled()).replace(b"x" * 20_000, b"").replace(b"v" * 70_000
 
 
 @given(st.binary(max_size=60))
-def test_what_is_no_packed_value_is_refused(noise):
+def test_decoding_random_bytes_raises_only_value_error(noise):
     for unpack in (decode_listpack, decode_ziplist, decode_zipmap, decode_intset):
         for header in (b"", (len(noise) + 7).to_bytes(4, "little") + b"\xff\xff"):
             with suppress(ValueError):
