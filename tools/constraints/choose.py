@@ -1,9 +1,11 @@
-"""Choose a version of everything that is installed, and write it down with its hashes.
+"""Pin the version and hashes of every dependency: `make constraints`.
 
-Reads `pyproject.toml`; writes `run.txt` (what a running Leto needs, and what installs it), `test.txt`,
-`bench.txt` and `check.txt` beside this file, each containing the one before it. No address of any index is written,
-so the files work wherever packages come from. What is asked for with extras is named with them: the pip that
-Debian has takes a name without for something else, and refuses it as soon as a newer version is published.
+This reads `pyproject.toml` and writes `run.txt` (what Leto needs to be built and to run),
+`test.txt`, `bench.txt` and `check.txt` next to this file. Each file includes the previous one. They
+name no package index, so they work with any mirror.
+
+Requirements keep their extras. Debian's pip treats a name without extras as a different
+requirement, and rejects it as soon as a newer version is published.
 """
 
 import os
@@ -25,23 +27,24 @@ STAGES: dict[str, tuple[str, ...]] = {
 
 
 def main() -> None:
-    """Write the four files."""
-    with tempfile.TemporaryDirectory() as scratch:
-        venv.create(scratch, with_pip=True)
-        python = Path(scratch) / "bin" / "python"
+    """Write the four constraint files."""
+    with tempfile.TemporaryDirectory() as temporary_directory:
+        venv.create(temporary_directory, with_pip=True)
+        python = Path(temporary_directory) / "bin" / "python"
         _run(str(python), "-m", "pip", "install", "--quiet", PIP_TOOLS)
         previous: Path | None = None
         for stage, extras in STAGES.items():
             output = _compile(python, stage, extras, previous)
-            previous = Path(scratch) / output.name
+            previous = Path(temporary_directory) / output.name
             previous.write_text(
                 WITH_EXTRAS.sub(r"\1==", output.read_text())
-            )  # as constraints must be
+            )  # pip does not allow extras in constraints
 
 
 def _compile(python: Path, stage: str, extras: tuple[str, ...], previous: Path | None) -> Path:
+    """Resolve one stage with pip-compile, keeping the versions of the previous stage."""
     output = HERE / f"{stage}.txt"
-    chosen_before = () if previous is None else (f"--constraint={previous}",)
+    constraint_flags = () if previous is None else (f"--constraint={previous}",)
     _run(
         str(python),
         *(
@@ -61,7 +64,7 @@ def _compile(python: Path, stage: str, extras: tuple[str, ...], previous: Path |
         ),
         *("--no-emit-options", "--build-deps-for=editable"),
         *(f"--extra={extra}" for extra in extras),
-        *chosen_before,
+        *constraint_flags,
         *("--output-file", str(output.relative_to(HERE.parents[1])), "pyproject.toml"),
     )
     return output
@@ -69,7 +72,7 @@ def _compile(python: Path, stage: str, extras: tuple[str, ...], previous: Path |
 
 def _run(*command: str) -> None:
     environment = os.environ | {"CUSTOM_COMPILE_COMMAND": "make constraints"}
-    subprocess.run(command, check=True, cwd=HERE.parents[1], env=environment)  # noqa: S603 (our own arguments)
+    subprocess.run(command, check=True, cwd=HERE.parents[1], env=environment)
 
 
 if __name__ == "__main__":

@@ -1,12 +1,12 @@
-"""Classes made by attrs, written out for mypyc.
+"""A source transformation that expands attrs classes into plain classes for mypyc.
 
-Responsible for one translation of source text: a class that `attrs.define` or `attrs.frozen`
-completes when it is imported gets its `__init__`, `__eq__`, `__hash__` and `__repr__` as code.
-Of such a class mypyc makes a type whose attributes lie at known places; of one that a decorator
-makes anew it cannot. Whoever asks attrs about the class (`attrs.evolve`, `attrs.fields`) is
-answered by `leto.native_fields`.
+mypyc can give a class a fixed attribute layout only if no decorator recreates the class at import
+time. So this module removes `attrs.define` and `attrs.frozen`, and generates `__init__`, `__eq__`,
+`__hash__` and `__repr__` as source code. `leto.native_fields` keeps `attrs.evolve` and
+`attrs.fields` working.
 
-It knows as much of attrs as Leto uses, and refuses the rest. Comments do not survive it.
+It supports the features of attrs that Leto uses, and rejects all others. The output has no
+comments.
 """
 
 import ast
@@ -15,49 +15,49 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import attrs
 
-_MAKERS = ("attrs.define", "attrs.frozen")
+_ATTRS_DECORATORS = ("attrs.define", "attrs.frozen")
 _CLASS_OPTIONS = frozenset({"eq", "kw_only", "order", "unsafe_hash"})
 _FIELD_OPTIONS = frozenset({"converter", "default", "eq", "factory", "init", "repr", "validator"})
 _IMPORTS = """
 import typing
 import leto.native_fields
 """
-_OPEN = "leto.native_fields.mypyc_attr(allow_interpreted_subclasses=True)"
+_ALLOW_SUBCLASSES = "leto.native_fields.mypyc_attr(allow_interpreted_subclasses=True)"
 
 
 class NotTranslated(Exception):
-    """A class uses something of attrs that this module has not been taught."""
+    """An error for a class that uses an attrs feature which this module does not support."""
 
 
 @attrs.frozen
 class _Field:
-    """An annotated name in the body of a class, as attrs understands it."""
+    """An attrs field: an annotated name in a class body."""
 
     name: str
     type: str
-    options: Mapping[str, str]  # source text
+    options: Mapping[str, str]  # the arguments of `attrs.field`, as source code
 
     @property
     def argument(self) -> str:
-        """What `__init__` calls it."""
+        """The name of the field's parameter in `__init__`."""
         return self.name.lstrip("_")
 
-    def has(self, option: str) -> bool:
-        """Whether an option that is on by itself was left on."""
+    def is_enabled(self, option: str) -> bool:
+        """Return whether an option that defaults to True is enabled."""
         return self.options.get(option, "True") == "True"
 
     def parameter(self) -> str:
-        """Its place in the signature of `__init__`."""
+        """Return the source code of the field's parameter in `__init__`."""
         if "factory" in self.options:
             return f"{self.argument}: typing.Any = None"
         kind = "typing.Any" if "converter" in self.options else self.type
         default = self.options.get("default")
         return f"{self.argument}: {kind}" + ("" if default is None else f" = {default}")
 
-    def initial(self) -> str | None:
-        """What `__init__` sets it to; None if that is left to `__attrs_post_init__`."""
+    def initial_value(self) -> str | None:
+        """Return the expression that `__init__` assigns, or None if it assigns nothing."""
         factory, default = self.options.get("factory"), self.options.get("default")
-        if not self.has("init"):
+        if not self.is_enabled("init"):
             return f"({factory})()" if factory else default
         if factory:
             return f"({factory})() if {self.argument} is None else {self.argument}"
@@ -65,103 +65,123 @@ class _Field:
         return f"{converter}({self.argument})" if converter else self.argument
 
     def declaration(self) -> str:
-        """The same, for attrs."""
+        """Return the source code of the dictionary item that declares this field to attrs."""
         options = ", ".join(f"{name}={value}" for name, value in self.options.items())
         return f"{self.name!r}: leto.native_fields.field({options})"
 
 
-def write_out(source: str, *, is_offered: bool = False) -> str:
-    """The module with its classes of attrs written out.
+def expand_classes(source: str, *, allows_subclasses: bool = False) -> str:
+    """Return a module's source code with its attrs classes expanded.
 
     Args:
-        source: of the module.
-        is_offered: other programs may inherit from its classes.
+        source: The module's source code.
+        allows_subclasses: Whether uncompiled code may subclass the module's classes.
 
     Raises:
-        NotTranslated: one of them cannot be.
+        NotTranslated: A class uses an unsupported feature.
     """
     module = ast.parse(source)
     body: list[ast.stmt] = []
     for node in module.body:
         body.append(node)
         if isinstance(node, ast.ClassDef):
-            makers = [one for one in node.decorator_list if ast.unparse(_called(one)) in _MAKERS]
-            for maker in makers:
-                body.extend(_write_out_class(node, maker, is_offered=is_offered))
-            if is_offered and not node.bases:
-                node.decorator_list.append(ast.parse(_OPEN, mode="eval").body)
-            if text := ast.get_docstring(node, clean=False):  # which mypyc leaves out
-                body.extend(ast.parse(f"leto.native_fields.describe({node.name}, {text!r})").body)
+            attrs_decorators = [
+                decorator
+                for decorator in node.decorator_list
+                if ast.unparse(_callee(decorator)) in _ATTRS_DECORATORS
+            ]
+            for attrs_decorator in attrs_decorators:
+                body.extend(
+                    _expand_class(node, attrs_decorator, allows_subclasses=allows_subclasses)
+                )
+            if allows_subclasses and not node.bases:
+                node.decorator_list.append(ast.parse(_ALLOW_SUBCLASSES, mode="eval").body)
+            if text := ast.get_docstring(node, clean=False):  # mypyc drops docstrings
+                body.extend(
+                    ast.parse(f"leto.native_fields.set_docstring({node.name}, {text!r})").body
+                )
     if len(body) == len(module.body):
         return source
-    # Behind the last import, else behind the docstring that each module has.
-    place = max([place for place, node in enumerate(body) if _is_import(node)], default=0) + 1
-    body[place:place] = ast.parse(_IMPORTS).body
+    # Insert the imports after the last import, or else after the module's docstring.
+    index = max([index for index, node in enumerate(body) if _is_import(node)], default=0) + 1
+    body[index:index] = ast.parse(_IMPORTS).body
     return ast.unparse(ast.Module(body, type_ignores=[])) + "\n"
 
 
-def _write_out_class(node: ast.ClassDef, maker: ast.expr, *, is_offered: bool) -> list[ast.stmt]:
-    """Changes the class; returns what is to stand behind it, to answer for attrs."""
-    options = _options(maker, _CLASS_OPTIONS)
-    fields = [_field(one) for one in node.body if _is_field(one)]
-    own_methods = {one.name for one in node.body if isinstance(one, ast.FunctionDef)}
+def _expand_class(
+    node: ast.ClassDef, decorator: ast.expr, *, allows_subclasses: bool
+) -> list[ast.stmt]:
+    """Expand a class in place, and return the statements that register its fields with attrs."""
+    options = _options(decorator, _CLASS_OPTIONS)
+    fields = [_field(statement) for statement in node.body if _is_field(statement)]
+    own_methods = {
+        statement.name for statement in node.body if isinstance(statement, ast.FunctionDef)
+    }
     if any(not ast.unparse(base).startswith("Generic[") for base in node.bases):
-        raise NotTranslated(f"{node.name} has a base, whose fields are not known here")
+        raise NotTranslated(f"{node.name} has a base, whose fields are unknown")
     if any(re.search(r"\.(default|validator)$", decorator) for decorator in _decorators(node)):
-        raise NotTranslated(f"a method of {node.name} stands for an option of a field")
-    node.decorator_list.remove(maker)
-    for one in node.body:
-        if isinstance(one, ast.AnnAssign):
-            one.value = None
-    is_value = ast.unparse(_called(maker)) == "attrs.frozen"
+        raise NotTranslated(f"a method of {node.name} is the default or validator of a field")
+    node.decorator_list.remove(decorator)
+    for statement in node.body:
+        if isinstance(statement, ast.AnnAssign):
+            statement.value = None
+    is_frozen = ast.unparse(_callee(decorator)) == "attrs.frozen"
     methods = {
         "__init__": _init(fields, options, own_methods),
         "__repr__": _repr(fields),
     }
     if options.get("eq") != "False":
-        compared = [field.name for field in fields if field.has("eq")]
-        methods["__eq__"] = _eq(node.name, compared, has_heirs=is_offered)
-        if is_value or "unsafe_hash" in options:
+        compared = [field.name for field in fields if field.is_enabled("eq")]
+        methods["__eq__"] = _eq(node.name, compared, has_subclasses=allows_subclasses)
+        if is_frozen or "unsafe_hash" in options:
             methods["__hash__"] = _hash(compared)
     for name, text in methods.items():
         if name not in own_methods:
             node.body.extend(ast.parse(text).body)
     declarations = ", ".join(field.declaration() for field in fields)
-    answer = (
-        f"leto.native_fields.answer_for({node.name}, {{{declarations}}},"
-        f" is_frozen={is_value}, kw_only={'kw_only' in options})"
+    registration = (
+        f"leto.native_fields.register_fields({node.name}, {{{declarations}}},"
+        f" is_frozen={is_frozen}, kw_only={'kw_only' in options})"
     )
-    return ast.parse(answer).body
+    return ast.parse(registration).body
 
 
 def _init(fields: Sequence[_Field], options: Mapping[str, str], methods: set[str]) -> str:
-    taken = [field.parameter() for field in fields if field.has("init")]
-    star = ["*"] if taken and "kw_only" in options else []
-    lines = [f"self.{field.name} = {initial}" for field in fields if (initial := field.initial())]
+    """Return the source code of `__init__`."""
+    parameters = [field.parameter() for field in fields if field.is_enabled("init")]
+    star = ["*"] if parameters and "kw_only" in options else []
+    lines = [
+        f"self.{field.name} = {initial}" for field in fields if (initial := field.initial_value())
+    ]
     if any("validator" in field.options for field in fields):
         lines.append("attrs.validate(self)")
     if "__attrs_post_init__" in methods:
         lines.append("self.__attrs_post_init__()")
-    return _method(f"__init__({', '.join(['self', *star, *taken])}) -> None", lines or ["pass"])
+    return _method(
+        f"__init__({', '.join(['self', *star, *parameters])}) -> None", lines or ["pass"]
+    )
 
 
 def _repr(fields: Sequence[_Field]) -> str:
-    shown = ", ".join(
-        f"{field.name}={{repr(self.{field.name})}}" for field in fields if field.has("repr")
+    """Return the source code of `__repr__`."""
+    field_texts = ", ".join(
+        f"{field.name}={{repr(self.{field.name})}}" for field in fields if field.is_enabled("repr")
     )
-    return _method("__repr__(self) -> str", [f"return f'{{type(self).__name__}}({shown})'"])
+    return _method("__repr__(self) -> str", [f"return f'{{type(self).__name__}}({field_texts})'"])
 
 
-def _eq(name: str, compared: Sequence[str], *, has_heirs: bool) -> str:
-    same = " and ".join(f"self.{field} == other.{field}" for field in compared) or "True"
-    other = f"not isinstance(other, {name})"
-    if has_heirs:
-        other += " or type(other) is not type(self)"
-    lines = [f"if {other}:", "    return NotImplemented", f"return {same}"]
+def _eq(name: str, compared: Sequence[str], *, has_subclasses: bool) -> str:
+    """Return the source code of `__eq__`, which compares the fields named in `compared`."""
+    all_equal = " and ".join(f"self.{field} == other.{field}" for field in compared) or "True"
+    is_other_type = f"not isinstance(other, {name})"
+    if has_subclasses:
+        is_other_type += " or type(other) is not type(self)"
+    lines = [f"if {is_other_type}:", "    return NotImplemented", f"return {all_equal}"]
     return _method("__eq__(self, other: object) -> bool", lines)
 
 
 def _hash(compared: Sequence[str]) -> str:
+    """Return the source code of `__hash__`, which hashes the fields named in `compared`."""
     values = "".join(f"self.{field}, " for field in compared)
     return _method("__hash__(self) -> int", [f"return hash(({values}))"])
 
@@ -171,7 +191,8 @@ def _method(signature: str, lines: Sequence[str]) -> str:
 
 
 def _field(node: ast.stmt) -> _Field:
-    assert isinstance(node, ast.AnnAssign), "the same"
+    """Parse a field's declaration."""
+    assert isinstance(node, ast.AnnAssign), "only fields are parsed"
     value = node.value
     if value is None:
         options: Mapping[str, str] = {}
@@ -183,7 +204,7 @@ def _field(node: ast.stmt) -> _Field:
 
 
 def _options(call: ast.expr, known: frozenset[str]) -> dict[str, str]:
-    """The keywords of a call, as source text."""
+    """Return a call's keyword arguments as source code; raise `NotTranslated` for unknown ones."""
     if not isinstance(call, ast.Call):
         return {}
     options = {str(keyword.arg): ast.unparse(keyword.value) for keyword in call.keywords}
@@ -193,14 +214,15 @@ def _options(call: ast.expr, known: frozenset[str]) -> dict[str, str]:
 
 
 def _decorators(node: ast.ClassDef) -> Iterator[str]:
-    """Those of its methods."""
+    """Yield the decorators of a class's methods, as source code."""
     for method in node.body:
         if isinstance(method, ast.FunctionDef):
             yield from map(ast.unparse, method.decorator_list)
 
 
-def _called(maker: ast.expr) -> ast.expr:
-    return maker.func if isinstance(maker, ast.Call) else maker
+def _callee(decorator: ast.expr) -> ast.expr:
+    """Return a decorator without its arguments, if it has any."""
+    return decorator.func if isinstance(decorator, ast.Call) else decorator
 
 
 def _is_field(node: ast.stmt) -> bool:

@@ -1,7 +1,7 @@
-"""Constants of modules, declared for mypyc.
+"""A source transformation that declares module constants `Final` for mypyc.
 
-Responsible for one translation of source text: what a module binds once, in capitals, is
-`Final`. mypyc keeps that at a known place; everything else it looks up by name, each time.
+mypyc accesses a `Final` name directly, but looks up any other global in the module's dictionary on
+every use. A constant is an upper-case name that the module assigns exactly once.
 """
 
 import ast
@@ -10,18 +10,22 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
-_CONSTANT: Final = re.compile(r"_?[A-Z][A-Z0-9_]+")  # one letter is a type variable
+_CONSTANT: Final = re.compile(r"_?[A-Z][A-Z0-9_]+")  # a single letter is a type variable
 
 
 def declare_constants(source: str) -> str:
-    """The module with its constants declared to be such."""
+    """Return a module's source code with its constants annotated as `Final`."""
     module = ast.parse(source)
-    bound = Counter(
+    assignment_counts = Counter(
         node.id
         for node in ast.walk(module)
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
     )
-    constants = {name for name, times in bound.items() if times == 1 and _CONSTANT.fullmatch(name)}
+    constants = {
+        name
+        for name, count in assignment_counts.items()
+        if count == 1 and _CONSTANT.fullmatch(name)
+    }
     body: list[ast.stmt] = []
     for node in module.body:
         bindings = _bindings(node)
@@ -34,7 +38,7 @@ def declare_constants(source: str) -> str:
 
 
 def _bindings(node: ast.stmt) -> Mapping[str, str]:
-    """What a statement without a type binds to names, one or several, as source text."""
+    """Return the source code of the value that an unannotated assignment gives to each name."""
     match node:
         case ast.Assign(targets=[ast.Name(id=name)], value=value):
             return {name: ast.unparse(value)}

@@ -1,6 +1,7 @@
-"""Stands for `leto.resp.fast_path` in what is compiled: the same requests, byte by byte.
+"""The replacement for `leto.resp.fast_path` in the compiled build.
 
-Compiled it takes a fourth of the time; as it is written, Python would need three times as long.
+It accepts the same requests, but scans them byte by byte. When compiled, that is four times as fast
+as the original. When interpreted, it would be three times as slow.
 """
 
 from __future__ import annotations
@@ -20,74 +21,76 @@ _ZERO: Final = 48
 _NINE: Final = 9
 
 
-def take_plain(buffer: bytes, at: int, room: int, into: list[tuple[bytes, ...]]) -> int:
-    """Take the plain requests that begin there, `room` at the most.
+def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, ...]]) -> int:
+    """Parse up to `limit` plain requests that start at `offset`, and append them to `into`.
 
     Returns:
-        Where what was not taken begins.
+        The offset of the first unparsed byte.
     """
     end: i64 = len(buffer)
-    begin: i64 = at
-    left: i64 = room
-    while left > 0:
+    begin: i64 = offset
+    remaining: i64 = limit
+    while remaining > 0:
         after: i64 = _take_one(buffer, begin, min(end, begin + WINDOW_BYTES), into)
         if after == begin:
             break
         begin = after
-        left -= 1
+        remaining -= 1
     return begin
 
 
 def _take_one(buffer: bytes, begin: i64, end: i64, into: list[tuple[bytes, ...]]) -> i64:
-    """Take one, if it is plain and ends by then. Where what follows begins."""
-    missing, at = _read_number(buffer, begin, end, _ARRAY)
-    if missing <= 0 or missing > ARGUMENTS_MAX:
+    """Parse one plain request that ends by `end`; return the offset after it, or else `begin`."""
+    remaining, offset = _read_number(buffer, begin, end, _ARRAY)
+    if remaining <= 0 or remaining > ARGUMENTS_MAX:
         return begin
     arguments: list[bytes] = []
-    while missing > 0:
-        start, at = _find_bulk(buffer, at, end)
+    while remaining > 0:
+        start, offset = _find_bulk(buffer, offset, end)
         if start < 0:
             return begin
-        argument = buffer[start : at - 2]
-        missing -= 1
-        if missing == 1 and not arguments:  # a name and a key: the most frequent, without a list
-            start, at = _find_bulk(buffer, at, end)
+        argument = buffer[start : offset - 2]
+        remaining -= 1
+        if remaining == 1 and not arguments:  # two arguments, as in GET: avoid the list
+            start, offset = _find_bulk(buffer, offset, end)
             if start < 0:
                 return begin
-            into.append((argument, buffer[start : at - 2]))
-            return at
+            into.append((argument, buffer[start : offset - 2]))
+            return offset
         arguments.append(argument)
     into.append(tuple(arguments))
-    return at
+    return offset
 
 
-def _find_bulk(buffer: bytes, at: i64, end: i64) -> tuple[i64, i64]:
-    """Where the argument that is announced there begins, -1 if it is not plain; and what follows."""
-    length, start = _read_number(buffer, at, end, _BULK)
+def _find_bulk(buffer: bytes, offset: i64, end: i64) -> tuple[i64, i64]:
+    """Return the start of a bulk string's data (-1 if not plain) and the offset after its CRLF."""
+    length, start = _read_number(buffer, offset, end, _BULK)
     after: i64 = start + length
     if length < 0 or length > BULK_BYTES_MAX or after + 2 > end:
-        return -1, at
+        return -1, offset
     if buffer[after] != _CR or buffer[after + 1] != _LF:
-        return -1, at
+        return -1, offset
     return start, after + 2
 
 
-def _read_number(buffer: bytes, at: i64, end: i64, sign: i64) -> tuple[i64, i64]:
-    """Read a line of a sign and a number as `encode_request` writes it: -1 if it is no such one.
+def _read_number(buffer: bytes, offset: i64, end: i64, type_byte: i64) -> tuple[i64, i64]:
+    """Parse a header line such as `*3` or `$5`, whose first byte must be `type_byte`.
 
-    The other number is where the next line begins.
+    Returns:
+        The number, or -1 if the line is incomplete or not in canonical form, and the offset of the
+        next line.
     """
-    if at + 4 > end or buffer[at] != sign:
-        return -1, at
-    number: i64 = buffer[at + 1] - _ZERO
+    if offset + 4 > end or buffer[offset] != type_byte:
+        return -1, offset
+    number: i64 = buffer[offset + 1] - _ZERO
     if number < 0 or number > _NINE:
-        return -1, at
-    at += 2
-    digit: i64 = buffer[at] - _ZERO
-    while 0 <= digit <= _NINE and 0 < number <= BULK_BYTES_MAX and at + 2 < end:
+        return -1, offset
+    offset += 2
+    digit: i64 = buffer[offset] - _ZERO
+    while 0 <= digit <= _NINE and 0 < number <= BULK_BYTES_MAX and offset + 2 < end:
         number = 10 * number + digit
-        at += 1
-        digit = buffer[at] - _ZERO
-    if buffer[at] != _CR or at + 2 > end or buffer[at + 1] != _LF:
-        return -1, at
-    return number, at + 2
+        offset += 1
+        digit = buffer[offset] - _ZERO
+    if buffer[offset] != _CR or offset + 2 > end or buffer[offset + 1] != _LF:
+        return -1, offset
+    return number, offset + 2

@@ -1,7 +1,8 @@
-"""What attrs knows of classes that were compiled.
+"""Run-time support that lets attrs work with compiled classes.
 
-A part of compiled wheels only, as `leto.native_fields`: of a class that mypyc has made attrs knows
-nothing, but `attrs.evolve` and `attrs.fields` are to work. So a twin with the same fields tells it.
+Compiled wheels contain this file as `leto.native_fields`. attrs knows nothing about a class that
+mypyc has created, but `attrs.evolve` and `attrs.fields` must still work. So each class gets the
+metadata of an attrs class with the same fields.
 """
 
 import copyreg
@@ -12,54 +13,72 @@ import attrs
 
 
 def field(**options: Any) -> Any:
-    """What attrs makes of it. To mypyc `attrs.field` claims to return the field's value."""
+    """Call `attrs.field`, hiding its return type: mypyc would expect the field's value."""
     return attrs.field(**options)
 
 
 if TYPE_CHECKING:
-    from mypy_extensions import mypyc_attr  # whose calls mypyc reads, and leaves out
+    from mypy_extensions import mypyc_attr  # mypyc evaluates this decorator at compile time
 else:
 
     def mypyc_attr(**_options: bool) -> Callable[[type], type]:
-        """The same where nothing is compiled."""
-        return lambda plain: plain
+        """Return a decorator that does nothing, for uncompiled code."""
+        return lambda cls: cls
 
 
-def describe(described: type, text: str) -> None:
-    """Give a class its docstring."""
-    described.__doc__ = text
+def set_docstring(cls: type, text: str) -> None:
+    """Set a class's docstring."""
+    cls.__doc__ = text
 
 
-def answer_for(
+def register_fields(
     compiled: type, fields: Mapping[str, Any], *, is_frozen: bool, kw_only: bool
 ) -> None:
-    """Let attrs, patterns, `copy` and `pickle` find the fields of the class."""
-    twin = attrs.make_class(
+    """Make a compiled class's fields known to attrs, `match`, `copy` and `pickle`."""
+    template = attrs.make_class(
         compiled.__name__,
         dict(fields),
         frozen=is_frozen,
         kw_only=kw_only,
-        # Nobody makes one of these, and to write all that would take most of the time.
+        # This class is never instantiated, and generating its methods would slow down imports.
         init=False,
         repr=False,
         eq=False,
         slots=False,
     )
     for name in ("__attrs_attrs__", "__attrs_props__"):
-        setattr(compiled, name, vars(twin)[name])
-    places = [one.name for one in attrs.fields(twin) if one.init and not one.kw_only]
-    compiled.__match_args__ = tuple(places)  # type: ignore[attr-defined]  # as of any class
-    names = [one.name for one in attrs.fields(twin)]
-    copyreg.pickle(compiled, lambda one: (_again, (type(one), _held(one, names))))
+        setattr(compiled, name, vars(template)[name])
+    positional_names = [
+        attribute.name
+        for attribute in attrs.fields(template)
+        if attribute.init and not attribute.kw_only
+    ]
+    compiled.__match_args__ = tuple(positional_names)  # type: ignore[attr-defined]  # mypy sees only `type`
+    names = [attribute.name for attribute in attrs.fields(template)]
+    copyreg.pickle(
+        compiled, lambda instance: (_rebuild, (type(instance), _attribute_values(instance, names)))
+    )
 
 
-def _held(one: object, names: list[str]) -> dict[str, Any]:
-    return {name: getattr(one, name) for name in names if hasattr(one, name)}
+def _attribute_values(instance: object, names: list[str]) -> dict[str, Any]:
+    """Return the values of those named attributes that are set."""
+    return {name: getattr(instance, name) for name in names if hasattr(instance, name)}
 
 
-def _again(kind: type, held: Mapping[str, Any]) -> object:
-    # `__new__` would do for a class as Python has them, but calls `__init__` in most of these.
-    one = kind(**{one.alias: held[one.name] for one in attrs.fields(kind) if one.init})
-    for name, value in held.items():
-        setattr(one, name, value)
-    return one
+def _rebuild(cls: type, values: Mapping[str, Any]) -> object:
+    """Recreate an instance from its class and attributes, for `pickle` and `copy`."""
+    # `__new__` alone is not enough: for most compiled classes it calls `__init__`.
+    instance = cls(
+        **{
+            attribute.alias: values[attribute.name]
+            for attribute in attrs.fields(cls)
+            if attribute.init
+        }
+    )
+    for name, value in values.items():
+        setattr(instance, name, value)
+    return instance
+
+
+# Pickles that earlier releases wrote refer to this name.
+_again = _rebuild

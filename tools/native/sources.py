@@ -1,14 +1,7 @@
-"""What is compiled: the modules on the way of a command.
+"""The list of modules that are compiled, and the copy of the sources that mypyc reads.
 
-Responsible for naming them, and for a copy of the package in which their classes are written
-out. What is left as it was written works together with the rest.
-
-mypyc evaluates a generator expression at once: where a compiled module means to leave work for later,
-it needs `map` or a generator function. A function within a function refers to itself there, and so is
-garbage that only a search finds, with all that it has seen: what each command needs is a `partial`.
-A `StopIteration` that is raised in a generator ends it there without a word. Where a function sets an
-attribute to None and reads it again, it must be None still, whatever was called or awaited meanwhile.
-In a `match`, `as` after a sequence pattern binds nothing.
+The list has the modules that a typical command runs through. They work together with the others,
+which stay interpreted. CONTRIBUTING.md lists how compiled code behaves differently.
 """
 
 import ast
@@ -17,10 +10,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from tools.native.classes import write_out
+from tools.native.classes import expand_classes
 from tools.native.constants import declare_constants
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
+# Glob patterns below `leto`.
 _COMPILED: Final = (
     "checksums.py",
     "ropes.py",
@@ -69,11 +63,12 @@ _COMPILED: Final = (
     "kv/types/streams/records.py",
     "kv/types/strings.py",
 )
-# Of `leto_adapters`: what each byte passes.
+# The modules of `leto_adapters` that all traffic runs through.
 _ADAPTERS: Final = ("clock.py", "connection.py", "disk.py", "turns.py")
-_AS_WRITTEN: Final = (
+# Exceptions from the patterns above.
+_INTERPRETED: Final = (
     "__init__.py",
-    # What few clients ask for, or not often.
+    # Rarely used code.
     "clients/*_command*.py",
     "clients/auth.py",
     "clients/pubsub.py",
@@ -84,26 +79,24 @@ _AS_WRITTEN: Final = (
     "sharding/gossip_report.py",
     "sharding/split_point.py",
     "keys/*_command*.py",
-    "keys/backups.py",
     "keys/declarations.py",
-    "keys/subscriptions.py",
     "keys/tracking.py",
     "keys/transactions.py",
     "wire/handshake.py",
     "wire/auth.py",
-    # Others may inherit from these.
+    # Interpreted code inherits from these classes.
     "raft/errors.py",
     "log/machine.py",
-    "raft/config.py",  # says what is wrong with a value, also where it is of no right type
-    "server/settings.py",  # the same
+    "raft/config.py",  # must explain a value of the wrong type, not raise TypeError
+    "server/settings.py",  # likewise
 )
 
 
-# Written anew for the compiler, to do the same.
-_STAND_INS: Final = ("resp/fast_path.py",)
+# Modules that are replaced by an equivalent file in this folder, which is faster when compiled.
+_REPLACED: Final = ("resp/fast_path.py",)
 
-# What programs are offered (`tests/released/programs.txt`): they may inherit from its classes.
-_OFFERED: Final = (
+# Public modules (`tests/released/programs.txt`), whose classes applications may subclass.
+_SUBCLASSABLE: Final = (
     "raft/actions.py",
     "raft/configuration.py",
     "raft/entries.py",
@@ -115,36 +108,48 @@ _OFFERED: Final = (
 )
 
 
+class NotCompilable(Exception):
+    """An error for a module that is listed for compilation, but that mypyc cannot compile."""
+
+
 def write_sources(folder: Path) -> Sequence[str]:
-    """Copies the packages there. Returns the modules to compile, as paths in the folder."""
+    """Copy the packages into `folder`, and transform the modules that are to be compiled.
+
+    Returns:
+        The paths of these modules, relative to `folder`.
+
+    Raises:
+        NotCompilable: A module has a lambda as a default value.
+    """
     package, adapters = folder / "leto", folder / "leto_adapters"
     for source, target in (
         (_ROOT / "leto", package),
         (_ROOT / "adapters" / adapters.name, adapters),
     ):
         shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"))
-    for stand_in in _STAND_INS:
-        shutil.copy(_ROOT / "tools" / "native" / Path(stand_in).name, package / stand_in)
+    for replaced in _REPLACED:
+        shutil.copy(Path(__file__).with_name(Path(replaced).name), package / replaced)
     compiled: list[str] = []
     paths = {path for pattern in _COMPILED for path in package.glob(pattern)}
     for path in sorted(paths | {adapters / name for name in _ADAPTERS}):
-        if any(map(path.match, _AS_WRITTEN)):
+        if any(map(path.match, _INTERPRETED)):
             continue
-        is_offered = any(map(path.match, _OFFERED))
-        written_out = declare_constants(write_out(path.read_text("utf-8"), is_offered=is_offered))
-        if not _has_function_as_default(written_out):
-            path.write_text(written_out, "utf-8")
-            compiled.append(str(path.relative_to(folder)))
-    shutil.copy(_ROOT / "tools" / "native" / "fields.py", package / "native_fields.py")
+        module = str(path.relative_to(folder))
+        allows_subclasses = any(map(path.match, _SUBCLASSABLE))
+        expanded = expand_classes(path.read_text("utf-8"), allows_subclasses=allows_subclasses)
+        _check_defaults(module, expanded)
+        path.write_text(declare_constants(expanded), "utf-8")
+        compiled.append(module)
+    shutil.copy(Path(__file__).with_name("fields.py"), package / "native_fields.py")
     return compiled
 
 
-def _has_function_as_default(source: str) -> bool:
-    """Whether a parameter's default is a lambda: mypyc 2.4 fails on that."""
-    defaults = (
-        default
-        for node in ast.walk(ast.parse(source))
-        if isinstance(node, ast.arguments)
-        for default in (*node.defaults, *node.kw_defaults)
-    )
-    return any(isinstance(default, ast.Lambda) for default in defaults)
+def _check_defaults(module: str, source: str) -> None:
+    """Raise `NotCompilable` if a parameter's default is a lambda, on which mypyc 2.4 fails."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.arguments):
+            for default in (*node.defaults, *node.kw_defaults):
+                if isinstance(default, ast.Lambda):
+                    raise NotCompilable(
+                        f"{module}: replace the default `{ast.unparse(default)}` with a function"
+                    )

@@ -1,6 +1,6 @@
-"""Makes build/playground, a folder of static files for any web host: `make playground`.
+"""Build the playground as a folder of static files, build/playground: `make playground`.
 
-Pyodide must be in tools/playground/node_modules (`npm ci --prefix tools/playground`).
+This needs Pyodide in tools/playground/node_modules (`npm ci --prefix tools/playground`).
 """
 
 import json
@@ -34,7 +34,7 @@ PACKAGES: Final = (
     "typing_extensions",
 )
 VIEW: Final = ROOT / "sim" / "leto_sim" / "reports" / "view"
-# The playground draws with the functions of the page that `leto-sim view` writes.
+# The playground reuses the drawing code of the page that `leto-sim view` writes.
 PROGRAM: Final = (
     VIEW / "program" / "colours.js",
     VIEW / "program" / "log.js",
@@ -44,7 +44,7 @@ PROGRAM: Final = (
 
 
 def build() -> Path:
-    """Build the folder anew, and return it."""
+    """Rebuild the folder from scratch, and return its path."""
     shutil.rmtree(TARGET, ignore_errors=True)
     TARGET.mkdir(parents=True)
     modules = HERE / "node_modules" / "pyodide"
@@ -64,14 +64,15 @@ def build() -> Path:
 
 
 def _compile(target: Path) -> None:
+    """Write a zip file with the packages that the page imports, compiled to bytecode by Pyodide."""
     source = target.with_suffix(".source")
     with ZipFile(source, "w", ZIP_DEFLATED) as archive:
         for package in PACKAGES:
             spec = find_spec(package)
             assert spec is not None, f"{package} is not installed"
-            place = Path(str(spec.origin))
-            files = [place] if place.name != "__init__.py" else sorted(place.parent.rglob("*"))
-            root = place.parent if place.name != "__init__.py" else place.parent.parent
+            origin = Path(str(spec.origin))
+            files = [origin] if origin.name != "__init__.py" else sorted(origin.parent.rglob("*"))
+            root = origin.parent if origin.name != "__init__.py" else origin.parent.parent
             for file in files:
                 if file.is_file() and "__pycache__" not in file.parts and file.suffix != ".so":
                     archive.write(file, file.relative_to(root))

@@ -1,6 +1,6 @@
-"""Makes docs/images/playground.png, the first picture of the README: `python tools/playground/picture.py`.
+"""Take the README's screenshot, docs/images/playground.png: `python tools/playground/picture.py`.
 
-The leader has died, another server leads, and its client still gets the value.
+It shows that a client can still read its value after the leader was killed.
 """
 
 import shutil
@@ -15,16 +15,16 @@ ROOT = Path(__file__).resolve().parents[2]
 PICTURE = ROOT / "docs" / "images" / "playground.png"
 
 
-def type_at(page: Page, name: str, line: str, answer: str) -> None:
-    """Type a command, and wait for its answer."""
+def type_at(page: Page, name: str, line: str, expected_reply: str) -> None:
+    """Type a command at the server `name`, and wait for the expected reply."""
     field = page.get_by_label(f"Command for {name}")
     field.fill(line)
     field.press("Enter")
-    page.locator(".server", has_text=name).get_by_text(answer, exact=True).first.wait_for()
+    page.locator(".server", has_text=name).get_by_text(expected_reply, exact=True).first.wait_for()
 
 
 def main() -> None:
-    """Take the picture of build/playground."""
+    """Serve build/playground, play the scene in a browser, and save the screenshot."""
     handler = partial(SimpleHTTPRequestHandler, directory=ROOT / "build" / "playground")
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -34,8 +34,8 @@ def main() -> None:
         page.goto(f"http://127.0.0.1:{server.server_port}/")
         page.locator("#visit").wait_for(timeout=90_000)
         page.get_by_label("Lesson 2:").click()
-        old = page.locator(".server.leader h3").inner_text()
-        type_at(page, old, "set greeting hello", "OK")
+        old_leader = page.locator(".server.leader h3").inner_text()
+        type_at(page, old_leader, "set greeting hello", "OK")
         page.locator(".server.leader").get_by_role("button", name="Kill").click()
         page.locator(".server.down").wait_for()
         page.locator(".server.leader").wait_for()

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from tools.native import fields
-from tools.native.classes import NotTranslated, write_out
+from tools.native.classes import NotTranslated, expand_classes
 
 SOURCE = '''
 """A module as Leto's are."""
@@ -76,7 +76,7 @@ def run(name, source):
 def written_fixture(monkeypatch):
     monkeypatch.setitem(sys.modules, "leto.native_fields", fields)
     monkeypatch.setattr("leto.native_fields", fields, raising=False)
-    return run("written", write_out(SOURCE, is_offered=True))
+    return run("written", expand_classes(SOURCE, allows_subclasses=True))
 
 
 @pytest.fixture(name="plain")
@@ -143,10 +143,10 @@ def test_and_refuses_what_it_refused(plain, written, call):
 )
 def test_what_is_not_understood_is_refused(source):
     with pytest.raises(NotTranslated):
-        write_out(source)
+        expand_classes(source)
 
 
 def test_a_module_without_such_classes_stays_as_it_is():
     source = Path(attrs.__file__).read_text(encoding="utf-8")
 
-    assert source == write_out(source)
+    assert source == expand_classes(source)

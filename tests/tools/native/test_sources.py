@@ -12,7 +12,8 @@ import leto_sim
 from benchmarks.turns import GET, ROOT, SET, Cluster
 from leto.server import WriteMode
 from leto_sim.levels import level_named, run_seed
-from tools.native.sources import write_sources
+from tools.native import sources as source_lists
+from tools.native.sources import NotCompilable, write_sources
 
 # In seed 42, clients send any command, and the long phases of other clients are left out.
 _RUN = (
@@ -40,6 +41,24 @@ def test_all_modules_on_the_way_of_a_command_are_compiled(sources, command):
 
     files = {code.co_filename for code in executed if f"{ROOT}/" in code.co_filename}
     assert set() == {file.removeprefix(f"{ROOT.parent}/") for file in files} - {*sources[1]}
+
+
+def test_every_pattern_matches_a_module():
+    listed = {pattern: list(ROOT.glob(pattern)) for pattern in source_lists._COMPILED}
+    paths = [path for matches in listed.values() for path in matches]
+    filters = (*source_lists._INTERPRETED, *source_lists._SUBCLASSABLE, *source_lists._REPLACED)
+
+    assert [] == [pattern for pattern, matches in listed.items() if not matches]
+    assert [] == [pattern for pattern in filters if not any(path.match(pattern) for path in paths)]
+
+
+def test_a_lambda_as_a_default_fails_the_build(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        source_lists, "expand_classes", lambda *_, **__: "def f(key=lambda: 0): ..."
+    )
+
+    with pytest.raises(NotCompilable, match="lambda: 0"):
+        write_sources(tmp_path)
 
 
 def test_a_seed_leads_to_the_same_run(folder):
