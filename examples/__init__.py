@@ -1,8 +1,8 @@
-"""The same replicated counter on asyncio, on trio, on plain threads, and in a synchronous loop.
+"""Examples of Leto, among them a replicated counter on asyncio, trio, threads and a simple loop.
 
-Reading order: `counter` (what is replicated); `disk`, `peers` and `applier` (what the four share:
-files, bytes, answers); then the driver that is nearest to your own program. Those who
-want no core read `counter_replicated` alone. Each of them runs:
+Read `counter` (the state machine) first, then the driver that is closest to your own program. The
+drivers share the helpers in `leto_adapters.driving`. If you do not want to drive the Raft core
+yourself, read only `counter_replicated`. Each example is a program:
 
     python -m examples.counter_asyncio
 """

@@ -1,31 +1,31 @@
-"""What is replicated: a counter. Three methods are a state machine; Leto asks for no more."""
+"""The state machine of the examples: a counter. Leto needs only these three methods."""
 
 
 class Counter:
-    """Adds up. The same commands in the same order make the same counter on every node."""
+    """A counter. Every node applies the same commands in the same order, and gets one value."""
 
     def __init__(self) -> None:
         self.value = 0
 
     def apply(self, command: bytes) -> bytes:
-        """Add a number; return the new value."""
+        """Add a number, and return the new value."""
         self.value += decoded(command)
         return encoded(self.value)
 
     def snapshot(self) -> bytes:
-        """All there is, so that the log need not be kept forever."""
+        """Serialize the state, so that the log can be compacted."""
         return encoded(self.value)
 
     def restore(self, content: bytes) -> None:
-        """Become what the snapshot was."""
+        """Replace the state with that of a snapshot."""
         self.value = decoded(content)
 
 
 def encoded(number: int) -> bytes:
-    """A number as bytes: commands and results are bytes to Leto."""
+    """Encode a number, because Leto's commands and results are bytes."""
     return number.to_bytes(16, "big", signed=True)
 
 
 def decoded(number: bytes) -> int:
-    """Undoes `encoded`."""
+    """Decode the result of `encoded`."""
     return int.from_bytes(number, "big", signed=True)

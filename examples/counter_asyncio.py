@@ -1,8 +1,8 @@
 """A replicated counter on asyncio: three nodes, over TCP, each with its log on disk.
 
-A driver has three duties, and they are the parts of `CounterNode`: tell the core what
-happens, one event at a time (`drive`); perform what it orders (`perform`), at once and in any
-way that suits; and carry bytes (`receive`, `send_to`). `python -m examples.counter_asyncio`
+A driver such as `CounterNode` has three jobs. It passes events to the Raft core, one at a time
+(`drive`). It performs the actions that the core returns (`perform`). And it moves bytes between the
+nodes (`receive`, `send_to`). Run it with `python -m examples.counter_asyncio`.
 """
 
 import asyncio
@@ -31,11 +31,11 @@ from leto_adapters.driving.disk import Disk, Done, bootstrap
 
 
 class CounterNode:
-    """One node. `run` serves until it is cancelled, which is as good as pulling the plug."""
+    """One node. `run` serves until it is cancelled, which has the effect of a crash."""
 
     def __init__(self, directory: Path) -> None:
         self.disk = Disk(directory)
-        self.disk_thread = ThreadPoolExecutor(max_workers=1)  # one: writes keep their order
+        self.disk_thread = ThreadPoolExecutor(max_workers=1)  # keeps the writes in order
         self.raft = Node(Config(), self.disk.restored, random.Random())
         self.applier = Applier(Counter())
         self.events = asyncio.Queue[ev.Event | Done]()
@@ -45,38 +45,38 @@ class CounterNode:
         }
 
     async def add(self, number: int) -> int:
-        """Add to the counter, on the leader; its new value, once a majority has it on disk."""
-        return decoded(await self.ask(proposal(encoded(number))))
+        """Add to the counter on the leader, and return the new value once it is committed."""
+        return decoded(await self.submit(proposal(encoded(number))))
 
     async def value(self) -> int:
-        """The counter, on any node: never older than what any node has acknowledged."""
-        return decoded(await self.ask(ev.ReadRequested))
+        """Read the counter on any node. The result includes every acknowledged write."""
+        return decoded(await self.submit(ev.ReadRequested))
 
-    def ask(self, request: Request) -> asyncio.Future[bytes]:
-        """Tell the core what is wanted; the answer comes as an action."""
+    def submit(self, request: Request) -> asyncio.Future[bytes]:
+        """Submit a request to the core, which responds with an `Answer` action."""
         answer = self.loop.create_future()
         self.events.put_nowait(self.applier.request(request, answer))
         return answer
 
     async def drive(self) -> None:
-        """Events in, actions out."""
+        """Pass each event to the core, and perform the resulting actions."""
         while True:
             event = self.applier.restored(await self.next_event())
             for action in self.raft.handle(event, now_us()):
                 self.perform(action)
 
     async def next_event(self) -> ev.Event | Done:
-        """What happens next; or that nothing did, and the deadline has come."""
+        """Wait for the next event, or return `TimerFired` at the core's deadline."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds_until(self.raft.deadline)):
                 return await self.events.get()
         return ev.TimerFired()
 
     def perform(self, action: act.Action) -> None:
-        """Do what the core orders. There is no order to get wrong, and nothing to wait for."""
+        """Start one action. Actions never have to wait for each other."""
         match action:
             case act.Send(to=to, message=message):
-                with contextlib.suppress(KeyError, asyncio.QueueFull):  # it may be lost
+                with contextlib.suppress(KeyError, asyncio.QueueFull):  # dropping it is safe
                     self.outboxes[to].put_nowait(encode(message))
             case act.Apply():
                 self.events.put_nowait(self.applier.apply(action))
@@ -86,12 +86,12 @@ class CounterNode:
                 pass
             case act.FailStop(reason=reason):
                 raise OSError(reason)
-            case _:  # the disk's: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
+            case _:  # disk I/O: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
                 order = self.applier.frozen(action)
                 self.disk_thread.submit(self.disk.perform, order, self.disk_done)
 
     def disk_done(self, done: Done) -> None:
-        """The disk thread says: an event like any other."""
+        """Queue the result of a disk operation as an event. The disk thread calls this."""
         self.loop.call_soon_threadsafe(self.events.put_nowait, done)
 
     async def run(self) -> None:
@@ -104,14 +104,14 @@ class CounterNode:
                     lambda reader, writer: tasks.create_task(self.receive(reader, writer)),
                     *peers.listen_address(self.raft),
                 )
-                with contextlib.closing(server):  # not `async with`: it waits until others hang up
+                with contextlib.closing(server):  # `async with` would wait for peers to close
                     await self.drive()
         finally:
             self.disk_thread.shutdown()
             self.disk.close()
 
     async def receive(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection that another node has dialled."""
+        """Turn the bytes of an incoming connection into events."""
         inbox = peers.Inbox(peers.hello(self.disk))
         with contextlib.closing(writer), contextlib.suppress(OSError):
             while data := await reader.read(65536):
@@ -119,7 +119,7 @@ class CounterNode:
                     self.events.put_nowait(event)
 
     async def send_to(self, member: Member) -> None:
-        """Keep a connection to one other node, and send what there is."""
+        """Send queued messages to one peer, and reconnect after errors."""
         while True:
             with contextlib.suppress(OSError):
                 _, writer = await asyncio.open_connection(*peers.host_and_port(member))
@@ -132,7 +132,7 @@ class CounterNode:
 
 
 async def main(root: Path) -> None:
-    """Count to twenty; at ten the leader is killed, and comes back at the end."""
+    """Count to twenty. Kill the leader at ten, and restart it at the end."""
     bootstrap(root, {name: peers.free_address() for name in ("a", "b", "c")})
     nodes = [CounterNode(root / name) for name in ("a", "b", "c")]
     runs = {node.disk.name: asyncio.create_task(node.run()) for node in nodes}
@@ -144,10 +144,10 @@ async def main(root: Path) -> None:
     nodes.remove(killed)
     for _ in range(10):
         await try_each_node(nodes, lambda node: node.add(1), asyncio.sleep)
-    again = CounterNode(root / killed.disk.name)
-    runs[again.disk.name] = asyncio.create_task(again.run())
-    total = await try_each_node([again], lambda node: node.value(), asyncio.sleep)
-    print(f"{again.disk.name} led, was killed, is back from its disk, and counts {total}")
+    restarted = CounterNode(root / killed.disk.name)
+    runs[restarted.disk.name] = asyncio.create_task(restarted.run())
+    total = await try_each_node([restarted], lambda node: node.value(), asyncio.sleep)
+    print(f"{restarted.disk.name} led, was killed, is back from its disk, and counts {total}")
     for run in runs.values():
         run.cancel()
     await asyncio.wait(runs.values())

@@ -1,8 +1,8 @@
-"""A replicated counter in a synchronous loop: a game's, a simulation's, a test's.
+"""A replicated counter in a synchronous loop, such as that of a game, a simulation or a test.
 
-No thread, no socket, nothing asynchronous: each time round, a node takes in what has come and
-does what is due. Here three of them live in one process and hand each other their messages; the
-disk is real, and a frame waits for it. `python -m examples.counter_loop`
+There are no threads, sockets or coroutines. In each frame, a node handles its queued events and its
+timer. The three nodes run in one process and exchange messages through queues. The disk is real,
+and blocks the frame. Run it with `python -m examples.counter_loop`.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ Mailboxes: TypeAlias = dict[NodeId, deque[ev.Event | Done]]
 
 
 class CounterNode:
-    """One node: it does nothing unless somebody calls `frame`."""
+    """One node, which runs only while `frame` is called."""
 
     def __init__(self, directory: Path, network: Mailboxes) -> None:
         self.disk = Disk(directory)
@@ -41,36 +41,36 @@ class CounterNode:
         self.network[self.raft.status.node_id] = self.events
 
     def add(self, number: int) -> Future[bytes]:
-        """Add to the counter, on the leader; its new value, once a majority has it on disk."""
-        return self.ask(proposal(encoded(number)))
+        """Add to the counter on the leader, and return the new value once it is committed."""
+        return self.submit(proposal(encoded(number)))
 
     def value(self) -> Future[bytes]:
-        """The counter, on any node: never older than what any node has acknowledged."""
-        return self.ask(ev.ReadRequested)
+        """Read the counter on any node. The result includes every acknowledged write."""
+        return self.submit(ev.ReadRequested)
 
-    def ask(self, request: Request) -> Future[bytes]:
-        """Tell the core what is wanted; the answer comes as an action, in a later frame."""
+    def submit(self, request: Request) -> Future[bytes]:
+        """Submit a request to the core, which responds with an action in a later frame."""
         answer = Future[bytes]()
         self.events.append(self.applier.request(request, answer))
         return answer
 
     def frame(self) -> None:
-        """Do what there is to do, and return."""
+        """Handle all queued events, and the timer if it has expired."""
         while self.events:
             self.handle(self.applier.restored(self.events.popleft()))
         if self.raft.deadline is not None and self.raft.deadline <= now_us():
             self.handle(ev.TimerFired())
 
     def handle(self, event: ev.Event) -> None:
-        """One event in, the actions that follow from it out."""
+        """Pass one event to the core, and perform the resulting actions."""
         for action in self.raft.handle(event, now_us()):
             self.perform(action)
 
     def perform(self, action: act.Action) -> None:
-        """Do what the core orders. There is no order to get wrong, and nothing to wait for."""
+        """Start one action. Actions never have to wait for each other."""
         match action:
             case act.Send(to=to, message=message):
-                with contextlib.suppress(KeyError):  # it may be lost
+                with contextlib.suppress(KeyError):  # dropping it is safe
                     self.network[to].append(ev.MessageReceived(self.raft.status.node_id, message))
             case act.Apply():
                 self.events.append(self.applier.apply(action))
@@ -80,45 +80,45 @@ class CounterNode:
                 pass
             case act.FailStop(reason=reason):
                 raise OSError(reason)
-            case _:  # the disk's: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
+            case _:  # disk I/O: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
                 self.disk.perform(self.applier.frozen(action), self.events.append)
 
     def stop(self) -> None:
-        """No message reaches it any more, and it does nothing more."""
+        """Disconnect the node from the network, and close its files."""
         del self.network[self.raft.status.node_id]
         self.disk.close()
 
 
 class Game:
-    """The loop: so many frames a second, of which the nodes get their share."""
+    """The main loop, which runs each node once per frame."""
 
     def __init__(self, nodes: Iterable[CounterNode]) -> None:
         self.nodes = list(nodes)
 
     def frame(self) -> None:
-        """Move the world, draw it, and let the nodes do what they have to."""
+        """Run one frame. A real game would also update and draw its world here."""
         for node in self.nodes:
             node.frame()
         time.sleep(FRAME_S)
 
     def play_until_done(
-        self, nodes: Iterable[CounterNode], ask: Callable[[CounterNode], Future[bytes]]
+        self, nodes: Iterable[CounterNode], submit: Callable[[CounterNode], Future[bytes]]
     ) -> int:
-        """Ask one node after the other, frame by frame, until one does it."""
+        """Submit a request to each node in turn, and run frames, until one of them succeeds."""
         for node in itertools.cycle(nodes):
-            answer = ask(node)
+            answer = submit(node)
             while not answer.done():
                 self.frame()
             try:
                 return decoded(answer.result())
-            except NotDone as refusal:
-                if not refusal.is_safe_to_repeat:
+            except NotDone as error:
+                if not error.is_safe_to_repeat:
                     raise
-        raise AssertionError("there is no node to ask")
+        raise AssertionError("there are no nodes")
 
 
 def main(root: Path) -> None:
-    """Count to twenty; at ten the leader is killed, and comes back at the end."""
+    """Count to twenty. Kill the leader at ten, and restart it at the end."""
     bootstrap(root, {name: f"mailbox-{name}" for name in ("a", "b", "c")})
     network: Mailboxes = {}
     game = Game(CounterNode(root / name, network) for name in ("a", "b", "c"))
@@ -129,10 +129,10 @@ def main(root: Path) -> None:
     killed.stop()
     for _ in range(10):
         game.play_until_done(game.nodes, lambda node: node.add(1))
-    again = CounterNode(root / killed.disk.name, network)
-    game.nodes.append(again)
-    total = game.play_until_done([again], lambda node: node.value())
-    print(f"{again.disk.name} led, was killed, is back from its disk, and counts {total}")
+    restarted = CounterNode(root / killed.disk.name, network)
+    game.nodes.append(restarted)
+    total = game.play_until_done([restarted], lambda node: node.value())
+    print(f"{restarted.disk.name} led, was killed, is back from its disk, and counts {total}")
     for node in game.nodes:
         node.stop()
 

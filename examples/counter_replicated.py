@@ -1,7 +1,7 @@
-"""The same counter for those who want no core, but a replicated object: three nodes, one call each.
+"""A replicated counter without a driver: one call of `replicate` starts each of three nodes.
 
-The first node founds the cluster, the others join it. Disk, links, elections, membership and
-snapshots are the library's. `python -m examples.counter_replicated`
+The first node bootstraps the cluster, and the others join it. The library handles storage, network,
+elections, membership and snapshots. Run it with `python -m examples.counter_replicated`.
 """
 
 import asyncio
@@ -21,17 +21,17 @@ async def add(node: CounterNode, number: int) -> int:
     while True:
         try:
             return decoded(await node.propose(encoded(number)))
-        except NotLeader:  # certainly not done: there was no leader for seconds
+        except NotLeader:  # not applied, so it is safe to retry
             continue
 
 
 async def value(node: CounterNode) -> int:
-    """The counter, on any node: never older than what any node has acknowledged."""
+    """Read the counter on any node. The result includes every acknowledged write."""
     return await node.query(lambda counter: counter.value)
 
 
 async def main(root: Path) -> None:
-    """Count to twenty; at ten the leader is stopped, and comes back at the end."""
+    """Count to twenty. Stop the leader at ten, and restart it at the end."""
     a, b, c = (free_address() for _ in "abc")
     async with AsyncExitStack() as others:
         async with replicate(Counter(), name="a", directory=root / "a", address=a) as first:
@@ -44,8 +44,8 @@ async def main(root: Path) -> None:
         nodes.remove(first)
         for count in range(10):
             await add(nodes[count % 2], 1)
-        async with replicate(Counter(), name="a", directory=root / "a", address=a) as again:
-            total = await value(again)
+        async with replicate(Counter(), name="a", directory=root / "a", address=a) as restarted:
+            total = await value(restarted)
             print(f"a led, was stopped, is back from its disk, and counts {total}")
 
 

@@ -1,7 +1,7 @@
 """A replicated counter on plain threads: three nodes, over TCP, each with its log on disk.
 
-One drives the core, one uses the disk, and one a connection carries bytes; all that they share
-is queues. `python -m examples.counter_threads`
+One thread drives the core, one does the disk I/O, and each connection has its own. They share only
+queues. Run it with `python -m examples.counter_threads`.
 """
 
 import contextlib
@@ -32,14 +32,14 @@ from leto_adapters.driving.disk import Disk, Done, Order, bootstrap
 
 
 class CounterNode:
-    """One node, until `stop`, which is as good as pulling the plug."""
+    """One node. It serves until `stop`, which has the effect of a crash."""
 
     def __init__(self, directory: Path) -> None:
         self.disk = Disk(directory)
         self.raft = Node(Config(), self.disk.restored, random.Random())
         self.applier = Applier(Counter())
         self.events = queue.SimpleQueue[ev.Event | Done]()
-        self.disk_orders = queue.SimpleQueue[Order | None]()  # None: there will be no more
+        self.disk_orders = queue.SimpleQueue[Order | None]()  # None stops the disk thread
         self.outboxes = {
             m.node_id: queue.Queue[bytes](1_000) for m in peers.other_members(self.raft)
         }
@@ -52,15 +52,15 @@ class CounterNode:
             thread.start()
 
     def add(self, number: int) -> int:
-        """Add to the counter, on the leader; its new value, once a majority has it on disk."""
-        return decoded(self.ask(proposal(encoded(number))))
+        """Add to the counter on the leader, and return the new value once it is committed."""
+        return decoded(self.submit(proposal(encoded(number))))
 
     def value(self) -> int:
-        """The counter, on any node: never older than what any node has acknowledged."""
-        return decoded(self.ask(ev.ReadRequested))
+        """Read the counter on any node. The result includes every acknowledged write."""
+        return decoded(self.submit(ev.ReadRequested))
 
-    def ask(self, request: Request) -> bytes:
-        """Tell the core what is wanted; the answer comes as an action."""
+    def submit(self, request: Request) -> bytes:
+        """Submit a request to the core, which responds with an `Answer` action."""
         answer = Future[bytes]()
         self.events.put(self.applier.request(request, answer))
         return answer.result()
@@ -74,7 +74,7 @@ class CounterNode:
         self.disk.close()
 
     def drive(self) -> None:
-        """Events in, actions out."""
+        """Pass each event to the core, and perform the resulting actions."""
         while not self.stopped.is_set():
             event = self.applier.restored(self.next_event())
             for action in self.raft.handle(event, now_us()):
@@ -82,17 +82,17 @@ class CounterNode:
         self.disk_orders.put(None)
 
     def next_event(self) -> ev.Event | Done:
-        """What happens next; or that nothing did, and the deadline has come."""
+        """Wait for the next event, or return `TimerFired` at the core's deadline."""
         try:
             return self.events.get(timeout=seconds_until(self.raft.deadline))
         except queue.Empty:
             return ev.TimerFired()
 
     def perform(self, action: act.Action) -> None:
-        """Do what the core orders. There is no order to get wrong, and nothing to wait for."""
+        """Start one action. Actions never have to wait for each other."""
         match action:
             case act.Send(to=to, message=message):
-                with contextlib.suppress(KeyError, queue.Full):  # it may be lost
+                with contextlib.suppress(KeyError, queue.Full):  # dropping it is safe
                     self.outboxes[to].put_nowait(encode(message))
             case act.Apply():
                 self.events.put(self.applier.apply(action))
@@ -102,16 +102,16 @@ class CounterNode:
                 pass
             case act.FailStop(reason=reason):
                 raise OSError(reason)
-            case _:  # the disk's: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
+            case _:  # disk I/O: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
                 self.disk_orders.put(self.applier.frozen(action))
 
     def use_disk(self) -> None:
-        """One order after the other; what comes of it is an event like any other."""
+        """Perform the disk operations in order, and queue their results as events."""
         while (order := self.disk_orders.get()) is not None:
             self.disk.perform(order, self.events.put)
 
     def listen(self) -> None:
-        """Take in whoever dials us, each in a thread."""
+        """Accept connections, and start a thread for each."""
         with socket.create_server(peers.listen_address(self.raft)) as listener:
             listener.settimeout(0.1)
             while not self.stopped.is_set():
@@ -119,7 +119,7 @@ class CounterNode:
                     Thread(target=self.receive, args=listener.accept()[:1], daemon=True).start()
 
     def receive(self, connection: socket.socket) -> None:
-        """One connection that another node has dialled."""
+        """Turn the bytes of an incoming connection into events."""
         inbox = peers.Inbox(peers.hello(self.disk))
         with connection, contextlib.suppress(OSError):
             while (data := connection.recv(65536)) and not self.stopped.is_set():
@@ -127,7 +127,7 @@ class CounterNode:
                     self.events.put(event)
 
     def send_to(self, member: Member) -> None:
-        """Keep a connection to one other node, and send what there is."""
+        """Send queued messages to one peer, and reconnect after errors."""
         while not self.stopped.wait(0.1):
             with contextlib.suppress(OSError), socket.socket() as connection:
                 connection.connect(peers.host_and_port(member))
@@ -138,7 +138,7 @@ class CounterNode:
 
 
 def main(root: Path) -> None:
-    """Count to twenty; at ten the leader is killed, and comes back at the end."""
+    """Count to twenty. Kill the leader at ten, and restart it at the end."""
     bootstrap(root, {name: peers.free_address() for name in ("a", "b", "c")})
     nodes = [CounterNode(root / name) for name in ("a", "b", "c")]
     for _ in range(10):
@@ -148,9 +148,9 @@ def main(root: Path) -> None:
     nodes.remove(killed)
     for _ in range(10):
         try_each_node_blocking(nodes, lambda node: node.add(1))
-    nodes.append(again := CounterNode(root / killed.disk.name))
-    total = try_each_node_blocking([again], lambda node: node.value())
-    print(f"{again.disk.name} led, was killed, is back from its disk, and counts {total}")
+    nodes.append(restarted := CounterNode(root / killed.disk.name))
+    total = try_each_node_blocking([restarted], lambda node: node.value())
+    print(f"{restarted.disk.name} led, was killed, is back from its disk, and counts {total}")
     for node in nodes:
         node.stop()
 

@@ -1,4 +1,4 @@
-"""`leto_adapters.driving.disk`, under the name that it had in the first release."""
+"""`leto_adapters.driving.disk`, under its name from the first release."""
 
 from leto_adapters.driving.disk import (
     Content,

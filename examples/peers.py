@@ -1,4 +1,4 @@
-"""`leto_adapters.driving.peers`, under the name that it had in the first release."""
+"""`leto_adapters.driving.peers`, under its name from the first release."""
 
 from leto_adapters.driving.peers import (
     Inbox,

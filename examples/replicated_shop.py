@@ -46,7 +46,7 @@ class Shop(Machine):
 
 
 class Divider:
-    """A machine of bytes."""
+    """A state machine whose commands and results are bytes."""
 
     def apply(self, command: bytes) -> bytes:
         return b"%d" % (12 // int(command))
@@ -58,7 +58,7 @@ class Divider:
 
 
 async def use(shop: Shop) -> None:
-    """Call, read, lock and queue."""
+    """Use commands, reads, locks and a queue."""
     assert await shop.sell(2) == 2
     assert await shop.sell.once("order 17", 1) == await shop.sell.outcome("order 17")
     assert await shop.read(lambda shop: shop.sold, policy=ReadPolicy.LEASE) == 3
@@ -83,7 +83,7 @@ async def use(shop: Shop) -> None:
 
 
 async def sell_carefully(shop: Shop) -> str:
-    """Tell apart what was not done and what may have been done."""
+    """Sell one item, and distinguish a definite failure from an unknown outcome."""
     try:
         async with shop.lock("stock"):
             return f"sold {await shop.sell(1)}"

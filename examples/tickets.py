@@ -1,4 +1,4 @@
-"""A ticket office that is to be replicated: one with a bug, and one without. See the tutorial."""
+"""The tutorial's state machine, a ticket office: one version with a bug, and one without."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ COMMANDS = [b"buy", b"return 1", b"return 2"]
 
 
 class TicketOffice:
-    """Sells seats, and takes them back."""
+    """A state machine that sells seats and accepts returns."""
 
     def __init__(self) -> None:
         self.next_seat = 1
@@ -33,42 +33,42 @@ class TicketOffice:
         return b"what?"
 
     def sell(self) -> int:
-        """A seat that came back, or else the next one."""
+        """Sell a returned seat if there is one, otherwise the next new seat."""
         if self.returned:
             return self.returned.pop()
         self.next_seat += 1
         return self.next_seat - 1
 
     def take_back(self, seat: int) -> bytes:
-        """Somebody cannot come."""
+        """Accept the return of a seat that was sold."""
         if seat < self.next_seat and seat not in self.returned:
             self.returned.append(seat)
             return b"thank you"
         return b"nobody has that seat"
 
     def snapshot(self) -> bytes:
-        """All there is, so that the log need not be kept forever."""
+        """Serialize the state, so that the log can be compacted."""
         return b"%d" % self.next_seat
 
     def restore(self, content: bytes) -> None:
-        """Become what the snapshot was."""
+        """Replace the state with that of a snapshot."""
         self.next_seat = int(content)
 
 
 class BetterOffice(TicketOffice):
-    """The same without the bug."""
+    """The ticket office without the bug."""
 
     def snapshot(self) -> bytes:
-        """The next seat, then those that came back, in their order."""
+        """Serialize the next seat, followed by the returned seats in order."""
         return b" ".join(b"%d" % seat for seat in (self.next_seat, *self.returned))
 
     def restore(self, content: bytes) -> None:
-        """Become what the snapshot was."""
+        """Replace the state with that of a snapshot."""
         self.next_seat, *self.returned = map(int, content.split())
 
 
 def seats_exist(cluster: ClusterView) -> str | None:
-    """No office has taken back what was never sold."""
+    """Check that no office has accepted the return of an unsold seat."""
     for node in cluster.running:
         office = node.machine_as(TicketOffice)
         if any(seat >= office.next_seat for seat in office.returned):
@@ -77,7 +77,7 @@ def seats_exist(cluster: ClusterView) -> str | None:
 
 
 def run(office: Callable[[], StateMachine], seed: int) -> SimulatedResult:
-    """One run of five nodes, with an invariant of our own."""
+    """Simulate five nodes with a custom invariant."""
     return simulate(
         office,
         seed=seed,
@@ -88,7 +88,7 @@ def run(office: Callable[[], StateMachine], seed: int) -> SimulatedResult:
 
 
 def main() -> None:
-    """What the tutorial shows."""
+    """Print the output that the tutorial shows."""
     try:
         check_machine(TicketOffice, COMMANDS)
     except MachineBroken as broken:

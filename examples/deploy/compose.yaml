@@ -1,12 +1,12 @@
-# Three nodes on one machine, to try a cluster. First the image, and in etc/ beside this file, readable
-# by user 1000, what they know each other by:
+# Three nodes on one machine, to try a cluster. First build the image, and create the certificates
+# and secrets in etc/ next to this file, readable by user 1000:
 #   docker build -t leto -f examples/deploy/Dockerfile .
 #   leto certs etc leto1 leto2 leto3
 #   openssl rand -hex 32 >etc/password; openssl rand -hex 32 >etc/secret
-# How it is: docker compose exec leto1 leto status
+# Check the cluster: docker compose exec leto1 leto status
 x-node: &node
   image: leto
-  pull_policy: never  # it is the one that was built here
+  pull_policy: never  # use the locally built image
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

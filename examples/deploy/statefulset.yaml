@@ -1,9 +1,9 @@
-# Three nodes in Kubernetes; applications connect to leto:5379. First the files that they need:
+# Three nodes in Kubernetes; applications connect to leto:5379. First create their secret:
 #   leto certs etc leto leto-0.leto-nodes leto-1.leto-nodes leto-2.leto-nodes
 #   openssl rand -hex 32 >etc/password; openssl rand -hex 32 >etc/secret
 #   kubectl create secret generic leto --from-file=etc/password --from-file=etc/secret \
 #     --from-file=etc/ca.crt --from-file=etc/node.crt --from-file=etc/node.key
-# How it is: kubectl exec leto-0 -- leto status
+# Check the cluster: kubectl exec leto-0 -- leto status
 apiVersion: v1
 kind: Service
 metadata: {name: leto}
@@ -25,7 +25,7 @@ kind: PodDisruptionBudget
 metadata: {name: leto}
 spec:
   maxUnavailable: 1
-  unhealthyPodEvictionPolicy: AlwaysAllow  # one that never becomes ready keeps no machine
+  unhealthyPodEvictionPolicy: AlwaysAllow  # a pod that is not ready must not block a drain
   selector: {matchLabels: {app: leto}}
 ---
 apiVersion: apps/v1
@@ -34,7 +34,7 @@ metadata: {name: leto}
 spec:
   serviceName: leto-nodes
   replicas: 3
-  podManagementPolicy: Parallel  # the first alone never becomes ready
+  podManagementPolicy: Parallel  # the first pod cannot become ready alone
   selector: {matchLabels: {app: leto}}
   template:
     metadata: {labels: {app: leto}}
@@ -67,7 +67,7 @@ spec:
             - {name: LETO_TLS_CERT, value: /etc/leto/node.crt}
             - {name: LETO_TLS_KEY, value: /etc/leto/node.key}
             - {name: LETO_TLS_CA, value: /etc/leto/ca.crt}
-          # Ready is who knows a leader, has room on its disk, and is not far behind.
+          # A node is ready if it knows a leader, has disk space, and is not far behind.
           readinessProbe: {httpGet: {path: /readyz, port: 9379}, periodSeconds: 5}
           startupProbe: {httpGet: {path: /healthz, port: 9379}, failureThreshold: 100}
           volumeMounts:

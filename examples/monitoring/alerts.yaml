@@ -1,11 +1,11 @@
 # Rules for Prometheus. Each alert explains the problem and names the remedy.
-# Scrape each cluster as a job of its own, whose name begins with leto (see prometheus.yaml).
+# Scrape each cluster as a separate job, whose name begins with leto (see prometheus.yaml).
 groups:
   - name: leto
     interval: 5s # How often Prometheus looks at these rules: its default of a minute would make each alert late.
     rules:
       - alert: LetoHasNoLeader
-        # Without any node that answers there is no leto_leader: then `up` says 0.
+        # If no node responds, leto_leader is absent and `up` is 0.
         expr: (max by (job) (leto_leader) or max by (job) (up{job=~"leto.*"}) * 0) == 0
         for: 10s
         labels: {severity: critical}

@@ -1,4 +1,4 @@
-# For Prometheus, beside alerts.yaml: a job for each cluster, whose name begins with leto.
+# Prometheus settings for alerts.yaml: one job per cluster, with a name that starts with leto.
 rule_files: [alerts.yaml]
 scrape_configs:
   - job_name: leto
