@@ -17,6 +17,7 @@ from leto.kv.acl import (
     command_level_of_rules,
     drop_unsupported_rules,
     hash_passwords_in_rules,
+    use_former_names_in_rules,
 )
 from leto.kv.commands.categories import CATEGORIES, commands_in_category
 from leto.kv.commands.table import find_command
@@ -96,7 +97,8 @@ class AclCommands:
                 connection.reply(_TOO_MANY_RULES)
             case b"SETUSER", (name, *rules):
                 supported_rules = drop_unsupported_rules(rules, self._upgrade.effective_level)
-                self._set_user(connection, name, hash_passwords_in_rules(supported_rules))
+                hashed_rules = hash_passwords_in_rules(supported_rules)
+                self._set_user(connection, name, use_former_names_in_rules(hashed_rules))
             case b"DELUSER", (_, *_) as names if DEFAULT_USER in names:
                 connection.reply(ErrorReply("ERR The 'default' user cannot be removed"))
             case b"DELUSER", (_, *_) as names:

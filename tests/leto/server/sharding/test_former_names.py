@@ -22,7 +22,7 @@ def test_help_lists_only_the_current_name(world):
     assert "never leads" not in text  # a leader with priority 0 keeps leading
 
 
-@pytest.mark.parametrize("name", ["divide"])
+@pytest.mark.parametrize("name", ["split", "SPLIT", "divide"])
 @pytest.mark.parametrize("rule", ["+raft|{}", "(+raft|{})", "(~* +raft|{} +get)"])
 def test_a_rule_is_stored_with_the_former_name_and_covers_both(world, name, rule):
     (node,) = world.cluster(1)
