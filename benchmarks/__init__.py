@@ -1,11 +1,10 @@
-"""Commands that measure a real cluster of three nodes on this machine, and wear it out.
+"""Benchmarks and fault tests for Leto; README.md lists them.
 
-They start the command `leto` as an operator does and talk to it as clients do;
-nothing here knows how it works inside. Everything stays on 127.0.0.1, ends by
-itself, and removes what it started.
+Most of them start a real cluster with the `leto` command, and use it as clients do. They stop by
+themselves, and remove everything that they have started.
 
-Reading order: `support.client` (redis-py with its types and without its retries),
-`support.processes` (start, wait, end, within a time), `support.cluster` (three nodes, and a
-redis-server to compare with), `support.report` (tables and JSON); then the commands:
-`speed.throughput`, `faults.failover`, `faults.expiry`, `speed.snapshot_under_load`, `speed.restart`, `faults.soak`.
+- `speed` measures throughput, latency and memory.
+- `faults` checks correctness and availability.
+- `support` has the code that both share.
+- `turns` counts the bytecodes per command, to compare two versions of the code.
 """

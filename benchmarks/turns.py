@@ -1,12 +1,12 @@
-"""What a command costs in a node's turns, counted in bytecodes.
+"""Count the bytecodes that a node executes per command.
 
-Of the leader by part of the program, also for a command of the program around it (`propose`); and of the leader
-and a follower together, for a SET that the leader is asked for and for one that the follower forwards
-(`-writes forward`).
+The report breaks down the leader's count by component, also for an application's command
+(`propose`). It also shows the total of the leader and a follower, for a SET that is sent to the
+leader and for one that the follower forwards (`-writes forward`).
 
-Three servers in memory: bytes and disk jobs arrive in the turn after the one that ordered them.
-A count is the same on a busy machine as on an idle one. System calls are not in it, nor what is
-written in C; but the pieces that were received and sent are, each of which is one.
+Three servers run in memory. Bytes and disk results arrive in the turn after the one that requested
+them, so the counts do not depend on the machine's load. They exclude C code and system calls, but
+the report counts the chunks that were received and sent, each of which takes one system call.
 """
 
 import random
@@ -87,7 +87,7 @@ class Both:
 
 @attrs.frozen(kw_only=True)
 class Turns:
-    """Bytecodes a command, by command and number of clients, and by part; and what forwarding costs."""
+    """The results: bytecodes by command, client count and component, and the cost of forwarding."""
 
     bytecodes: dict[str, dict[str, float]]
     direct: dict[str, Both]  # by number of clients
@@ -241,7 +241,7 @@ class Cluster:
         return executed
 
     def propose(self) -> Executed:
-        """Have the program around the leader propose commands; return what the leader has executed."""
+        """Propose commands as the leader's application, and return the bytecodes executed."""
         executed: Executed = Counter()
         answers: list[bytes | NotDone] = []
         for number in range(ROUNDS):

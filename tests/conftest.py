@@ -37,7 +37,7 @@ def pytest_collection_modifyitems(items):
 
 
 def pytest_collection_finish():
-    """Python would search thousands of collected tests for garbage, which takes a tenth of the time."""
+    """Hide the collected tests from the garbage collector, which saves a tenth of the run time."""
     gc.freeze()
     gc.set_threshold(50_000)
 
@@ -53,7 +53,7 @@ def pytest_addoption(parser):
 
 @pytest.fixture
 def redis_cli():
-    """Where the Redis client is that people type into; a test that needs it never passes without."""
+    """The path of redis-cli. A test that needs it is skipped or fails if it is missing."""
     found = shutil.which("redis-cli")
     if found is None and not os.environ.get("CI"):
         pytest.skip("redis-cli is not installed (Debian: redis-tools)")

@@ -1,9 +1,9 @@
-"""What do ordinary Redis clients notice when the leader is killed, frozen or replaced?
+"""Measure what ordinary Redis clients notice when the leader is killed, frozen or replaced.
 
-Three nodes run with `-writes forward`, and each client appends numbers, one every ten milliseconds,
-with the settings that it has by default. Shown are the errors that its program saw and the longest time
-between two writes that were acknowledged. In the end the data tells whether a write was lost,
-or done twice. Clients for Node need a folder with `node_modules`: `npm install ioredis redis`.
+Three nodes run with `-writes forward`. Each client has its default settings, and appends a number
+every ten milliseconds. The report shows the errors that each client saw, and the longest time
+between two acknowledged writes. At the end, the data shows whether a write was lost or applied
+twice. The Node.js clients need a folder with `node_modules`: `npm install ioredis redis`.
 """
 
 import contextlib

@@ -55,7 +55,7 @@ class Crowd:
 
 @attrs.define(kw_only=True)
 class Writer:
-    """A client that writes one key after the other to whoever leads; only its thread writes here."""
+    """A client that writes successive keys to the leader. Only its own thread modifies it."""
 
     name: str
     crowd: Crowd

@@ -1,14 +1,18 @@
-"""A fortnight of accidents within minutes: does the manual's page on operating have all that it takes?
+"""Replay two weeks of incidents in minutes, to check that the operations manual covers them.
 
-Three machines (network namespaces, each with a disk and a clock) are set up as the page says, and run
-the last release. A unit repeats each node as `examples/deploy/leto.service` does, Prometheus watches them
-with the alerts of `examples/monitoring`, whose minutes are seconds here, and an application writes all the
-while. Then: an upgrade, the way back, and the upgrade again; the application fills all disks, and empties
-them; a certificate ends; a clock is wrong; a machine is off for long; all are off at once; two disks are
-lost while the third machine reboots; all data is flushed by mistake, and comes back from a backup. Each
-time the alert that names it has to fire and to end, what was acknowledged has to be there, and nothing is
-typed that the manual does not have. `--only` chooses accidents by a word of their names.
-As root, on Linux, with Debian's `prometheus`, `faketime`, `redis-tools` and `openssl`, in a full clone.
+Three machines (network namespaces, each with its own disk and clock) are set up as the manual says,
+and run the last release. Nodes are restarted as by `examples/deploy/leto.service`. Prometheus
+evaluates the alerts of `examples/monitoring`, with minutes shortened to seconds, and an application
+writes throughout.
+
+The incidents are: an upgrade, a downgrade and a second upgrade; all disks fill up and are emptied;
+a certificate expires; a clock is wrong; one machine is off for a long time; all machines are off;
+two disks are lost while the third machine reboots; all data is flushed by mistake and restored from
+a backup. For each one, its alert must fire and resolve, all acknowledged writes must survive, and
+only commands from the manual may be used. `--only` selects incidents by a word of their names.
+
+Run it as root on Linux, in a full clone, with Debian's `prometheus`, `faketime`, `redis-tools` and
+`openssl`.
 """
 
 import contextlib
@@ -133,7 +137,7 @@ class Machine:
 
 @attrs.define
 class Application:
-    """Appends numbers to a stream of its own, by way of any node, and knows which were acknowledged."""
+    """A client that appends numbers to its stream through any node, and records each reply."""
 
     execute: Callable[..., object]
     acknowledged: set[int] = attrs.field(factory=set[int])

@@ -1,7 +1,8 @@
-"""The halves of Celery and RQ that `queues` starts: `python -m benchmarks.faults.jobs celery worker PORT LOG`.
+"""The producers and workers for Celery and RQ that `queues` starts.
 
-Each prints a line of JSON for each job that was added or done, and for each warning or error. The
-producer reads in the worker's log how far that is, and never has many jobs wait.
+Usage: `python -m benchmarks.faults.jobs celery worker PORT LOG`. Each prints a line of JSON for
+every job that is added or finished, and for every warning or error. The producer reads the worker's
+log to keep the backlog short.
 """
 
 import json

@@ -1,9 +1,9 @@
-"""A leader lives, but its links are reset again and again: does it stay the leader, and at what cost?
+"""Check that a live leader keeps leading while its links are reset repeatedly, and at what cost.
 
-Whole servers in the simulator, in virtual time, with every checker on: once undisturbed,
-once while every connection between the leader and the other servers is reset on average
-every so often. A reset link is dialled again at once, and the living leader accepts: so nobody
-takes it for dead, no term has two leaders, and clients hardly notice.
+Complete servers run in the simulator with all checkers: once undisturbed, and once with random
+resets of every connection between the leader and the other servers. A link is reconnected
+immediately, so no node should consider the leader dead, no term has two leaders, and clients should
+hardly notice.
 """
 
 import sys

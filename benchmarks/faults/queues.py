@@ -1,9 +1,10 @@
-"""Do job queues do every job while leaders are killed, frozen and replaced?
+"""Check that job queues run every job while leaders are killed, frozen and replaced.
 
-Three nodes run with `-writes forward`. A producer at one follower adds up to four jobs a second, and a worker
-at the other does them, both with the settings that they have by default. The leader dies, stands still or
-hands over; then it leads again, for the next time. Shown is how many jobs were added and never done, and
-all errors that either program has told. Bull, bee-queue and BullMQ need `npm ci --prefix tests/applications`.
+Three nodes run with `-writes forward`. A producer at one follower adds up to four jobs a second,
+and a worker at the other runs them, both with default settings. The leader is killed, frozen or
+replaced, and then made leader again for the next round. The report shows how many jobs never ran,
+and all errors that either program logged. Bull, bee-queue and BullMQ need `npm ci --prefix
+tests/applications`.
 """
 
 import contextlib

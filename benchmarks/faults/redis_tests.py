@@ -1,7 +1,7 @@
-"""How many of Redis's own tests pass at a node, of those that pass at a redis-server.
+"""Count how many of Redis's own tests pass on Leto, out of those that pass on redis-server.
 
-Runs each unit of Redis's Tcl suite twice, at a new redis-server and at a new node. What passes at the first
-alone is expected to stand in `redis_tests.toml`, with the reason.
+Each unit of Redis's Tcl suite runs twice, on a new redis-server and on a new node. A test that
+passes only on redis-server must be listed in `redis_tests.toml`, with the reason.
 
     .venv/bin/python -m benchmarks.faults.redis_tests PATH [--leto PATH] [UNIT ...]
 

@@ -1,9 +1,9 @@
-"""Three nodes under redis-benchmark for minutes: do they stay calm, quick and small?
+"""Run three nodes under redis-benchmark for minutes, and check that they stay stable.
 
-Each second it looks at the commands that the leader has done, at how long a PING waits there,
-and at every node's term, memory and disk. An election is a violation: nothing happened that would
-call for one. Shown are the slowest second, and how memory and disk grew. Other clients may be
-connected to the leader and say nothing (`--idle`), and the load may rest half of the time (`--half`).
+Every second, this samples the leader's command count and PING latency, and each node's term, memory
+and disk use. An election is a violation, because no fault is injected. The report shows the slowest
+second, and the growth of memory and disk use. `--idle` adds idle connections to the leader, and
+`--half` pauses the load for half of the time.
 """
 
 import contextlib

@@ -3,7 +3,7 @@
 const [folder, kind, ports] = process.argv.slice(2);
 const load = require("module").createRequire(require("path").resolve(folder) + "/");
 const { Cluster } = load("ioredis");
-const LISTS = 64; // as in division.py
+const LISTS = 64; // as in split.py
 let isStopping = false;
 process.on("SIGTERM", () => (isStopping = true));
 
@@ -51,7 +51,7 @@ function excuseRepeats(worker) {
   };
 }
 
-// One queue stays in the old group, and one moves. A line ["done", id] follows each job that the worker has done.
+// One queue stays in the old shard, and one moves. A line ["done", id] follows each job that the worker has done.
 async function work() {
   const { Queue, Worker } = load("bullmq");
   const names = ["{b}", "{a}"];

@@ -1,12 +1,14 @@
-"""Does a division under load lose anything, and how many more writes can two groups take?
+"""Check that a split under load loses nothing, and measure the write capacity of two shards.
 
-Six nodes hold 200,000 keys of every type. In each round, `leto divide` makes two groups of them, while four clients write:
-redis-py's RedisCluster, ioredis's Cluster, BullMQ, and a plain redis-py client at one node. The clients follow MOVED, and repeat
-nothing else, except that BullMQ's worker repeats its commands after a broken connection. In every second round, the leader is killed during the division. Afterwards each acknowledged write must be there
-once, and each of the 200,000 keys must be unchanged. Needs `npm ci --prefix tests/applications`.
+Six nodes hold 200,000 keys of every type. In each round, `leto split` turns them into two shards
+while four clients write: redis-py's RedisCluster, ioredis's Cluster, BullMQ, and a plain redis-py
+client at one node. The clients follow MOVED and retry nothing else, except that BullMQ's worker
+retries after a broken connection. In every second round, the leader is killed during the split.
+Afterwards each acknowledged write must exist exactly once, and the 200,000 keys must be unchanged.
+This needs `npm ci --prefix tests/applications`.
 
-With `--writes`, the command measures the processor time of a SET instead, with one group and with two. It calculates how many
-writes the cluster could take if each node had a core of its own, as `benchmarks.speed.forwarding` does.
+With `--writes`, it instead measures the processor time of a SET with one shard and with two. From
+that it calculates the throughput with one core per node, as `benchmarks.speed.forwarding` does.
 """
 
 import json
@@ -45,7 +47,7 @@ from benchmarks.support.report import middle, parser, run, seconds, table
 
 WITHIN_S = 7200
 LISTS = 64  # to which the clients push
-CALM_S = 2.0  # of load before the division, and after it
+CALM_S = 2.0  # of load before the split, and after it
 AT_ONCE = 1_000  # commands of a pipeline
 FORWARD, MOVED = ("-writes", "forward"), ("-writes", "moved")
 EVERY_TYPE = (
@@ -78,7 +80,7 @@ class Round:
 
 
 @attrs.frozen(kw_only=True)
-class Divisions:
+class Splits:
     """All rounds."""
 
     keys: int
@@ -112,22 +114,22 @@ def six_nodes(scratch: Path, leto: Path | None) -> Generator[tuple[Cluster, Clus
         yield old, Cluster(new)
 
 
-def divide(old: Cluster, new: Cluster, *flags: str) -> None:
+def split(old: Cluster, new: Cluster, *flags: str) -> None:
     """Run `leto split` as an operator would."""
     ports = ",".join([str(node.port) for node in old.nodes])
     names = [node.name for node in new.nodes]
-    command = [sys.executable, "-m", "leto_adapters.command_line", "divide", *names, "-a", ports]
+    command = [sys.executable, "-m", "leto_adapters.command_line", "split", *names, "-a", ports]
     done = subprocess.run([*command, *flags], check=False, capture_output=True, text=True)
     if done.returncode:
         raise Failure(done.stderr)
 
 
-# --- divisions under load --------------------------------------------------------------------
+# --- splits under load --------------------------------------------------------------------
 
 
-def measure(parent: Path | None, *, rounds: int, keys: int, leto: Path | None) -> Divisions:
+def measure(parent: Path | None, *, rounds: int, keys: int, leto: Path | None) -> Splits:
     """Fill one cluster, and split a copy of it in each round."""
-    result = Divisions(keys=keys, rounds=[], violations=[])
+    result = Splits(keys=keys, rounds=[], violations=[])
     with scratch_directory(parent) as scratch, six_nodes(scratch, leto) as (old, new):
         nodes = [*old.nodes, *new.nodes]
         commands = [
@@ -145,7 +147,7 @@ def measure(parent: Path | None, *, rounds: int, keys: int, leto: Path | None) -
             shutil.copytree(node.directory, scratch / f"{node.name}.before")
         for number in range(rounds):
             _start_again(old, new, scratch, is_killed=number % 2 == 1)
-            one, violations = _divide_under_load(old, new, scratch, number)
+            one, violations = _split_under_load(old, new, scratch, number)
             after = {**_dumps(old.leader), **_dumps(new.leader)}
             if after != before:
                 violations.append(f"{len(before.items() ^ after.items())} keys differ")
@@ -158,10 +160,11 @@ def measure(parent: Path | None, *, rounds: int, keys: int, leto: Path | None) -
 
 
 def _start_again(old: Cluster, new: Cluster, scratch: Path, *, is_killed: bool) -> None:
-    """Start all nodes with the data from before any division.
+    """Restart all nodes with the data from before the first split.
 
-    With `-writes moved`, the clients of Redis Cluster learn of the new group. Only the node of the plain client forwards, unless
-    a leader will be killed: a node that forwards keeps writes during an election, and others answer CLUSTERDOWN.
+    With `-writes moved`, Redis Cluster clients learn of the new shard. Only the plain client's node
+    forwards, unless a leader will be killed: a forwarding node buffers writes during an election,
+    whereas the others reply CLUSTERDOWN.
     """
     for node in (*old.nodes, *new.nodes):
         shutil.rmtree(node.directory)
@@ -181,7 +184,7 @@ def _start_again(old: Cluster, new: Cluster, scratch: Path, *, is_killed: bool) 
     )
 
 
-def _divide_under_load(
+def _split_under_load(
     old: Cluster, new: Cluster, scratch: Path, number: int
 ) -> tuple[Round, list[str]]:
     is_killed = number % 2 == 1
@@ -210,7 +213,7 @@ def _divide_under_load(
                     else None
                 )
                 began = time.monotonic()
-                divide(old, new, "--anyway")
+                split(old, new, "--anyway")
                 took_s = time.monotonic() - began
                 time.sleep(CALM_S)
             finally:
@@ -226,6 +229,13 @@ def _divide_under_load(
     found = Counter([line[1] for line in lines if line[0] == "done"])
     pushed = [["LRANGE", f"list:{number}", 0, -1] for number in range(LISTS)]
     found.update([one.decode() for ids in _in_pipelines(old.nodes[1], pushed) for one in ids])
+    return _check_round(requests, found, took_s, is_killed=is_killed)
+
+
+def _check_round(
+    requests: list[Request], found: Counter[str], took_s: float, *, is_killed: bool
+) -> tuple[Round, list[str]]:
+    """Summarize a round, and list its violations. `found` counts how often each id was stored."""
     errors = Counter(
         [re.sub(r"\d+", "N", outcome) for _, outcome, _ in requests if outcome != "ok"]
     )
@@ -235,14 +245,14 @@ def _divide_under_load(
     violations += [
         f"a client saw: {text}" for text in errors if not (is_killed and IN_DOUBT.search(text))
     ]
-    one = Round(
+    summary = Round(
         was_killed=is_killed,
         took_s=took_s,
         acknowledged=len(acknowledged),
         longest_s=max([took for _, _, took in requests]),
         errors=dict(errors),
     )
-    return one, violations
+    return summary, violations
 
 
 def _push(name: str, client: redis.Redis | RedisCluster, stop: threading.Event) -> list[Request]:
@@ -313,22 +323,22 @@ def _dumps(leader: Node) -> dict[bytes, bytes]:
     return dict(zip(keys, _in_pipelines(leader, [["DUMP", key] for key in keys]), strict=True))
 
 
-# --- the writes of two groups ------------------------------------------------------------------
+# --- the writes of two shards ------------------------------------------------------------------
 
 
 @attrs.frozen(kw_only=True)
 class Writes:
     """The SETs per second at which the busiest node needs a whole core: medians of all rounds."""
 
-    one_group: float
-    two_groups: float
+    one_shard: float
+    two_shards: float
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
         """A row for each number of shards."""
         rows = [
-            (name, f"{per_s:,.0f}", f"{per_s / self.one_group:.2f}")
-            for name, per_s in (("one shard", self.one_group), ("two shards", self.two_groups))
+            (name, f"{per_s:,.0f}", f"{per_s / self.one_shard:.2f}")
+            for name, per_s in (("one shard", self.one_shard), ("two shards", self.two_shards))
         ]
         return table(("50 clients at each leader", "bearable SET/s", "of one shard"), rows)
 
@@ -341,25 +351,26 @@ def measure_writes(parent: Path | None, *, rounds: int, leto: Path | None) -> Wr
         three_nodes(first, *FORWARD, leto=leto) as whole,
         six_nodes(second, leto) as (old, new),
     ):
-        divide(old, new, "--slot", "8192")
+        split(old, new, "--slot", "8192")
         asked = ((whole, "b"), (old, "b"), (new, "a"))
         in_turns = [[_bearable_per_s(*one) for one in asked] for _ in range(rounds)]
-    one_group, *of_two = map(middle, zip(*in_turns, strict=True))
-    return Writes(one_group=one_group, two_groups=2 * min(of_two))  # the slower group is the limit
+    one_shard, *of_two = map(middle, zip(*in_turns, strict=True))
+    return Writes(one_shard=one_shard, two_shards=2 * min(of_two))  # the slower shard is the limit
 
 
-def _bearable_per_s(group: Cluster, tag: str, requests: int = 40_000) -> float:
-    """Let 50 clients write at the leader of a group, to keys with a hash tag that the group owns.
+def _bearable_per_s(shard: Cluster, tag: str, requests: int = 40_000) -> float:
+    """Return the SETs per second that a shard's leader could serve on its own core.
 
-    The groups are asked one after the other: on machines of their own they would not take processors from each other.
+    50 clients write keys with a hash tag that the shard owns. Shards are measured one at a time,
+    because on separate machines they would not compete for processors.
     """
-    command = [installed("redis-benchmark"), "-h", HOST, "-p", str(group.leader.port), "-q"]
+    command = [installed("redis-benchmark"), "-h", HOST, "-p", str(shard.leader.port), "-q"]
     command += ["-c", "50", "-n", str(requests), "-r", "100000"]
     command += ["SET", f"{{{tag}}}:__rand_int__", "x" * 64]
-    before = [node.program.processor_s() for node in group.nodes]
+    before = [node.program.processor_s() for node in shard.nodes]
     subprocess.run(command, check=True, capture_output=True)
     used = [
-        node.program.processor_s() - then for node, then in zip(group.nodes, before, strict=True)
+        node.program.processor_s() - then for node, then in zip(shard.nodes, before, strict=True)
     ]
     return requests / max(used)
 
@@ -376,7 +387,7 @@ def main() -> int:
     arguments = flags.parse_args()
     common = {"rounds": arguments.rounds, "leto": arguments.leto}
 
-    def measure_chosen() -> Writes | Divisions:
+    def measure_chosen() -> Writes | Splits:
         if arguments.writes:
             return measure_writes(arguments.directory, **common)
         return measure(arguments.directory, keys=arguments.keys, **common)

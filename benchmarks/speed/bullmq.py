@@ -1,7 +1,8 @@
-"""How many jobs a second does BullMQ add and do, beside a redis-server that syncs every write?
+"""Compare BullMQ's jobs per second on Leto and on a redis-server that syncs every write.
 
-BullMQ adds 20 jobs at a time to the leader of three nodes, and then one worker does 20 at a time. Each step of
-a job is a script. The systems are asked in turns. Needs `npm ci --prefix tests/applications`.
+BullMQ adds 20 jobs at a time at the leader of three nodes, and then one worker runs 20 at a time.
+Each step of a job is a script. The systems are measured alternately. This needs `npm ci --prefix
+tests/applications`.
 """
 
 import json

@@ -1,10 +1,10 @@
-"""What the clients of each node cost every node, and how much that lets the cluster serve.
+"""Measure the cost of forwarded requests on each node, and the resulting capacity of the cluster.
 
-Three nodes with `-writes forward`, and redis-benchmarks whose clients are all at the leader, at all three
-nodes, or at the two followers: processor time a request of each node, and the requests a second that
-the busiest one could bear on a core of its own. All nodes share the processors of this machine, so that
-the requests a second that are seen here say little of three machines. With `--learners 5` there are
-eight nodes, of which five have no vote: what eight cores would bear.
+Three nodes run with `-writes forward`. The clients of redis-benchmark connect to the leader, to all
+three nodes, or to the two followers. The report shows each node's processor time per request, and
+the requests per second that the busiest node could serve on its own core. The observed throughput
+says little about three machines, because here all nodes share the same processors. `--learners 5`
+adds five nodes without a vote, to estimate the capacity of eight cores.
 """
 
 import sys

@@ -1,8 +1,8 @@
-"""How long does a PING wait while its node works on something large?
+"""Measure how long a PING waits while its node works on a large value or request.
 
-Three nodes hold values of a million elements, and of 32 MB, and 300,000 keys are named in one command. A client has the leader go through them,
-one command after the other, and reads each reply without looking at it. Two others send the leader and
-a follower one PING after the other all the while.
+Three nodes hold values of a million elements and of 32 MB, and some commands name 300,000 keys. One
+client sends these commands to the leader, one at a time, and discards the replies. Two other
+clients continuously send PING to the leader and to a follower.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
-"""A replicated counter of Leto beside one of PySyncObj: throughput, the longest gap, and what is left.
+"""Compare replicated counters in Leto and PySyncObj: throughput, longest outage, and data loss.
 
-Three processes on this machine, ten callers in each. They count for some seconds; then each process
-in turn is killed with SIGKILL and started again; then all are killed at once.
+Three processes on this machine, with ten callers each, count for a few seconds. Then each process
+in turn is killed with SIGKILL and restarted. Finally all are killed at once.
 
 `pip install pysyncobj==0.3.17`, then `python -m benchmarks.speed.replicated [--seconds 10]`
 """

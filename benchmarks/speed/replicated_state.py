@@ -1,7 +1,7 @@
-"""How long a program's event loop stands still while its node writes a snapshot of a large dict.
+"""Measure how long a program's event loop is blocked during a snapshot of a large dict.
 
-One node, 500,000 flags. Commands go on while the snapshot is taken. What counts is the processor time of one round
-of the loop: what else the machine does is not ours. `python -m benchmarks.speed.replicated_state`
+One node holds 500,000 flags, and commands continue during the snapshot. The measure is the
+processor time of one loop iteration, which does not depend on other load on the machine.
 """
 
 import asyncio

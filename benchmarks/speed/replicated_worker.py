@@ -1,6 +1,6 @@
-"""One host of a program that counts, with Leto or with PySyncObj; `benchmarks.speed.replicated` starts three.
+"""One process of the counter that `benchmarks.speed.replicated` runs on Leto or PySyncObj.
 
-Each line that it prints is an acknowledged call: when it was, and the total that it was told.
+It prints a line for each acknowledged call, with the time and the total that the call returned.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""With a million keys: how soon can they be read after a restart, and how soon does a new node vote?
+"""Measure the time to restart with a million keys, and the time until a new node can vote.
 
-Three nodes are filled, killed and started again together; then a fourth one joins them. After that
-a client reads values of as many elements as there were keys. Another client sends the leader one
-PING after the other all the while: shown is how long it ever waited.
+Three nodes are filled, killed, and restarted together; then a fourth node joins. After that, a
+client reads values with as many elements as there were keys. Another client sends PING to the
+leader throughout, and the report shows its longest wait.
 """
 
 import contextlib

@@ -145,7 +145,7 @@ def voters(raft: Mapping[str, object]) -> list[object]:
 
 @contextlib.contextmanager
 def scratch_directory(parent: Path | None) -> Generator[Path]:
-    """A directory that is gone afterwards; on the disk that is to be measured if `parent` says so."""
+    """Yield a temporary directory, inside `parent` if a particular disk is to be measured."""
     directory = Path(tempfile.mkdtemp(prefix="leto-benchmark-", dir=parent))
     try:
         yield directory

@@ -1,4 +1,4 @@
-"""The tutorial on killing a server, as a newcomer follows it: from a wheel, with arq's own example."""
+"""The tutorial on killing a server, followed step by step with a wheel and arq's own example."""
 
 import os
 import re

@@ -133,7 +133,7 @@ def test_a_leaders_word_and_a_vote_that_is_granted_put_an_election_off(message, 
     ],
 )
 def test_votes_of_a_majority_for_the_same_term_make_a_leader(votes, role):
-    """§3.4, §3.8, figure 3.1: Votes of a majority of all voters, for the same term, make a leader."""
+    """§3.4, §3.8, figure 3.1: A candidate wins with the votes of a majority in the same term."""
     host = campaigns(Make.host(voters=(1, 2, 3, 4, 5), term=1), 2, 3)
 
     for voter, term in votes:

@@ -35,7 +35,7 @@ def obey(host, sessions):
 
 
 def test_a_retry_through_another_leader_is_performed_once(adder, sessions):
-    """§6.3, figure 6.1: A command that comes again, through another leader too, is performed once."""
+    """§6.3, figure 6.1: A retried command is applied once, even through another leader."""
     cluster = led()
     command = add(Session(1))
     cluster[1].propose(register(0), command)

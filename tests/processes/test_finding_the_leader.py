@@ -1,4 +1,4 @@
-"""Clients that are sent from followers to the leader, or look for followers, each in its own protocol."""
+"""Clients find the leader or the followers, each through its own protocol."""
 
 import subprocess
 

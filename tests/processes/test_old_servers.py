@@ -1,4 +1,4 @@
-"""`leto import --follow` from servers as people run them: other releases, replicas, Sentinel, Redis Cluster."""
+"""`leto import --follow` from other Redis releases, replicas, Sentinel and Redis Cluster."""
 
 import shlex
 import subprocess
@@ -124,7 +124,7 @@ def test_all_masters_of_a_redis_cluster_are_followed(new_server, node):
 
 @pytest.fixture
 def watched(new_server, tmp_path):
-    """Make a master with a replica and a Sentinel; returns clients of the master and of Sentinel."""
+    """Start a master, a replica and a Sentinel; return clients of the master and the Sentinel."""
     started = []
 
     def make(release):

@@ -7,7 +7,6 @@ import subprocess
 import pytest
 import redis
 
-from leto_adapters import command_line
 from leto_adapters.client import connect
 from leto_adapters.commands import backup, check, export, move, restore, split, status
 from leto_adapters.processes import wait_until
@@ -35,7 +34,7 @@ SOME = dict(list(KEYS.items())[::20])
 
 @pytest.fixture(scope="module")
 def shards(new_node):
-    """A shard of one node each. The order is refused at first, and repeated when it has succeeded."""
+    """Two shards of one node each. `leto split` is rejected once, and repeated after success."""
     old = new_node("a1", *FORWARD)
     start(old)
     new = joined(new_node, "b1", old)
@@ -147,10 +146,3 @@ def test_a_shard_moves_to_another_node(shards, new_node, capsys):
     assert wait_until(lambda: new.exit_code is not None, timeout_s=60)
     assert wait_until(lambda: status.main([str(old.port)]) == 0, timeout_s=60)
     assert SOME == values_at(old)
-
-
-def test_leto_divide_is_an_alias_of_leto_split(capsys):
-    with pytest.raises(SystemExit):
-        command_line.main(["divide", "-h"])
-
-    assert capsys.readouterr().out.startswith("usage: leto split")

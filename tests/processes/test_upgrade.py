@@ -1,4 +1,4 @@
-"""Clusters of earlier releases are upgraded node by node, while clients of every node go on writing."""
+"""Rolling upgrades from earlier releases, while clients keep writing at every node."""
 
 import shutil
 import subprocess
@@ -36,7 +36,7 @@ SCRIPT = ("EVAL", "return redis.call('INCR', KEYS[1])", 1)
 
 
 class Writer(threading.Thread):
-    """A client of one node: it counts, reads the count, and appends numbers to a string or a list."""
+    """A client of one node that increments, reads, and appends numbers to a string or a list."""
 
     def __init__(self, node, append):
         super().__init__(daemon=True)

@@ -1,4 +1,4 @@
-"""Scripts: redis-server and Leto's machine run the same, and a script that takes too much changes nothing."""
+"""Scripts behave as on redis-server, and a script that exceeds a limit changes nothing."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Random commands of each type, to Leto's machine and to the newest servers: they answer the same."""
+"""Random commands of each type get the same replies from Leto and from the newest servers."""
 
 import random
 import time

@@ -13,7 +13,7 @@ from pathlib import Path
 
 LISTING = Path(__file__).with_name("programs.txt")
 
-# The packages that docs/reference/packages.md names: everything in `__all__`, unless names are given.
+# The packages in docs/reference/packages.md. All of `__all__` counts, unless names are listed.
 OFFERED = {
     "leto.machine": "StateMachine UndoingMachine",
     "leto.raft": "",

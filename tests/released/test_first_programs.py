@@ -1,6 +1,6 @@
-"""Programs that were written for the first release run unchanged: a model, a workload, an invariant.
+"""Programs written for the first release run unchanged: a model, a workload and an invariant.
 
-Nothing here follows what the library offers since: these tests pass with the first release, too.
+These tests use nothing that was added later, so they also pass with the first release.
 """
 
 from itertools import pairwise

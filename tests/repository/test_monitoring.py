@@ -1,4 +1,4 @@
-"""The alerts that operators are given fire when they should, and when they should not are silent."""
+"""The example alerts fire when they should, and only then."""
 
 import re
 import subprocess

@@ -1,7 +1,7 @@
-"""Has conversations with a redis-server by chance, and keeps those that show most of Leto.
+"""Record random conversations with redis-server, and keep those that cover most of Leto.
 
-`python -m tests.support.conversations` writes what simulated clients will hold nodes against. Redis 8
-answers (`make servers`). A conversation is left out if Leto answers otherwise.
+`python -m tests.support.conversations` writes the replies that simulated clients expect. They come
+from Redis 8 (`make servers`). A conversation is omitted if Leto replies differently.
 """
 
 import json

@@ -1,7 +1,7 @@
-"""Runs a program as systemd does under a unit's `SystemCallFilter=` and `MemoryDenyWriteExecute=`.
+"""Run a program as systemd does with `SystemCallFilter=` and `MemoryDenyWriteExecute=`.
 
-python filtered.py ALLOWED PROGRAM [ARGUMENT ...], where ALLOWED has the names of system calls with blanks
-between; every other call fails with EPERM.
+Usage: `python filtered.py ALLOWED PROGRAM [ARGUMENT ...]`. ALLOWED lists system calls, separated by
+spaces. Every other system call fails with EPERM.
 """
 
 import ctypes

@@ -1,6 +1,6 @@
-"""Random requests, made by the syntax with which each command is declared.
+"""Random requests, generated from each command's declared syntax.
 
-Most requests are right, so that they do something; some have a word too many, too few or a wrong one.
+Most are valid, so that they have an effect. Some have an extra, missing or invalid argument.
 """
 
 from leto.kv import find_command

@@ -206,9 +206,10 @@ _TIMES = frozenset(
 
 
 def _without(names, reply):
-    """What a stream tells, without these fields, and without when entries were delivered.
+    """Return information about a stream without these fields, and without delivery times.
 
-    The lag of a group is never compared: Redis 8 counts otherwise than Redis 7 where entries were deleted.
+    A consumer group's lag is never compared, because Redis 7 and 8 count deleted entries
+    differently.
     """
     match reply:
         case MapReply(pairs=pairs):

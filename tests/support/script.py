@@ -1,6 +1,7 @@
-"""The language of the golden traces, which `tests/traces/README.md` explains.
+"""The interpreter of the golden traces, whose language `tests/traces/README.md` describes.
 
-Each command is a method of `PlanBounds`, `do_` and its verb, which is given the words behind the verb.
+Each command is a method of `ScriptedCluster`, named `do_` and the verb. It receives the arguments
+that follow the verb.
 """
 
 import re
@@ -40,7 +41,7 @@ def run(script):
     """The script with what really happens; what it expected is left out."""
     intent, *commands = re.split(r"^> ", script, flags=re.MULTILINE)
     intent, *remarks = re.split(r"\n(?=#)", intent)
-    stage = PlanBounds()
+    stage = ScriptedCluster()
     lines = [intent.strip(), ""]
     for text in commands:
         command, *rest = text.splitlines()
@@ -152,7 +153,7 @@ class Letter:
         return (not sender or self.sender == id_of(sender)) and (not to or self.to == id_of(to))
 
 
-class PlanBounds:
+class ScriptedCluster:
     def __init__(self):
         self.trace = []
         self.now = 0
@@ -207,7 +208,10 @@ class PlanBounds:
     # --- commands: time ------------------------------------------------------------------
 
     def do_cluster(self, voters, *rest):
-        """`cluster 3 learner=4 blank=5 traced=1,2 priority=1:5 lease=500ms id1.log=1,1,2 field=7`."""
+        """Run `cluster 3 learner=4 blank=5 traced=1,2 priority=1:5 lease=500ms id1.log=1,1,2`.
+
+        Any other option, such as `field=7`, sets a field of the nodes' `Config`.
+        """
         options = dict(argument.split("=", 1) for argument in rest)
         blank = ids_of(options.pop("blank", ""))
         self.traced = ids_of(options.pop("traced", ""))

@@ -29,7 +29,7 @@ def role_of(host, number):
 
 @pytest.fixture
 def cluster(make):
-    """Three voters of which the first leads, its no-op committed everywhere; the fourth is blank."""
+    """Three voters and an empty fourth node. The first leads, and all have committed its no-op."""
     cluster = make.cluster(blank=[4])
     cluster.elect(1)
     cluster.beat(1)

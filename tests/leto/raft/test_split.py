@@ -21,7 +21,7 @@ def configuration(make):
 
 @pytest.fixture
 def learner(make, configuration):
-    """A dividing member that is applying three committed entries, of which the second one divides."""
+    """A splitting member that is applying three entries, of which the second is the split entry."""
     host = make.host(4, configuration=configuration)
     host.receive(1, append(*make.entries(1, 1, 2), term=2, commit=3))
     host.written()

@@ -207,7 +207,7 @@ def test_a_full_segment_becomes_the_next_one_when_its_old_name_is_gone_for_good(
 
     steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)))
 
-    # Between any two of these steps the power may fail, and no old frame may stand in the next segment.
+    # After a power failure between any two steps, the next segment must contain no old frame.
     blank = WriteAt(SPARE_NAME, 0, END_MARKER), SyncFile(SPARE_NAME)
     renamed = Rename(SPARE_NAME, FIVE), SyncDirectory()
     assert steps == (Rename(ONE, SPARE_NAME), SyncDirectory(), *blank, *renamed)

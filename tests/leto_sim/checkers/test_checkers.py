@@ -120,7 +120,7 @@ def cluster():
     return Cluster((1,), (1,), ())
 
 
-# --- elections ---------------------------------------------------------------------------------
+# --- elections ----------------------------------------------------------------------------
 
 
 def test_a_term_has_one_leader(cluster):
@@ -179,7 +179,7 @@ def answer_of(*, term, match_index=0):
     return AppendEntriesResponse(term=term, round=1, match_index=match_index)
 
 
-# --- logs --------------------------------------------------------------------------------------
+# --- logs ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -220,7 +220,7 @@ def test_a_lost_disk_counts_for_what_it_acknowledged(cluster):
     assert 1 == cluster.checkers.commits
 
 
-# --- disks -------------------------------------------------------------------------------------
+# --- disks --------------------------------------------------------------------------------
 
 
 def test_what_was_acknowledged_is_not_forgotten(cluster):
@@ -255,7 +255,7 @@ def test_a_leader_counts_what_a_disk_holds(cluster):
         cluster.hears(one, three, answer_of(term=1))
 
 
-# --- state machines ------------------------------------------------------------------------------
+# --- state machines -----------------------------------------------------------------------
 
 
 def test_only_committed_entries_are_applied_in_order(cluster):
@@ -271,7 +271,7 @@ def test_only_committed_entries_are_applied_in_order(cluster):
         cluster.checkers.safety.on_applied(two, (entry(1, 1, b"other"),))
 
 
-# --- configurations ------------------------------------------------------------------------------
+# --- configurations -----------------------------------------------------------------------
 
 
 def change(index, *node_ids, term=2):
@@ -310,7 +310,7 @@ def test_a_change_waits_for_an_entry_of_its_term_and_for_the_one_before(cluster)
         cluster.orders(one, entries=(change(4, 1, 2, 3),))
 
 
-# --- requests --------------------------------------------------------------------------------------
+# --- requests -----------------------------------------------------------------------------
 
 
 def asks(cluster, node, number, data=b"x"):
@@ -353,7 +353,7 @@ def test_a_read_is_fresh_and_confirmed(cluster):
     answers(cluster, one, 3, Readable(1))
 
 
-# --- leases ----------------------------------------------------------------------------------------
+# --- leases -------------------------------------------------------------------------------
 
 
 def promise(cluster, node, leader, *, lease_us=SECOND):
@@ -398,7 +398,7 @@ def test_a_lease_rests_on_promises(cluster):
         answers(cluster, one, 2, Readable(2, ReadPolicy.LEASE, SECOND + 1))
 
 
-# --- recovery ----------------------------------------------------------------------------------------
+# --- recovery -----------------------------------------------------------------------------
 
 
 def forced(*node_ids):

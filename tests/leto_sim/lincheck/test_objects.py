@@ -1,4 +1,4 @@
-"""Locks, queues, banks, transactions on registers, and models of the user's own, as files have them."""
+"""History files of locks, queues, banks, register transactions and user-defined models."""
 
 import re
 import sys
@@ -12,7 +12,7 @@ MANUAL = Path(__file__).parents[3] / "docs" / "reference" / "history-format.md"
 
 
 def judged(*events, model=None):
-    """The verdict on operations that come one after the other: `:f`, what was asked and what was told."""
+    """Return the verdict for sequential operations, each given as `:f`, argument and result."""
     lines = []
     for function, asked, told in events:
         lines.append(f"{{:process 0 :type :invoke :f {function} :value {asked}}}")

@@ -1,4 +1,4 @@
-"""What came with command level 4 changes nothing before: nodes that do not know it follow the log, too."""
+"""Options of command level 4 change nothing below that level, where older nodes apply the log."""
 
 import pytest
 

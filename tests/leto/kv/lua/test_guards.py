@@ -1,4 +1,4 @@
-"""No function of Lua blocks or ends a node, and each function still gives the results and errors of Lua 5.1."""
+"""No Lua function blocks or crashes a node, and all keep the results and errors of Lua 5.1."""
 
 import itertools
 import random

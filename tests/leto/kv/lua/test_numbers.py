@@ -1,4 +1,4 @@
-"""Numbers at the edge of 64 bits. Compiled code compares a float with an int less exactly than Python."""
+"""Numbers near 64 bits. Compiled code compares a float with an int less exactly than Python."""
 
 import pytest
 

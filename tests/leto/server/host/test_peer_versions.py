@@ -20,7 +20,7 @@ class Names(set):
 
 @pytest.fixture
 def old(monkeypatch):
-    """Nodes speak the first command level, or another older one, as long as their names are in here."""
+    """The names of the nodes that announce an older command level, by default the first one."""
     names = Names(["id2"])
     hello = NodeIdentity.build_hello
 

@@ -1,4 +1,4 @@
-"""Nodes find out whether they hold the same, and one that does not takes over what the others hold."""
+"""Nodes compare their data, and a node that has diverged restores the data of the others."""
 
 import pytest
 

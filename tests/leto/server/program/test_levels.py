@@ -1,4 +1,4 @@
-"""Logs and snapshots of programs that an earlier release has written, and clusters of both releases."""
+"""Application logs and snapshots from an earlier release, and clusters that mix releases."""
 
 import enum
 
@@ -45,7 +45,8 @@ def numbers(number):
     return CALL_HEADER.pack(1, number, 1)
 
 
-# As the release before wrote them: enums were plain texts there, so `name` raises, and that was compared.
+# Written by the previous release. Its enums were strings, so `name` raised an exception, and the
+# nodes compared that result.
 LOG = (
     (b"VERSION", b"1", b'["colour","red",true]\n', b'["photo","",true]\n', b'["total",0,true]\n'),
     (b"OPEN",),

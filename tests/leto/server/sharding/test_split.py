@@ -35,7 +35,7 @@ def is_marked(machine):
 
 
 def order_without(cluster, away, order=ORDER):
-    """Split while these new nodes die after they have got their role, and before they get the entry."""
+    """Start a split, and kill the nodes `away` between their role change and the split entry."""
     leader = cluster.leader
     raft = leader.raft
 
