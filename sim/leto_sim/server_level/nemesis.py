@@ -174,8 +174,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
             disk_queue.stall(for_us)
 
     def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
-        room = FreeSpace.NONE if including_reserve else FreeSpace.RESERVE
-        self.cluster.set_disk_space(self.machine(name), room if is_full else FreeSpace.ENOUGH)
+        free_space = FreeSpace.NONE if including_reserve else FreeSpace.RESERVE
+        self.cluster.set_disk_space(self.machine(name), free_space if is_full else FreeSpace.ENOUGH)
 
     def _prepare_disk_failure(self, name: str) -> DiskQueue | None:
         """Allow the named server to exit, and return its disk queue, or None if it is down."""
