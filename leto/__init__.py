@@ -21,6 +21,7 @@ Utilities:
     - `steps`: incremental execution of long operations.
     - `ropes` and `checksums`: joining and checksumming large byte strings cheaply.
     - `recursion_limit`: a recursion limit for commands that is the same on all nodes.
-    - `control_commands`: command levels, and the commands that the server itself logs.
+    - `levels`: the command levels.
+    - `control_commands`: the commands that the server itself logs.
     - `version`: the version number.
 """

@@ -76,7 +76,8 @@ def _can_defer_follow_up(role: Role, event_type: type[Event]) -> bool:
     """Return whether the follow-up for this event can be combined with that of the next event.
 
     That is safe on a leader, whose log only grows. The exception is while reads are being
-    confirmed, when the leader must see which followers respond first; see `Leader.fastest_followers`.
+    confirmed, when the leader must see which followers respond first; see
+    `Leader.fastest_followers`.
     """
     return type(role) is Leader and event_type in _BATCHABLE_EVENTS and role.confirmation is None
 

@@ -3,6 +3,8 @@
 Reading order:
 
 - `keyspace`: the keys of one database.
+- `expiry_index`: the expiry times of a keyspace, in order.
+- `lazy_free`: frees deleted data a little at a time.
 - `databases`: all databases of a machine.
 - `collection`: the base class of values that have elements.
 - `buckets`: the container for hashes and sets.

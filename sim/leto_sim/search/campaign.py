@@ -1,7 +1,7 @@
 """Campaigns: a range of seeds, simulated in parallel.
 
-Seeds run in any `Executor`, usually that of `leto_sim.search.process_pool`. If a remote worker is lost,
-its seed is retried. A state file lets an interrupted campaign resume.
+Seeds run in any `Executor`, usually that of `leto_sim.search.process_pool`. If a remote worker is
+lost, its seed is retried. A state file lets an interrupted campaign resume.
 """
 
 import json

@@ -20,7 +20,7 @@ def drawn(draw, seeds=40, stage=STAGE):
 def test_every_kind_of_fault_strikes_in_some_seed(draw, faults):
     missing = set(get_args(faults)) - {type(planned.fault) for planned in drawn(draw)}
 
-    # Servers join as part of `IsolateLeaderWithJoiner`, and no key is changed before the storm is over.
+    # Servers join as part of `IsolateLeaderWithJoiner`, and keys change only after the faults.
     assert missing <= {f.AddNode, f.RequestInvalidChange, f.CorruptKey}
 
 

@@ -46,7 +46,7 @@ class WalkedCluster(NodeLevelRun):
         self.run_until(is_reached, failure_text)
 
     def finish(self, *, watches: bool) -> None:
-        """Heal the cluster and check that it recovers. If `watches`, check that it stays healthy."""
+        """Heal the cluster and check that it recovers, and if `watches`, stays healthy."""
         rng, cluster = stream(self.scenario.seed, "ending"), self.cluster
         self.operator.lose_quorum(())
         if not self.operator.is_recovering and (quorum := self._choose_quorum(rng)):
@@ -71,7 +71,7 @@ class WalkedCluster(NodeLevelRun):
             self._check_idle_memory()
 
     def _demand_write(self, rng: Random) -> None:
-        """Keep making requests to each node that leads, until one of these writes is acknowledged."""
+        """Keep sending writes to each node that leads, until one of them is acknowledged."""
         cluster, due_at, also_reads = self.cluster, 0, rng.randrange(2)
         outcomes: list[Outcome | None] = []
 
@@ -104,6 +104,6 @@ class WalkedCluster(NodeLevelRun):
         return make_idle_check(self._members)
 
     def _check_memory_periodically(self, check_count: int) -> None:
-        """Check nothing: a walk is too short to fill a node. Only keep the scheduler's queue busy."""
+        """Only keep the scheduler's queue busy: a walk is too short to fill a node."""
         interval_us = self.scenario.config.election_timeout_max_us
         self.scheduler.after(interval_us, self._check_memory_periodically, check_count)

@@ -1,4 +1,4 @@
-"""Pending replies: each request gets one reply, whichever of the result and the deadline comes first."""
+"""Pending replies: each request gets one reply, from its result or from its deadline."""
 
 import pytest
 
