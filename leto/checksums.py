@@ -41,8 +41,11 @@ def crc32_of_parts(parts: Iterable[Part], checksum: int = 0) -> int:
 
 
 def join_parts(parts: list[Part]) -> bytes:
-    """Concatenate parts, which must all be plain bytes. Only large parts are ever `Checksummed`."""
-    return b"".join(cast("list[bytes]", parts))
+    """Concatenate parts. This is fastest if none of them is `Checksummed`, as is usual."""
+    try:
+        return b"".join(cast("list[bytes]", parts))
+    except TypeError:  # a driver has supplied the checksum of a short command
+        return b"".join(raw_parts(parts))
 
 
 def raw_parts(parts: Iterable[Part]) -> list[bytes]:

@@ -180,3 +180,11 @@ def test_hostile_bytes_never_raise(data):
     reader.finish()
 
     assert [] == found
+
+
+def test_a_short_command_may_bring_its_checksum():
+    write = Write(seq=0, entries=(Entry(EntryId(1, 1), Command(b"short", crc32(b"short"))),))
+
+    [frame] = SegmentReader(7).feed(encode_frame(7, 1, NOWHERE, write))
+
+    assert write.entries == frame.record.entries
