@@ -27,6 +27,10 @@ LEVELS: Final[Mapping[str, str]] = {
 
 WALKS: Final[Mapping[str, str]] = {
     "raft-walk": "leto_sim.walks.raft.walk:RaftWalk",
+    "wal-walk": "leto_sim.walks.wal.walk:WalWalk",
+    "kv-walk": "leto_sim.walks.kv.walk:KeyValueWalk",
+    "session-walk": "leto_sim.walks.sessions.walk:SessionWalk",
+    "object-walk": "leto_sim.walks.sessions.objects:ObjectWalk",
 }
 """The class of each random walk, by its level name. See `leto_sim.walks`."""
 

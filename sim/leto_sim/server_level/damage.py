@@ -1,7 +1,7 @@
 """Corruption of a server's synced files, and the check that the server detects it."""
 
 from random import Random
-from typing import Protocol
+from typing import Final, Protocol
 
 import attrs
 
@@ -11,6 +11,8 @@ from leto_sim.faults import DiskDamage
 from leto_sim.server_level.disk import SECTOR_BYTES, SimulatedDirectory, SimulatedFile
 from leto_sim.server_level.server_log import DurableLog
 from leto_sim.world.result import PropertyViolated
+
+NO_DAMAGE_RESTORED: Final = "nothing damaged is restored"
 
 
 @attrs.frozen(eq=False)
@@ -95,7 +97,7 @@ def check_damage_detected(machine: DamageableMachine, status: Status) -> None:
             and damage.is_present_in(machine.directory)
         ):
             message = f"{machine.name} has restored {damage}"
-            raise PropertyViolated("nothing damaged is restored", message, node=machine.name)
+            raise PropertyViolated(NO_DAMAGE_RESTORED, message, node=machine.name)
 
 
 def _damageable_files(machine: DamageableMachine) -> list[tuple[str, int]]:

@@ -6,7 +6,8 @@ those meet often (swarm testing). A few general rules judge every step.
 - `scenario`: a walk's input, which can be saved, replayed and shrunk.
 - `walk`: the base class of all walks, and its adapter for `leto-sim`.
 - `limits`: how a walk shrinks the thresholds that are constants of Leto's modules.
-- `raft`: the walk over Raft cores.
+- `raft`, `wal`, `kv`, `sessions`: the walks over the Raft core, the write-ahead log, the key-value
+  machine, and sessions with replicated objects.
 
 To add a walk, subclass `walk.Walk`, and list the class in `leto_sim.levels.WALKS`.
 """

@@ -11,15 +11,19 @@ change. The compiled build has its constants built in, so there the walk keeps t
 
 import sys
 import warnings
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES
 from pkgutil import walk_packages
 from types import ModuleType
+from typing import TypeAlias
 
 import leto
+
+_Assignment: TypeAlias = tuple[ModuleType, str, int]
+_originals: list[_Assignment] = []  # of the constants that are replaced now
 
 
 class ConstantsAreCompiled(UserWarning):
@@ -45,13 +49,31 @@ def replaced_constants(values: Mapping[str, int]) -> Generator[None]:
             stacklevel=1,
         )
         places = []
-    originals = [(module, name, getattr(module, name)) for module, name in places]
-    try:
-        for module, name in places:
-            setattr(module, name, values[name])
+    with _assigned([(module, name, values[name]) for module, name in places]) as previous:
+        _originals[:] = previous
+        try:
+            yield
+        finally:
+            _originals.clear()
+
+
+@contextmanager
+def usual_constants() -> Generator[None]:
+    """Undo all replacements within a `with` block, for a reference that has no tiny limits."""
+    with _assigned(_originals):
         yield
+
+
+@contextmanager
+def _assigned(assignments: Sequence[_Assignment]) -> Generator[list[_Assignment]]:
+    """Set attributes of modules within a `with` block. Yield their previous values."""
+    previous = [(module, name, getattr(module, name)) for module, name, _ in assignments]
+    try:
+        for module, name, value in assignments:
+            setattr(module, name, value)
+        yield previous
     finally:
-        for module, name, value in originals:
+        for module, name, value in previous:
             setattr(module, name, value)
 
 

@@ -8,8 +8,14 @@ from leto_sim.walks.limits import modules_by_constant
 
 pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
 
-SEEDS_IN_CI = {"raft-walk": 200}
-"""How many seeds each walk runs: about four seconds' worth."""
+SEEDS_IN_CI = {
+    "raft-walk": 150,
+    "wal-walk": 120,
+    "kv-walk": 100,
+    "session-walk": 150,
+    "object-walk": 80,
+}
+"""How many seeds each walk runs: up to three seconds of processor time."""
 
 
 def check_seeds(name, seeds):

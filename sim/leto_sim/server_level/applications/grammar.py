@@ -17,7 +17,7 @@ import attrs
 from leto.kv.types.conditions import digest_of
 from leto.resp import Request
 
-_TYPES: Final = (
+KEY_TYPES: Final = (
     *("string", "number", "counter", "hash", "list", "set", "scores", "stream", "places"),
 )
 _VALUES: Final = (*b"a b c 1 2 30 2.5".split(), b"", b"w\xff\x00\r\n", b"long" * 15)
@@ -123,7 +123,7 @@ class RequestGenerator:
         self.parameters: Sequence[bytes] = [b"maxmemory"]
         self._rng = rng
         self._prefixes = prefixes
-        self._recent_keys = deque[bytes](maxlen=_RECENT_KEYS_MAX)
+        self.recent_keys = deque[bytes](maxlen=_RECENT_KEYS_MAX)
         any_of = rng.choice
 
         def between(low: int, high: int) -> Callable[[], bytes]:
@@ -141,7 +141,7 @@ class RequestGenerator:
             return lambda: b"%d" % ((now_ms() + rng.randint(-1_000, 9_000)) // unit_ms)
 
         self._generators: Mapping[str, Callable[[], bytes]] = {
-            **{name: self._key_generator(name) for name in _TYPES},
+            **{name: self._key_generator(name) for name in KEY_TYPES},
             "key": self._key_generator(None),
             "value": lambda: any_of(_VALUES),
             "integer": one_of("1 1 2 -3 100 9223372036854775807"),
@@ -215,13 +215,13 @@ class RequestGenerator:
 
         def draw() -> bytes:
             rng = self._rng
-            if self._recent_keys and rng.random() < (
+            if self.recent_keys and rng.random() < (
                 _WRONG_TYPE_SHARE if name else _RECENT_KEY_SHARE
             ):
-                return rng.choice(self._recent_keys)
-            prefix, key_type = rng.choice(self._prefixes), name or rng.choice(_TYPES)
+                return rng.choice(self.recent_keys)
+            prefix, key_type = rng.choice(self._prefixes), name or rng.choice(KEY_TYPES)
             key = b"%b%b%d" % (prefix, key_type.encode(), rng.randint(1, _KEYS_OF_A_TYPE))
-            self._recent_keys.append(key)
+            self.recent_keys.append(key)
             return key
 
         return draw

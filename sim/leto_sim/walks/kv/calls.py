@@ -1,0 +1,132 @@
+"""The ways to send commands: alone, in a script, in a transaction and in a session.
+
+Each function builds a request for the log, with the check of its reply. The check gives the same
+commands to the plain twin, one by one.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.control_commands import control_command
+from leto.kv import TRANSACTION, encode_transaction, in_database
+from leto.resp import ErrorReply, Reply, Request
+from leto_sim.walks.kv.commands import ClientCommand
+from leto_sim.walks.kv.twin import MATCHES_TWIN, Twin
+from leto_sim.world.result import PropertyViolated
+
+# The arguments are commands, each preceded by its database and its length.
+_BODY: Final = b"""
+local replies, at = {}, 1
+while at <= #ARGV do
+    local last = at + 1 + ARGV[at + 1]
+    if ARGV[at] ~= '' then redis.call('SELECT', ARGV[at]) end
+    replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 2, last))
+    at = last + 1
+end
+return replies"""
+LOAD_LIBRARY: Final = (
+    *(b"FUNCTION", b"LOAD", b"REPLACE"),
+    b"#!lua name=walk\nredis.register_function('all', function(KEYS, ARGV) %b end)" % _BODY,
+)
+
+
+@attrs.frozen
+class Call:
+    """A request without its database prefix, and the function that checks its reply."""
+
+    db_index: int
+    request: Request
+    check: Callable[[Reply], None]
+
+    @property
+    def logged(self) -> Request:
+        return in_database(self.db_index, self.request)
+
+
+def alone(twin: Twin, command: ClientCommand) -> Call:
+    return Call(command.db_index, command.request, partial(twin.check, command))
+
+
+def is_scriptable(command: ClientCommand) -> bool:
+    blocks = any(argument.upper() == b"BLOCK" for argument in command.request)
+    return not blocks and "noscript" not in command.definition.flags
+
+
+def in_script(
+    twin: Twin, commands: Sequence[ClientCommand], *, is_function: bool, may_fail: bool
+) -> Call:
+    """Run commands in one script. If it `may_fail` for its size, it must then have no effect."""
+    arguments: list[bytes] = []
+    db_index = commands[0].db_index
+    for command in commands:
+        selection = b"" if command.db_index == db_index else b"%d" % command.db_index
+        arguments += (selection, b"%d" % len(command.request), *command.request)
+        db_index = command.db_index
+
+    def check(reply: Reply) -> None:
+        if not (may_fail and isinstance(reply, ErrorReply)):
+            for command, item in zip(commands, _items(reply, len(commands)), strict=True):
+                twin.check(command, item, is_from_lua=True)
+
+    start = (b"FCALL", b"all") if is_function else (b"EVAL", _BODY)
+    return Call(commands[0].db_index, (*start, b"0", *arguments), check)
+
+
+def in_transaction(calls: Sequence[Call]) -> Call:
+    def check(reply: Reply) -> None:
+        for call, item in zip(calls, _items(reply, len(calls)), strict=True):
+            call.check(item)
+
+    arguments = encode_transaction({}, [call.logged for call in calls])
+    return Call(0, control_command(TRANSACTION, *arguments), check)
+
+
+def _items(reply: Reply, count: int) -> tuple[Reply, ...]:
+    if not isinstance(reply, tuple) or len(reply) != count:
+        raise PropertyViolated(MATCHES_TWIN, f"{count} commands return {reply!r}")
+    return reply
+
+
+@attrs.define
+class ClientSession:
+    """A client's session, and the calls whose replies it pretends not to have received."""
+
+    session_id: int
+    active_ms: int
+    _last_number: int = 0
+    _unacknowledged: dict[int, tuple[Call, Reply]] = attrs.Factory(dict)
+
+    def perform(self, call: Call) -> Call:
+        """Wrap a call, and remember its reply for repetitions."""
+        number = self._last_number = self._last_number + 1
+
+        def check(reply: Reply) -> None:
+            self._unacknowledged[number] = call, reply
+            call.check(reply)
+
+        return Call(call.db_index, self._request(number, call), check)
+
+    def repeat(self, rng: Random) -> Call | None:
+        """Send an earlier call again. It must return the same reply, and the twin does nothing."""
+        if not self._unacknowledged:
+            return None
+        number = rng.choice(list(self._unacknowledged))
+        call, first = self._unacknowledged[number]
+        request = self._request(number, call)
+        if rng.randrange(2):
+            del self._unacknowledged[min(self._unacknowledged)]
+
+        def check(reply: Reply) -> None:
+            if reply != first:
+                explanation = f"a repetition of {request!r:.200} returns {reply!r}, not {first!r}"
+                raise PropertyViolated(MATCHES_TWIN, explanation)
+
+        return Call(call.db_index, request, check)
+
+    def _request(self, number: int, call: Call) -> Request:
+        position = self.session_id, number, min([number, *self._unacknowledged])
+        return (b"SESSION", b"PERFORM", *(b"%d" % part for part in position), *call.request)

@@ -1,0 +1,190 @@
+"""The plain twin: a key-value machine that gives the replies and contents to expect.
+
+It executes each command alone and with Leto's usual thresholds. It never sees a script, a
+transaction, a session or a snapshot. Since it shares the commands' code with the machine under
+test, it is itself checked against redis-server's recorded replies, and against rules that hold for
+every command.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, TypeAlias
+
+from leto.control_commands import level_command
+from leto.kv import KeyValueMachine, Kind, in_database
+from leto.kv.commands.key_specs import keys_with_access
+from leto.kv.script_effects import has_script
+from leto.levels import COMMAND_LEVEL
+from leto.resp import (
+    RESP2,
+    RESP3,
+    ErrorReply,
+    MapReply,
+    Reply,
+    Request,
+    SetReply,
+    decode_reply,
+    encode_reply,
+)
+from leto.steps import run_steps, run_to_end
+from leto_sim.server_level.applications.transcript_replay import REPLIES_MATCH_REDIS
+from leto_sim.server_level.applications.transcripts import Step
+from leto_sim.server_level.redis_client import flatten_reply, strings_in
+from leto_sim.walks.kv.commands import ClientCommand
+from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX
+from leto_sim.walks.limits import usual_constants
+from leto_sim.world.result import PropertyViolated
+
+MATCHES_TWIN: Final = "replies and data equal those of a plain twin"
+ERRORS_CHANGE_NOTHING: Final = "a command that fails changes nothing"
+WRITES_DECLARED_KEYS: Final = "a command changes only the keys that it declares as written"
+NO_DEAD_KEYS: Final = "no key is empty or past its expiry time"
+
+Key: TypeAlias = tuple[int, bytes]  # a database index and a name
+Contents: TypeAlias = Mapping[Key, tuple[object, ...]]
+"""For each key: its value, its expiry time, and what else can be read about it."""
+
+_READS: Final[Mapping[str, Request]] = {
+    "string": (b"GET",),
+    "hash": (b"HGETALL",),
+    "list": (b"LRANGE", b"0", b"-1"),
+    "set": (b"SMEMBERS",),
+    "zset": (b"ZRANGE", b"0", b"-1", b"WITHSCORES"),
+    "stream": (b"XRANGE", b"-", b"+"),
+}
+# The order of these replies depends on the size of buckets.
+_UNORDERED: Final = frozenset(
+    "hgetall hkeys hvals smembers sinter sunion sdiff keys sort sort_ro".split()  # noqa: SIM905
+)
+# These return any elements of what they read. Only their failures are compared.
+_ARBITRARY: Final = frozenset(
+    "spop srandmember hrandfield zrandmember randomkey scan sscan hscan zscan dump".split()  # noqa: SIM905
+)
+
+
+class Twin:
+    """The plain machine, and its contents after the last command."""
+
+    def __init__(self, now_ms: int) -> None:
+        self.now_ms = now_ms
+        self.contents: Contents = {}
+        with usual_constants():
+            self._machine = KeyValueMachine()
+            self._machine.apply(level_command(COMMAND_LEVEL), now_ms)
+
+    def advance_time(self, now_ms: int) -> None:
+        self.now_ms = now_ms
+        with usual_constants():
+            run_to_end(self._machine.advance_time(now_ms))
+            self._read_contents()
+
+    def execute(self, command: ClientCommand) -> Reply:
+        """Execute a command, check the rules for all commands, and return its reply."""
+        request, before = in_database(command.db_index, command.request), self.contents
+        with usual_constants():
+            if command.definition.kind_of(command.request) is Kind.READ:
+                reply = self._machine.read(request, self.now_ms)
+            else:
+                if has_script(request):  # a transcript's own script
+                    effects = self._machine.prepare(self.now_ms, ENTRY_BYTES_MAX)
+                    [request] = run_steps(effects.rewrite_requests([request]))
+                reply = self._machine.apply(request, self.now_ms)
+                self._read_contents()
+        if command.recorded is not None and not command.recorded.accepts(_as_resp2(reply)):
+            explanation = f"{command} returns {reply!r}; Redis returns {command.recorded.reply!r}"
+            raise PropertyViolated(REPLIES_MATCH_REDIS, explanation)
+        _check_changes(command, reply, before, self.contents)
+        return reply
+
+    def check(self, command: ClientCommand, actual: Reply, *, is_from_lua: bool = False) -> None:
+        """Execute a command, and compare its reply with the one of the machine under test."""
+        if command.definition.name == "spop" and (members := strings_in(actual)):
+            removal = ClientCommand(command.db_index, (b"SREM", command.request[1], *members))
+            expected, actual = self.execute(removal), len(members)
+            check_reply(removal, actual, expected)
+        else:
+            check_reply(command, actual, self.execute(command), is_from_lua=is_from_lua)
+
+    def _read_contents(self) -> None:
+        self.contents = contents_of(self._machine, self.now_ms)
+
+
+def check_reply(
+    command: ClientCommand, actual: Reply, expected: Reply, *, is_from_lua: bool = False
+) -> None:
+    """Compare two replies. One that has passed through Lua has lost some of its types."""
+    if encode_reply(actual, RESP3) == encode_reply(expected, RESP3):
+        return
+    name, actual, expected = command.definition.name, _as_resp2(actual), _as_resp2(expected)
+    if name in _ARBITRARY:
+        is_equal = isinstance(actual, ErrorReply) == isinstance(expected, ErrorReply)
+    elif name in _UNORDERED:
+        is_equal = _unordered(actual) == _unordered(expected)
+    else:
+        step = Step(command.request, expected)
+        is_equal = is_from_lua and (not step.is_scriptable or step.accepts(actual))
+    if not is_equal:
+        raise PropertyViolated(MATCHES_TWIN, f"{command} returns {actual!r}, not {expected!r}")
+
+
+def _as_resp2(reply: Reply) -> Reply:
+    return decode_reply(encode_reply(reply, RESP2))
+
+
+def _unordered(reply: Reply) -> list[str]:
+    return sorted(map(repr, flatten_reply(reply)))
+
+
+def _check_changes(command: ClientCommand, reply: Reply, before: Contents, after: Contents) -> None:
+    """Check that a command has changed only what it may. ACL rules and shards rely on that."""
+    changed = changed_keys(before, after)
+    if changed and isinstance(reply, ErrorReply):
+        raise PropertyViolated(ERRORS_CHANGE_NOTHING, f"{command}: {reply}, but {changed} changed")
+    # As in Redis, XREADGROUP changes a consumer group although it only reads its key.
+    changed = [key for key in changed if before.get(key, ())[:2] != after.get(key, ())[:2]]
+    declared = keys_with_access(command.definition, command.request) if changed else None
+    writable = [key for key, access in declared or () if not access.startswith("RO")]
+    if declared and any(key not in writable for _, key in changed):
+        raise PropertyViolated(WRITES_DECLARED_KEYS, f"{command} changes {changed}")
+
+
+def changed_keys(before: Contents, after: Contents) -> Sequence[Key]:
+    if before is after:
+        return ()
+    return [key for key in {**before, **after} if before.get(key) != after.get(key)]
+
+
+def contents_of(machine: KeyValueMachine, now_ms: int) -> Contents:
+    """Read all keys as a client would, and check that none of them should be gone."""
+    contents: dict[Key, tuple[object, ...]] = {}
+    for db_index, keyspace in list(machine.keyspaces()):
+        for key in list(keyspace) if keyspace.key_count else ():
+            content = contents[db_index, key] = _content_of(machine, db_index, key, now_ms)
+            expires_at_ms = machine.key_expires_at_ms(db_index, key)
+            is_due = expires_at_ms is not None and expires_at_ms < now_ms
+            if is_due or (content[0] in ((), []) and not content[2]):
+                explanation = f"at {now_ms}, {key!r} of database {db_index} holds {content}"
+                raise PropertyViolated(NO_DEAD_KEYS, explanation)
+    return contents
+
+
+def _content_of(
+    machine: KeyValueMachine, db_index: int, key: bytes, now_ms: int
+) -> tuple[object, ...]:
+    def read(*request: bytes) -> Reply:
+        return machine.read(in_database(db_index, request), now_ms)
+
+    type_name = machine.type_of(db_index, key).text
+    name, *options = _READS[type_name]
+    value: object = read(name, key, *options)
+    details: object = None
+    if isinstance(value, SetReply):
+        value = sorted(strings_in(value))
+    elif isinstance(value, MapReply):
+        strings = strings_in(value)
+        pairs = sorted(zip(strings[::2], strings[1::2], strict=True))
+        fields = [field for field, _ in pairs]
+        times = read(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
+        value = pairs and (pairs, times)
+    elif type_name == "stream":
+        details = encode_reply(read(b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"), RESP3)
+    return value, machine.key_expires_at_ms(db_index, key), details, type_name

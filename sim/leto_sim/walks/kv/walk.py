@@ -1,0 +1,323 @@
+"""The walk over the key-value machine, against a plain twin and recorded replies of Redis.
+
+The machine under test has tiny thresholds, and gets the commands in every wrapping, with snapshots,
+failovers and long reads in between. After each log entry it must hold the same as the twin, and
+must have reported each change to clients that watch, cache or wait for the key.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final
+
+from leto.kv import WATCH, Kind, in_database
+from leto.resp import ErrorReply, Reply, Request
+from leto.sessions import SESSION_TTL_MS
+from leto.steps import Incremental, run_steps, run_to_end
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.server_level.applications.transcript_replay import (
+    INVALIDATED_IN_TIME,
+    WATCH_DETECTS_CHANGES,
+)
+from leto_sim.server_level.redis_client import strings_in
+from leto_sim.walks.kv import calls
+from leto_sim.walks.kv.calls import Call, ClientSession
+from leto_sim.walks.kv.commands import ClientCommand, CommandSource
+from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, Replicas
+from leto_sim.walks.kv.twin import (
+    MATCHES_TWIN,
+    Contents,
+    Key,
+    Twin,
+    changed_keys,
+    check_reply,
+    contents_of,
+)
+from leto_sim.walks.scenario import WalkScenario
+from leto_sim.walks.walk import Walk, action
+from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
+
+WAKES_WAITERS: Final = "a client that waits for a key is woken when data arrives"
+SCAN_IS_COMPLETE: Final = "a scan returns every element that was there throughout"
+_START_MS: Final = 1_800_000_000_000
+_AWAITED_TYPES: Final = ("list", "zset", "stream")
+_SPARE_KEY: Final = b"spare"
+
+
+class KeyValueWalk(Walk):
+    """A walk over two replicas of the key-value machine and their plain twin."""
+
+    level = "kv-walk"
+    step_counts = (15, 40, 80)
+    limit_choices = {  # noqa: RUF012 - never changed
+        "transcript": (*[None] * 2_000, *range(1, 1_000)),
+        "notifies": (None, None, 1),
+        "ELEMENTS_AT_ONCE": (None, 4, 6),
+        "ELEMENTS_PER_STEP": (2, 4),
+        "_SORTED_AT_ONCE": (None, 2),
+        "BUCKET_SIZE": (None, 1, 2),
+        "CHUNK_LENGTH": (None, 2, 4),
+        "_BLOCK_RECORDS": (None, 2),
+        "_POPPED_MAX": (None, 1),
+        "_SCANNED_PER_STEP": (None, 2),
+        "_MERGED_PER_STEP": (None, 1),
+        "_KEYS_PER_SWEEP": (None, 1),
+        "_ELEMENTS_PER_STEP": (None, 1),
+        "_ELEMENTS_FREED_AT_ONCE": (None, 1),
+        "_DELETE_BATCH_KEYS": (None, 2),
+        "_PARTS_MAX": (None, 2),
+        "_REQUESTS_PER_STEP": (None, 1),
+        "_ARGS_PER_STEP": (None, 1),
+        "_WRITES_AT_ONCE_BYTES": (None, 20),
+        "_DIRECT_VALUES_MAX": (None, 3),
+        "CHUNK_BYTES": (None, 20),
+    }
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._twin = Twin(_START_MS)
+        self._replicas = Replicas(_START_MS, notifies=bool(scenario.option("notifies")))
+        self._commands = CommandSource(
+            stream(scenario.seed, "commands"),
+            scenario.option("transcript") or None,
+            lambda: self._twin.now_ms,
+        )
+        self._session: ClientSession | None = None
+        self._has_library = False
+        self._long_reads: list[Callable[[], None]] = []  # each finishes a read, and checks it
+        self._scans: dict[Key, tuple[bytes, list[bytes]]] = {}  # the cursor, and what is missing
+
+    def finish(self) -> None:
+        rng = Random(self.scenario.seed)
+        while self._commands.recorded:
+            self.send(rng)
+        self.finish_reads(rng)
+        self._replicas.compare()
+
+    # --- Commands ---
+
+    @action(share=0.9, weight=6)
+    def send(self, rng: Random) -> None:
+        """Send one command. A read does not enter the log, and may finish after later writes."""
+        command = self._draw(rng)
+        if command.definition.kind_of(command.request) is not Kind.READ:
+            self._commit([calls.alone(self._twin, command)])
+            return
+        request = in_database(command.db_index, command.request)
+        started = self._replicas.leader.machine.begin_read(request, self._twin.now_ms)
+        expected = self._twin.execute(command)
+        if isinstance(started, Incremental):
+            self._long_reads.append(
+                lambda: check_reply(command, run_steps(started.steps), expected)
+            )
+        else:
+            check_reply(command, started, expected)
+        if command.definition.name == "dump" and isinstance(expected, bytes):
+            self._commands.generator.learned["dump"] = expected
+
+    @action(share=0.5, weight=4)
+    def script(self, rng: Random) -> None:
+        """Send an entry with scripts and other commands, so that the scripts see their writes."""
+        self._commit([call for _ in range(rng.randint(1, 2)) for call in self._draw_calls(rng)])
+
+    @action(share=0.2, weight=2)
+    def oversized_script(self, rng: Random) -> None:
+        """Send scripts whose effects may not fit into the entry."""
+        if not self._commands.recorded:
+            drawn = [call for _ in range(2) for call in self._draw_calls(rng, may_fail=True)]
+            self._commit(drawn, rng.randrange(400))
+
+    @action(share=0.4, weight=3)
+    def transaction(self, rng: Random) -> None:
+        queued = [calls.alone(self._twin, self._draw(rng)) for _ in range(rng.randint(1, 3))]
+        if not rng.randrange(4):
+            queued += self._draw_calls(rng)
+        self._commit([calls.in_transaction(queued)])
+
+    @action(share=0.4, weight=4)
+    def use_session(self, rng: Random) -> None:
+        """Send a write or a script in a session, or repeat an earlier one."""
+        session, now_ms = self._session, self._twin.now_ms
+        if session is None or now_ms - session.active_ms > SESSION_TTL_MS:
+            [session_id] = self._replicas.commit([(b"SESSION", b"REGISTER")], now_ms)
+            assert isinstance(session_id, int), session_id
+            session = self._session = ClientSession(session_id, now_ms)
+        if rng.randrange(2) and (repetition := session.repeat(rng)):
+            self.journal.log_event(f"repeat {repetition.request[:5]}")
+            session.active_ms = now_ms
+            self._commit([repetition])
+            return
+        drawn = self._draw_calls(rng) if rng.randrange(2) else [self._draw_call(rng)]
+        for call in drawn:
+            is_write = ClientCommand(0, call.request).definition.kind is Kind.WRITE
+            session.active_ms = now_ms if is_write else session.active_ms
+            self._commit([session.perform(call) if is_write else call])
+
+    def _draw(self, rng: Random) -> ClientCommand:
+        command = self._commands.draw(rng)
+        self.journal.log_event(str(command))
+        return command
+
+    def _draw_call(self, rng: Random) -> Call:
+        return calls.alone(self._twin, self._draw(rng))
+
+    def _draw_calls(self, rng: Random, *, may_fail: bool = False) -> Sequence[Call]:
+        """Draw a few commands, and put them into one script if scripts may call them."""
+        commands = [self._draw(rng) for _ in range(rng.randint(1, 4))]
+        if not rng.randrange(5) or not all(map(calls.is_scriptable, commands)):
+            return [calls.alone(self._twin, command) for command in commands]
+        is_function = not rng.randrange(4)
+        if is_function and not self._has_library:
+            self._has_library = True
+            self._replicas.commit([calls.LOAD_LIBRARY], self._twin.now_ms)
+        self.journal.log_event(f"the last {len(commands)} commands are one script")
+        return [calls.in_script(self._twin, commands, is_function=is_function, may_fail=may_fail)]
+
+    # --- What the twin never sees ---
+
+    @action(share=0.4)
+    def move_and_return(self, rng: Random) -> None:
+        """Move a key away and back, in one of several ways. That must change nothing."""
+        if not self._twin.contents:
+            return
+        db_index, key = rng.choice(list(self._twin.contents))
+        _, expires_at_ms, _, type_name = self._twin.contents[db_index, key]
+        here, payload = b"%d" % db_index, self._read(db_index, b"DUMP", key)
+        assert isinstance(payload, bytes), payload
+        ways: list[Sequence[tuple[int, Request]]] = [
+            [(db_index, (b"RENAME", key, _SPARE_KEY)), (db_index, (b"RENAME", _SPARE_KEY, key))],
+            [(db_index, (b"COPY", key, _SPARE_KEY)), (db_index, (b"RENAME", _SPARE_KEY, key))],
+            [(db_index, (b"MOVE", key, b"9")), (9, (b"MOVE", key, here))],
+            [(0, (b"SWAPDB", here, b"9"))] * 2,
+        ]
+        if self._commands.used_words.isdisjoint(_NOT_IN_DUMPS):
+            ttl = b"%a" % (expires_at_ms or 0)
+            ways.append([(db_index, (b"RESTORE", key, ttl, payload, b"REPLACE", b"ABSTTL"))])
+        requests = [in_database(*step) for step in rng.choice(ways)]
+        self.journal.log_event(f"the {type_name} {key!r} is moved: {requests!r:.100}")
+        self._commit([Call(0, request, _expect_success) for request in requests])
+
+    @action(share=0.6, weight=2)
+    def snapshot(self, rng: Random) -> None:
+        self.journal.log_event("a snapshot starts or continues")
+        self._replicas.continue_snapshot(rng)
+
+    @action(share=0.5)
+    def fail_over(self, _rng: Random) -> None:
+        self.journal.log_event("the follower becomes the leader")
+        self._replicas.swap_roles()
+
+    @action(share=0.7)
+    def finish_reads(self, _rng: Random) -> None:
+        while self._long_reads:
+            self._long_reads.pop()()
+
+    @action(share=0.3, weight=4)
+    def scan(self, rng: Random) -> None:
+        """Take the next step of a scan over a hash, a set or a sorted set."""
+        scannable = [key for key, content in self._twin.contents.items() if content[3] in _SCANS]
+        if not scannable:
+            return
+        db_index, name = key = rng.choice(scannable)
+        cursor, missing = self._scans.pop(key, (b"0", self._elements_of(key)))
+        command = _SCANS[str(self._twin.contents[key][3])][0]
+        cursor, *found = strings_in(self._read(db_index, command, name, cursor, b"COUNT", b"1"))
+        returned = found if command == b"SSCAN" else found[::2]
+        missing = [element for element in missing if element not in returned]
+        self.journal.log_event(f"{command!r} of {name!r} returns {cursor!r} {returned}")
+        if cursor != b"0":
+            self._scans[key] = cursor, missing
+        elif missing:
+            raise PropertyViolated(SCAN_IS_COMPLETE, f"{command!r} of {name!r} misses {missing}")
+
+    def _elements_of(self, key: Key) -> list[bytes]:
+        content = self._twin.contents.get(key)
+        if content is None or content[3] not in _SCANS:
+            return []
+        name, *options = _SCANS[str(content[3])][1]
+        return strings_in(self._twin.execute(ClientCommand(key[0], (name, key[1], *options))))
+
+    @action(share=0.7, weight=2)
+    def pass_time(self, rng: Random) -> None:
+        """Let time pass. Until the log's time follows, a stale read must hide expired keys."""
+        delay_ms = rng.choice((1, 1, 10, 30, 500, 3_000, SESSION_TTL_MS * 2 // 5))
+        self.journal.log_event(f"{delay_ms} ms pass")
+        before = self._twin.contents
+        self._twin.advance_time(self._twin.now_ms + delay_ms)
+        for db_index, key in [
+            key for key in before if before[key][3] != "hash"
+        ]:  # fields may linger
+            request = in_database(db_index, (b"EXISTS", key))
+            seen = self._replicas.leader.machine.begin_stale_read(request, self._twin.now_ms)
+            command = ClientCommand(db_index, (b"EXISTS", key))
+            check_reply(command, run_to_end(seen), self._twin.execute(command))
+        self._commit([], before=before)
+
+    # --- Applying and checking a log entry ---
+
+    def _read(self, db_index: int, *request: bytes) -> Reply:
+        machine = self._replicas.leader.machine
+        return machine.read(in_database(db_index, request), machine.unix_ms)
+
+    def _commit(
+        self,
+        entry: Sequence[Call],
+        bytes_max: int = ENTRY_BYTES_MAX,
+        before: Contents | None = None,
+    ) -> None:
+        """Apply calls as one entry, and check their replies, the data and the reported changes."""
+        twin, leader = self._twin, self._replicas.leader
+        before = twin.contents if before is None else before
+        keys = self._commands.generator.recent_keys
+        known = dict.fromkeys([*before, *((db_index, key) for key in keys for db_index in (0, 1))])
+        tokens = {key: self._read(key[0], WATCH, key[1]) for key in before}
+        for key in known:
+            leader.machine.add_blocking_key(*key)
+        leader.machine.pop_ready_keys()
+        leader.dirty_keys.clear()
+        replies = self._replicas.commit([call.logged for call in entry], twin.now_ms, bytes_max)
+        for call, reply in zip(entry, replies, strict=True):
+            call.check(reply)
+        actual = contents_of(leader.machine, twin.now_ms)
+        for key in changed_keys(twin.contents, actual):
+            explanation = f"{key} holds {actual.get(key)}, not {twin.contents.get(key)}"
+            raise PropertyViolated(MATCHES_TWIN, explanation)
+        ready = leader.machine.pop_ready_keys()
+        for key in changed_keys(before, actual):
+            is_unnoticed = key in known and key not in ready
+            self._check_reported(key, before.get(key), tokens.get(key), is_unnoticed=is_unnoticed)
+
+    def _check_reported(
+        self, key: Key, old: tuple[object, ...] | None, token: Reply, *, is_unnoticed: bool
+    ) -> None:
+        """Check that a change has reached the clients that wait for, watch or cache the key."""
+        new, dirty_keys = self._twin.contents.get(key), self._replicas.leader.dirty_keys
+        if old is not None and new is not None and old[:2] == new[:2]:
+            return  # only the consumer groups of a stream have changed
+        change = f"{key} changes from {old} to {new}"
+        if is_unnoticed and new is not None and new[3] in _AWAITED_TYPES and old is None:
+            raise PropertyViolated(WAKES_WAITERS, change)
+        if token == self._read(key[0], WATCH, key[1]):
+            raise PropertyViolated(WATCH_DETECTS_CHANGES, change)
+        if key[1] not in dirty_keys and None not in dirty_keys:
+            raise PropertyViolated(INVALIDATED_IN_TIME, change)
+        if key in self._scans:
+            cursor, missing = self._scans.pop(key)
+            if old is not None and new is not None and old[3] == new[3]:
+                remaining = self._elements_of(key)
+                self._scans[key] = cursor, [item for item in missing if item in remaining]
+
+
+# DUMP writes a format that older servers can read, which has no place for what these store.
+_NOT_IN_DUMPS: Final = (b"XNACK", b"XCFGSET", b"IDMP", b"IDMPAUTO")
+# For each type: its scan command, and a read of all elements that the scan must return.
+_SCANS: Final[dict[object, tuple[bytes, Request]]] = {
+    "hash": (b"HSCAN", (b"HKEYS",)),
+    "set": (b"SSCAN", (b"SMEMBERS",)),
+    "zset": (b"ZSCAN", (b"ZRANGE", b"0", b"-1")),
+}
+
+
+def _expect_success(reply: Reply) -> None:
+    if isinstance(reply, ErrorReply):
+        raise PropertyViolated(MATCHES_TWIN, f"a key cannot be moved: {reply}")

@@ -1,0 +1,156 @@
+"""The walk over a replicated object, against a plain Python object.
+
+Calls arrive in sessions and by idempotency key. Snapshots are written lazily while calls go on, and
+are restored over the older state of another node, which then replays the log.
+"""
+
+from copy import deepcopy
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from leto.control_commands import level_command
+from leto.levels import PROGRAMS_LEVEL
+from leto.replicated import decode_response
+from leto.resp import Reply as ServerReply
+from leto.resp import Request
+from leto.server.program import replicated_machine as requests
+from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.sessions import Reply, Verdict, idempotency_keys, reply_of
+from leto.steps import run_to_end
+from leto_sim.checkers.state_machine import SAME_CONTENT
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.walks.scenario import Step, WalkScenario
+from leto_sim.walks.sessions import sample
+from leto_sim.walks.sessions.walk import EXECUTED_ONCE, SessionClients, check_equal
+from leto_sim.walks.walk import action
+from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+MATCHES_PLAIN_OBJECT: Final = "a replicated object behaves like a plain one"
+
+
+class ObjectWalk(SessionClients):
+    """A walk over two nodes' copies of a replicated object."""
+
+    level = "object-walk"
+    step_counts = (20, 50, 100)
+    limit_choices = {  # noqa: RUF012 - never changed
+        **SessionClients.limit_choices,
+        "NAMES_MAX": (None, 2, 4),
+        "NAME_TTL_MS": (None, 3_600_000),
+        "CHUNK_ELEMENTS": (None, 1, 3),
+        "CHUNK_BYTES": (None, 30),
+        "REQUESTS_PER_STEP": (None, 2),
+    }
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        rng, names = stream(scenario.seed, "operations"), list(sample.OPERATIONS)
+        self._names = [
+            "dict set",
+            "list append",
+            "set add",
+            *rng.sample(names, rng.choice((4, 12))),
+        ]
+        self._plain = sample.new_plain_object()
+        self._node, self._spare = (ReplicatedMachine(sample.Sample()) for _ in range(2))
+        self._operations: dict[bytes, tuple[sample.Operation, ...]] = {}  # by encoded call
+        self._log: list[tuple[Request, int]] = []  # with the stamps
+        self._snapshot: tuple[int, Iterator[bytes]] | None = None  # and the log's length then
+        self._named: list[tuple[int, bytes | None]] = []  # the time and result for each key
+
+    def start(self) -> None:
+        self._apply(level_command(PROGRAMS_LEVEL), self._now_ms)
+        self._apply(self._node.initial_request(), self._now_ms)
+
+    def take(self, step: Step, rng: Random) -> None:
+        super().take(step, rng)
+        actual, expected = sample.describe(self._node.machine), sample.describe(self._plain)
+        if actual != expected:
+            raise PropertyViolated(MATCHES_PLAIN_OBJECT, f"it holds {actual}, not {expected}")
+
+    @action(share=0.6, weight=6)
+    def call_by_key(self, rng: Random) -> None:
+        """Call or cancel with a new idempotency key, or with one that must still be known."""
+        since_ms = self._now_ms - idempotency_keys.NAME_TTL_MS
+        recent = list(enumerate(self._named))[-idempotency_keys.NAMES_MAX :]
+        known = [number for number, (at_ms, _) in recent if at_ms >= since_ms]
+        number, command = rng.choice((len(self._named), *known[:1], *known[-1:])), None
+        request: Request = (requests.SETTLE, b"%d" % number)
+        if rng.randrange(4):
+            command = self._draw_command(rng)
+            request = (requests.NAMED, b"%d" % number, command)
+        self.journal.log_event(f"{request!r:.150}")
+        reply = self._apply(request, self._now_ms - self._lag_ms)
+        if number == len(self._named):
+            self._named.append((self._now_ms, command and self._execute_plainly(command)))
+        outcome = _outcome_of(reply) if isinstance(reply, bytes) else reply
+        if outcome != self._named[number][1]:
+            explanation = f"{request!r:.150} returns {outcome!r}, not {self._named[number][1]!r}"
+            raise PropertyViolated(EXECUTED_ONCE, explanation)
+
+    @action(share=0.8, weight=3)
+    def snapshot(self, rng: Random) -> None:
+        """Start a snapshot. Or finish it, and continue on another node that restores it."""
+        self.journal.log_event("a snapshot starts" if self._snapshot is None else "it is restored")
+        if self._snapshot is None:
+            self._snapshot = len(self._log), self._node.snapshot(rng.choice((3, 50, 1 << 16)))
+            return
+        (length, chunks), self._snapshot, spare = self._snapshot, None, self._spare
+        spare.begin_restore()
+        for chunk in chunks:
+            spare.restore_chunk(chunk)
+        spare.finish_restore()
+        for request, stamp_ms in self._log[length:]:
+            run_to_end(spare.begin(request, stamp_ms))
+        ours, theirs = (b"".join(node.snapshot(1 << 16)) for node in (spare, self._node))
+        check_equal(SAME_CONTENT, ours, theirs)
+        self._node, self._spare = spare, self._node
+
+    def _apply(self, request: Request, stamp_ms: int) -> ServerReply:
+        self._log.append((request, stamp_ms))
+        return run_to_end(self._node.begin(request, stamp_ms))
+
+    def _session_reply(self, request: Request, stamp_ms: int) -> Reply:
+        encoded = self._apply(request, stamp_ms)
+        assert isinstance(encoded, bytes), encoded
+        return reply_of(encoded)
+
+    def _register(self, stamp_ms: int) -> Reply:
+        return self._session_reply((requests.OPEN,), stamp_ms)
+
+    def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+        header = requests.CALL_HEADER.pack(*position)
+        reply = self._session_reply((requests.CALL, header, command), stamp_ms)
+        is_done = reply.verdict is Verdict.DONE
+        return Reply(Verdict.DONE, _outcome_of(reply.result)) if is_done else reply
+
+    def _draw_command(self, rng: Random) -> bytes:
+        operations = tuple(
+            (rng.choice(self._names), rng.randint(-2, 4), rng.choice(sample.VALUES))
+            for _ in range(rng.randint(1, 4))
+        )
+        operations += (("raise", 0, None),) * (not rng.randrange(5))
+        body = self._node.commands.build_call("run", (operations,), {}).body
+        self._operations[body] = operations
+        return body
+
+    def _execute_plainly(self, command: bytes) -> bytes:
+        changed = deepcopy(self._plain)
+        try:
+            result = sample.run_operations(changed, self._operations[command])
+        except (LookupError, ValueError, ZeroDivisionError) as error:
+            return type(error).__name__.encode()
+        self._plain = changed
+        return result.encode()
+
+
+def _outcome_of(response: bytes) -> bytes:
+    """Return a call's result, or the name of the exception that it raised."""
+    try:
+        return str(decode_response(response)).encode()
+    except Exception as error:  # noqa: BLE001 - the plain object says which one is right
+        return type(error).__name__.encode()

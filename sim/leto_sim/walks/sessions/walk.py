@@ -1,0 +1,209 @@
+"""The walk over client sessions (§6.3), which wrap any state machine.
+
+Clients open, use and close sessions, and the network repeats and reorders their commands. A plain
+model of the sessions predicts each verdict. A plain twin of the state machine executes each command
+once, and is never saved or restored.
+"""
+
+from abc import abstractmethod
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto import sessions
+from leto.sessions import Reply, Sessions, Verdict, reply_of, table
+from leto_sim.checkers.state_machine import (
+    RESTORE_ROUND_TRIPS,
+    SAME_CONTENT,
+    call_checked,
+    format_bytes_diff,
+)
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.walks.scenario import WalkScenario
+from leto_sim.walks.walk import Walk, action
+from leto_sim.workloads import Propose
+from leto_sim.workloads.profile import ClientProfile
+from leto_sim.world.result import PropertyViolated
+
+EXECUTED_ONCE: Final = "a command is executed once, and each repetition gets its result"
+_PROFILE: Final = ClientProfile(keys=3, reads=0, burst_max=1)
+
+
+@attrs.define
+class _Client:
+    """A session as its client sees it, and what the state machine should remember about it."""
+
+    session_id: int
+    active_ms: int
+    is_open: bool = True
+    sent: list[tuple[int, int, bytes]] = attrs.Factory(list)  # number, waiting-from, command
+    waiting_from: int = 1  # the highest that has arrived
+    results: dict[int, bytes] = attrs.Factory(dict)  # of the executed commands, by number
+
+
+class SessionClients(Walk):
+    """The clients and the model of their sessions. A subclass supplies the state machine."""
+
+    step_counts = (20, 60, 150)
+    limit_choices = {  # noqa: RUF012 - never changed
+        "COMMANDS_IN_FLIGHT_MAX": (None, 2),
+        "_SWEPT_SESSIONS_MAX": (None, 1),
+    }
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._sessions_max = scenario.option("sessions_max", sessions.SESSIONS_MAX)
+        self._now_ms = 10 * sessions.SESSION_TTL_MS  # the log's time
+        self._lag_ms = 0  # by how much the leader's clock is behind that
+        self._clients: list[_Client] = []  # the most recently used is last
+
+    @abstractmethod
+    def _register(self, stamp_ms: int) -> Reply: ...
+
+    @abstractmethod
+    def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+        """Apply a command. Its `position` is a session id, a number and waiting-from."""
+
+    @abstractmethod
+    def _draw_command(self, rng: Random) -> bytes | None: ...
+
+    @abstractmethod
+    def _execute_plainly(self, command: bytes) -> bytes:
+        """Execute a command on the twin, and return its result."""
+
+    @action(share=1)
+    def open_session(self, _rng: Random) -> None:
+        session_id = sessions.registered(self._register(self._now_ms - self._lag_ms))
+        self.journal.log_event(f"session {session_id} is opened")
+        if any(client.session_id == session_id for client in self._clients):
+            raise PropertyViolated(EXECUTED_ONCE, f"session {session_id} is opened twice")
+        live = [client for client in self._clients if self._is_live(client)]
+        if len(live) >= self._sessions_max:
+            live[0].is_open = False
+        self._clients.append(_Client(session_id, self._now_ms))
+
+    @action(share=1, weight=8)
+    def send(self, rng: Random) -> None:
+        """Send a new command, which may be delayed. It may acknowledge earlier results."""
+        client, command = self._choose_client(rng), self._draw_command(rng)
+        if client is None or command is None:
+            return
+        waiting_from = client.sent[-1][1] if client.sent else 1
+        while waiting_from in client.results and rng.randrange(3):
+            waiting_from += 1
+        client.sent.append((len(client.sent) + 1, waiting_from, command))
+        if rng.randrange(5):
+            self._deliver(client, *client.sent[-1])
+
+    @action(share=0.9, weight=6)
+    def repeat(self, rng: Random) -> None:
+        """Deliver any command that a client has ever sent."""
+        client = self._choose_client(rng)
+        if client is not None and client.sent:
+            self._deliver(client, *rng.choice(rng.choice((client.sent, client.sent[-3:]))))
+
+    @action(share=0.7, weight=2)
+    def pass_time(self, rng: Random) -> None:
+        """Let up to a session's lifetime pass, or elect a leader whose clock is behind."""
+        ttl_ms = sessions.SESSION_TTL_MS
+        delay_ms = rng.choice((1, ttl_ms // 4, ttl_ms // 4, ttl_ms // 2, ttl_ms))
+        self.journal.log_event(f"{delay_ms} ms pass")
+        self._now_ms, self._lag_ms = self._now_ms + delay_ms, 0
+        self._perform((0, 1, 1), b"", self._now_ms)  # any entry brings the time
+        self._lag_ms = rng.choice((0, 0, ttl_ms // 2))
+
+    def _choose_client(self, rng: Random) -> _Client | None:
+        return rng.choice(self._clients[-4:]) if self._clients else None
+
+    def _is_live(self, client: _Client) -> bool:
+        return client.is_open and self._now_ms - client.active_ms <= sessions.SESSION_TTL_MS
+
+    def _deliver(self, client: _Client, number: int, waiting_from: int, command: bytes) -> None:
+        position = client.session_id, number, waiting_from
+        self.journal.log_event(f"session, number, waiting from {position}: {command!r:.100}")
+        reply = self._perform(position, command, self._now_ms - self._lag_ms)
+        expected = self._expected_reply(client, number, waiting_from, command)
+        if reply != expected:
+            explanation = f"{command!r:.100} as {position} returns {reply}, not {expected}"
+            raise PropertyViolated(EXECUTED_ONCE, explanation)
+
+    def _expected_reply(
+        self, client: _Client, number: int, waiting_from: int, command: bytes
+    ) -> Reply:
+        """Update the model for a command that has arrived, and return the reply that is due."""
+        if not self._is_live(client):
+            return Reply(Verdict.NO_SESSION)
+        self._clients.remove(client)
+        self._clients.append(client)
+        client.active_ms, client.waiting_from = self._now_ms, max(client.waiting_from, waiting_from)
+        if number < client.waiting_from:
+            return Reply(Verdict.FORGOTTEN)
+        if number not in client.results:
+            cached_count = sum(earlier >= client.waiting_from for earlier in client.results)
+            if cached_count >= table.COMMANDS_IN_FLIGHT_MAX:
+                return Reply(Verdict.TOO_MANY)
+            client.results[number] = self._execute_plainly(command)
+        return Reply(Verdict.DONE, client.results[number])
+
+
+class SessionWalk(SessionClients):
+    """A walk over `Sessions` around the state machine of the system under test."""
+
+    level = "session-walk"
+    limit_choices = {**SessionClients.limit_choices, "sessions_max": (None, 1, 3)}  # noqa: RUF012
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._twin, self._machine, self._spare = (system.machine() for _ in range(3))
+        self._sessions, self._spare_sessions = (
+            Sessions(machine, sessions_max=self._sessions_max)
+            for machine in (self._machine, self._spare)
+        )
+
+    def finish(self) -> None:
+        check_equal(SAME_CONTENT, self._machine.snapshot(), self._twin.snapshot())
+
+    @action(share=0.4)
+    def close_session(self, rng: Random) -> None:
+        if client := self._choose_client(rng):
+            self.journal.log_event(f"session {client.session_id} is closed")
+            self._apply(sessions.close(client.session_id, self._now_ms - self._lag_ms))
+            client.is_open = False
+
+    @action(share=0.7, weight=2)
+    def restore(self, _rng: Random) -> None:
+        """Continue on another node, which restores a snapshot over its older state."""
+        self.journal.log_event("another node restores a snapshot")
+        content = self._sessions.snapshot()
+        self._spare_sessions.restore(content)
+        check_equal(RESTORE_ROUND_TRIPS, self._spare_sessions.snapshot(), content)
+        self._sessions, self._spare_sessions = self._spare_sessions, self._sessions
+        self._machine, self._spare = self._spare, self._machine
+        self.finish()
+
+    def _apply(self, command: bytes) -> Reply:
+        return reply_of(call_checked("the node", "apply", self._sessions.apply, command))
+
+    def _register(self, stamp_ms: int) -> Reply:
+        return self._apply(sessions.register(stamp_ms))
+
+    def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+        return self._apply(sessions.perform(*position, command, stamp_ms=stamp_ms))
+
+    def _draw_command(self, rng: Random) -> bytes | None:
+        workload = self.system.workload
+        for request in workload.draw(rng, _PROFILE):
+            if isinstance(request, Propose):
+                return workload.encode(request, self.journal.events)[workload.header_bytes :]
+        return None
+
+    def _execute_plainly(self, command: bytes) -> bytes:
+        return call_checked("the twin", "apply", self._twin.apply, command)
+
+
+def check_equal(property_name: str, actual: bytes, expected: bytes) -> None:
+    """Raise a violation of the property unless two snapshots are equal."""
+    if actual != expected:
+        ours, theirs = format_bytes_diff(actual, expected)
+        raise PropertyViolated(property_name, f"the machine holds {ours}, not {theirs}")

@@ -1,0 +1,273 @@
+"""The real write-ahead log on a simulated disk, and its comparison with the model.
+
+The driver keeps the model's state after each write. A recovery must return one of those states,
+and none from before the last acknowledged write. If a file is damaged, recovery may instead report
+corruption, and may lose only the frames whose damage looks like a torn write (`leto.wal.recovery`).
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from random import Random
+from typing import Final
+from zlib import crc32
+
+import attrs
+
+from leto.raft.actions import Write
+from leto.raft.configuration import Configuration
+from leto.raft.entries import SnapshotMark, SnapshotPart
+from leto.raft.types import NodeId
+from leto.wal import (
+    Corrupt,
+    Owner,
+    Position,
+    Recovered,
+    Recovery,
+    SnapshotReader,
+    Step,
+    WriteAheadLog,
+    create_log,
+    open_log,
+    segment_name,
+)
+from leto.wire import ClusterId
+from leto_sim.checkers.requests import ACKNOWLEDGED_SURVIVES
+from leto_sim.reports.trace import Journal
+from leto_sim.server_level.damage import NO_DAMAGE_RESTORED
+from leto_sim.server_level.disk import SimulatedDirectory
+from leto_sim.walks.wal.damage import Damage
+from leto_sim.walks.wal.model import Stored, content_of
+from leto_sim.world.result import PropertyViolated
+
+RECOVERS: Final = "a node can start after any crash"
+READS_WHAT_WAS_WRITTEN: Final = "storage returns only what was written"
+_OWNER: Final = Owner(NodeId(7), "walker")
+
+
+@attrs.frozen(kw_only=True)
+class Sizes:
+    """The sizes of the log's files, reads and writes."""
+
+    segment_bytes: int = 1 << 20
+    preallocate_bytes: int = 1024
+    read_bytes: int = 1 << 20
+    chunk_bytes: int = 100
+
+
+class LogDriver:
+    """One node's data directory, its open log, and a queue of the disk steps that it has issued."""
+
+    log: WriteAheadLog
+
+    def __init__(self, sizes: Sizes, founding: Stored, journal: Journal) -> None:
+        self.directory = SimulatedDirectory()
+        self.sizes = sizes
+        self.has_space = True
+        self.is_open = False  # the steps that open the log are complete
+        self._journal = journal
+        self._queue: deque[Step | Callable[[], None]] = deque()
+        self._states = [founding]  # after each write
+        self._incarnation = 0  # the last one that was opened
+        self._had_peers = False  # according to an acknowledged write
+        # Positions in `_states`: the last acknowledged one, the last one that a later frame proves
+        # to be durable, and the last one that a later segment proves to be durable.
+        self._acknowledged = self._proven_by_frame = self._proven_by_segment = 0
+        self._last_frame = Position(0, 0)  # the start of the last durable frame
+
+    @property
+    def latest(self) -> Stored:
+        """The state once all issued writes are durable."""
+        return self._states[-1]
+
+    @property
+    def possible(self) -> list[Stored]:
+        """The states that a crash may leave: the last acknowledged one, and all later ones."""
+        return self._states[self._acknowledged :]
+
+    # --- The disk queue ---
+
+    def submit(self, steps: Iterable[Step], then: Callable[[], None] | None = None) -> None:
+        """Queue steps, and a function to call when they are complete."""
+        self._queue += steps
+        if then is not None:
+            self._queue.append(then)
+
+    def work(self, steps_max: int = 1 << 30) -> None:
+        """Perform up to `steps_max` queued steps."""
+        while self._queue and steps_max:
+            step, steps_max = self._queue.popleft(), steps_max - 1
+            if callable(step):
+                step()
+            else:
+                self.directory.perform(step)
+                self._journal.log_event(type(step).__name__, lambda step=step: f"{step!r:.70}")  # type: ignore[misc]
+
+    def append(
+        self,
+        make_steps: Callable[[], Iterable[Step]],
+        write: Write | None = None,
+        then: Callable[[], None] | None = None,
+    ) -> None:
+        """Queue the steps of a call that may add frames to the log, and track what they prove.
+
+        Args:
+            make_steps: The call.
+            write: Its effect on the stored state, if any. It is acknowledged after the steps.
+            then: A function to call after the steps.
+        """
+        start, acknowledged, before = self.log.end, self._acknowledged, len(self._states) - 1
+        steps, end = make_steps(), self.log.end
+        if write is not None and end != start:
+            self._states.append(self.latest.after(write))
+        after = len(self._states) - 1
+
+        def on_durable() -> None:
+            if end.segment != start.segment:
+                self._proven_by_segment, self._last_frame = before, Position(end.segment, 0)
+            elif end != start:
+                self._proven_by_frame, self._last_frame = acknowledged, start
+            if write is not None:
+                self._acknowledged = after
+                self._had_peers |= _has_peers(self._states[after])
+                self.log.synced(end)
+            if then is not None:
+                then()
+
+        self.submit(steps, on_durable)
+
+    def write(self, write: Write, then: Callable[[], None] | None = None) -> None:
+        """Queue a write. When it is durable, preallocate space, as a server does."""
+
+        def on_written() -> None:
+            if self.has_space:
+                size_bytes, is_idle = self.sizes.preallocate_bytes, not self._queue
+                self.submit(self.log.steps_to_preallocate(size_bytes, is_idle=is_idle))
+            if then is not None:
+                then()
+
+        if _has_peers(self.latest.after(write)):
+            self.log.record_has_peers()
+        self.append(lambda: self.log.steps_for(write), write, on_written)
+
+    # --- Crashes and recovery ---
+
+    def interrupt(self, directory: SimulatedDirectory, rng: Random) -> None:
+        """Perform a part of the next step in `directory`, as if the process died during it."""
+        if self._queue and not callable(step := self._queue[0]):
+            directory.perform_partly(step, rng)
+
+    def start(self) -> SnapshotPart | None:
+        """Recover the log, and queue the steps that open it. Return any partial snapshot."""
+        self._queue.clear()
+        self.is_open = False
+        recovered, segment_bytes = self.recover(self.directory), self.sizes.segment_bytes
+        assert recovered is not None, "nothing is damaged"
+        if recovered.head is None:
+            state = self._states[0]
+            opened = create_log(
+                recovered,
+                _OWNER,
+                cluster_id=ClusterId(state.cluster_id),
+                founding=state.snapshot,
+                segment_bytes=segment_bytes,
+            )
+        else:
+            state, opened = _state_of(recovered), open_log(recovered, segment_bytes=segment_bytes)
+        log = self.log = opened.log
+        restored = opened.restored
+        if (restored.hard_state, restored.snapshot, restored.entries, log.cluster_id) != (
+            attrs.astuple(state, recurse=False)
+        ) or (log.identity, restored.incarnation > self._incarnation) != (_OWNER, True):
+            explanation = f"after incarnation {self._incarnation}, with {state}, starts {restored}"
+            raise PropertyViolated(READS_WHAT_WAS_WRITTEN, explanation)
+
+        def on_opened() -> None:
+            log.synced(log.end)
+            self.is_open, self._incarnation, self._states = True, restored.incarnation, [state]
+            self._acknowledged = self._proven_by_frame = self._proven_by_segment = 0
+
+        self.submit(opened.steps, on_opened)
+        return restored.part
+
+    def recover(
+        self, directory: SimulatedDirectory, damage: Damage | None = None
+    ) -> Recovered | None:
+        """Read a directory and check the result. Return None if `damage` was detected."""
+        recovery = Recovery(
+            ((file.name, file.size_bytes) for file in directory.listing()),
+            chunk_bytes=self.sizes.chunk_bytes,
+            piece_bytes=self.sizes.read_bytes,
+        )
+        while recovery.step is not None:
+            recovery.feed(directory.perform(recovery.step) or b"")
+        outcome = recovery.outcome
+        assert outcome is not None, "nothing is left to read"
+        if isinstance(outcome, Recovered) and outcome.head and outcome.head.snapshot:
+            outcome = self._load_snapshot(directory, outcome.head.snapshot) or outcome
+        if isinstance(outcome, Corrupt):
+            if damage is None:
+                raise PropertyViolated(RECOVERS, f"nothing is damaged, but it reports {outcome}")
+            return None
+        self._check_recovered(outcome, damage)
+        return outcome
+
+    def _load_snapshot(self, directory: SimulatedDirectory, mark: SnapshotMark) -> Corrupt | None:
+        """Read a snapshot, and check that it is either intact or reported as corrupt."""
+        reader, content = SnapshotReader(mark, self.sizes.read_bytes), b""
+        while reader.step is not None:
+            data = directory.perform(reader.step) or b""
+            content += data
+            if corrupt := reader.feed(data):
+                return corrupt
+        if content != content_of(mark.last_included, mark.size_bytes):
+            raise PropertyViolated(NO_DAMAGE_RESTORED, f"snapshot {mark.last_included} is wrong")
+        return None
+
+    def _check_recovered(self, recovered: Recovered, damage: Damage | None) -> None:
+        head, part = recovered.head, recovered.part
+        if head is None:
+            if self._incarnation:
+                raise PropertyViolated(ACKNOWLEDGED_SURVIVES, "the directory looks empty")
+            return
+        state, oldest = _state_of(recovered), self._oldest_allowed(damage)
+        if state not in self._states[oldest:]:
+            name = ACKNOWLEDGED_SURVIVES if state in self._states else READS_WHAT_WAS_WRITTEN
+            explanation = f"recovers {state}; durable was {self._states[oldest]}"
+            raise PropertyViolated(name if damage is None else NO_DAMAGE_RESTORED, explanation)
+        if damage is not None:
+            return
+        if self._had_peers and not head.had_peers:
+            raise PropertyViolated(ACKNOWLEDGED_SURVIVES, "the node forgets that it had peers")
+        if part and part.checksum != crc32(content_of(part.last_included, part.size_bytes)):
+            raise PropertyViolated(READS_WHAT_WAS_WRITTEN, f"resumes a transfer after torn {part}")
+
+    def _oldest_allowed(self, damage: Damage | None) -> int:
+        """Return the position in `_states` of the oldest state that recovery may return."""
+        last_frame = self._last_frame
+        if damage is None:
+            return self._acknowledged
+        spares_last_frame = (
+            damage.file != segment_name(last_frame.segment) or damage.end <= last_frame.offset
+        )
+        if damage.is_one_bit or spares_last_frame:
+            return max(self._proven_by_frame, self._proven_by_segment)
+        return self._proven_by_segment
+
+
+def _state_of(recovered: Recovered) -> Stored:
+    head = recovered.head
+    assert head is not None, "the directory has a log"
+    return Stored(
+        hard_state=head.hard_state,
+        snapshot=head.snapshot,
+        entries=recovered.entries,
+        cluster_id=head.cluster_id,
+    )
+
+
+def _has_peers(state: Stored) -> bool:
+    """Return whether an entry or the snapshot has a configuration with several members."""
+    payloads = [entry.payload for entry in state.entries]
+    if state.snapshot is not None:
+        payloads.append(state.snapshot.configuration)
+    return any(type(item) is Configuration and len(item.members) > 1 for item in payloads)

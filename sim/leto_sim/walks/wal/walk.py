@@ -1,0 +1,358 @@
+"""The walk over the write-ahead log: every call that a node may make, with crashes in between.
+
+Calls only queue disk steps. After each action the disk performs a few of them, so crashes hit every
+point of a rollover, a compaction or a recovery. Some actions crash or damage a copy of the
+directory, so that one walk checks many moments without ever restarting.
+"""
+
+from copy import deepcopy
+from itertools import takewhile
+from random import Random
+from typing import Final
+from zlib import crc32
+
+import attrs
+
+from leto.raft.actions import Compact, ReadEntries, ReadSnapshotChunk, Write
+from leto.raft.configuration import Configuration, Member
+from leto.raft.entries import Command, Entry, HardState, Noop, Payload, SnapshotChunk, SnapshotMark
+from leto.raft.types import EntryId, Index, NodeId
+from leto.wal import Corrupt, SnapshotVerifier, SnapshotWriter, extract_entries, read_chunk
+from leto.wire import ClusterId
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.server_level.damage import NO_DAMAGE_RESTORED
+from leto_sim.server_level.disk import SimulatedDirectory
+from leto_sim.walks.scenario import Step, WalkScenario
+from leto_sim.walks.wal.damage import damage_a_file, flip_bit
+from leto_sim.walks.wal.driver import READS_WHAT_WAS_WRITTEN, LogDriver, Sizes
+from leto_sim.walks.wal.model import Stored, content_of
+from leto_sim.walks.walk import Walk, action
+from leto_sim.world.result import PropertyViolated
+
+SPACE_IS_FREED: Final = "compaction deletes obsolete files"
+_FILES_AFTER_COMPACTION_MAX: Final = 4  # a snapshot, and the previous, current and next segment
+_COMMAND_SIZES: Final = (0, 1, 8, 8, 30, 150, 700)
+_SNAPSHOT_SIZES: Final = (1, 100, 250, 400, 700)
+
+
+@attrs.define
+class _Incarnation:
+    """The snapshot work of the running node, which a crash forgets."""
+
+    taking: SnapshotWriter | None = None
+    receiving: EntryId | None = None
+    received_bytes: int = 0
+    is_chunk_pending: bool = False
+    is_recording: bool = False  # a write with snapshot metadata is not durable yet
+    verifier: SnapshotVerifier = attrs.field(factory=SnapshotVerifier)
+
+
+class WalWalk(Walk):
+    """A walk over one node's log and snapshot files."""
+
+    level = "wal-walk"
+    step_counts = (15, 40, 100)
+    limit_choices = {  # noqa: RUF012 - never changed
+        "sizes.segment_bytes": (None, 1, 300, 300, 700, 2000),
+        "sizes.preallocate_bytes": (None, 64, 600),
+        "sizes.read_bytes": (None, None, 37, 100),
+        "joins": (None, 1),
+        "_ROLL_MIN_BYTES": (None, 1, 300),
+        "INDEX_INTERVAL_BYTES": (None, 1, 200),
+        "LONG_BYTES": (None, 100),
+        "TRANSFERS_MAX": (None, 1),
+    }
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        founding = Stored(snapshot=SnapshotMark(configuration=_configuration(1)), cluster_id=1)
+        first = Stored() if scenario.option("joins") else founding
+        self._driver = LogDriver(scenario.settings("sizes", Sizes()), first, self.journal)
+        self._node = _Incarnation()
+        self._commit_index: Index = 0  # entries up to here are never truncated
+        self._highest_index: Index = 0
+
+    def start(self) -> None:
+        part = self._driver.start()
+        self._node = _Incarnation()
+        if part is not None:
+            self._node.receiving, self._node.received_bytes = part.last_included, part.size_bytes
+
+    def take(self, step: Step, rng: Random) -> None:
+        """Perform the action, and some disk steps. Only a crash can interrupt the log's opening."""
+        if not self._driver.is_open and step.action not in ("crash", "crash_a_copy"):
+            self._driver.work()
+        self._commit_index = max(self._commit_index, self._driver.latest.last_included.index)
+        self.journal.log_event(step.action)
+        super().take(step, rng)
+        self._driver.work(rng.choice((0, 1, 2, 3, 5, 8, 100)))
+
+    def finish(self) -> None:
+        """Restart, compact the whole log, and check that only a few files remain."""
+        driver, rng = self._driver, Random(self.scenario.seed)
+        driver.work()
+        if rng.randrange(2):
+            self.crash(rng)
+            driver.work()
+        node = self._node
+        index = max(self._highest_index, 0 if node.receiving is None else node.receiving.index) + 1
+        last_included = EntryId(self._term + 1, index)
+        node.taking, node.receiving, node.received_bytes = None, last_included, 0
+        while driver.latest.last_included != last_included:
+            self.receive_chunk(rng)
+            driver.work()
+        self.compact(rng)
+        driver.work()
+        driver.recover(driver.directory)
+        names = [file.name for file in driver.directory.listing()]
+        if len(names) > _FILES_AFTER_COMPACTION_MAX:
+            raise PropertyViolated(SPACE_IS_FREED, f"the log is empty, but there are {names}")
+
+    # --- The log ---
+
+    @property
+    def _term(self) -> int:
+        return self._driver.latest.hard_state.current_term
+
+    @property
+    def _durable_entries(self) -> list[Entry]:
+        """The entries that every crash leaves in the log."""
+        first, *later = self._driver.possible
+        ids = [{entry.id for entry in state.entries} for state in later]
+        return [entry for entry in first.entries if all(entry.id in kept for kept in ids)]
+
+    @action(share=1, weight=6)
+    def append(self, rng: Random) -> None:
+        self._append(rng, None)
+
+    @action(share=0.6, weight=2)
+    def truncate(self, rng: Random) -> None:
+        last_index = self._driver.latest.last.index
+        if self._commit_index < last_index:
+            self._append(rng, rng.randint(self._commit_index + 1, last_index))
+
+    def _append(self, rng: Random, truncate_from: Index | None) -> None:
+        """Write some entries, possibly after a truncation and in a new term."""
+        write = Write(seq=0, truncate_from=truncate_from)
+        if not self._term or not rng.randrange(4):
+            write.hard_state = HardState(self._term + 1)
+        state = self._driver.latest.after(write)
+        term = rng.randint(max(state.last.term, 1), state.hard_state.current_term)
+        count = rng.choice((0 if truncate_from else 1, 1, 1, 2, 5))
+        ids = [EntryId(term, state.last.index + 1 + offset) for offset in range(count)]
+        write.entries = tuple(Entry(entry_id, self._payload_of(entry_id)) for entry_id in ids)
+        self._highest_index = max(self._highest_index, state.last.index + count)
+        self._driver.write(write)
+
+    def _payload_of(self, entry_id: EntryId) -> Payload:
+        number = crc32(f"{self.scenario.seed} {entry_id}".encode())
+        data = content_of(entry_id, _COMMAND_SIZES[number % len(_COMMAND_SIZES)])
+        payloads: list[Payload] = [Noop(), _configuration(2), Command(data, crc32(data))]
+        payloads += [Command(data)] * 7
+        return payloads[number % len(payloads)]
+
+    @action()
+    def vote(self, rng: Random) -> None:
+        voted_for = rng.choice((None, NodeId(rng.getrandbits(64) | 1)))
+        hard_state = HardState(self._term + rng.randrange(2), voted_for, bool(rng.randrange(2)))
+        self._driver.write(Write(seq=0, hard_state=hard_state))
+
+    @action(share=0.3, weight=0.5)
+    def change_cluster(self, rng: Random) -> None:
+        """Join a cluster, or move to a new shard."""
+        driver, cluster_id = self._driver, ClusterId(rng.getrandbits(64) | 1)
+        write = Write(seq=0, hard_state=driver.latest.hard_state, cluster_id=cluster_id)
+        if rng.randrange(2):
+            driver.write(write)
+        else:
+            driver.append(lambda: driver.log.steps_for_cluster(cluster_id), write)
+
+    @action(share=0.6, weight=2)
+    def read_entries(self, rng: Random) -> None:
+        """Read old entries for a follower. One read in four returns a flipped bit."""
+        entries, driver = self._durable_entries, self._driver
+        if not entries:
+            return
+        entries = entries[rng.randrange(len(entries)) :][: rng.randint(1, 6)]
+        wanted = tuple(takewhile(lambda entry: entry.id.term == entries[0].id.term, entries))
+        request = ReadEntries(read=0, first=wanted[0].id, last_index=wanted[-1].id.index)
+        step, is_damaged = driver.log.step_for_entries(request), not rng.randrange(4)
+
+        def check() -> None:
+            data = driver.directory.perform(step) or b""
+            result = extract_entries(flip_bit(data, rng) if is_damaged else data, step, request)
+            is_right = isinstance(result, tuple) and result and result == wanted[: len(result)]
+            if not is_right and not (is_damaged and isinstance(result, Corrupt)):
+                raise PropertyViolated(READS_WHAT_WAS_WRITTEN, f"{request} returns {result}")
+
+        driver.submit((), check)
+
+    # --- Snapshots ---
+
+    @action(share=0.8, weight=4)
+    def snapshot(self, rng: Random) -> None:
+        """Start a snapshot of this node, or record the one that was started."""
+        node, driver = self._node, self._driver
+        if node.is_recording:
+            return
+        if node.taking is not None:
+            self._record_own_snapshot(node.taking, rng)
+            return
+        newer = [e.id for e in self._durable_entries if e.id > driver.latest.last_included]
+        if newer:
+            last = rng.choice((newer[-1], rng.choice(newer)))
+            self._commit_index = max(self._commit_index, last.index)
+            if not driver.has_space:
+                driver.append(driver.log.steps_before_snapshot)
+            node.taking = driver.log.snapshots.take(last)
+            content, size = content_of(last, rng.choice((0, *_SNAPSHOT_SIZES))), 300
+            for offset in range(0, len(content), size):
+                driver.submit(node.taking.append(content[offset : offset + size]))
+
+    def _record_own_snapshot(self, writer: SnapshotWriter, rng: Random) -> None:
+        """Make a written snapshot current, unless a leader's snapshot has superseded it."""
+        state, taken, self._node.taking = self._driver.latest, writer.taken, None
+        last = taken.last_included
+        if state.last_included.index < last.index:
+            older = [entry.id for entry in state.entries if entry.id <= last]
+            mark = SnapshotMark(
+                last_included=last,
+                configuration=_configuration(rng.choice((1, 2))),
+                size_bytes=taken.size_bytes,
+                checksum=taken.checksum,
+                before_log=rng.choice((last, last, rng.choice([state.before_log, *older]))),
+            )
+            self._record(Write(seq=0, snapshot=mark), rng)
+
+    def _record(self, write: Write, rng: Random) -> None:
+        """Write snapshot metadata. Mostly compact as soon as it is durable, as a node does."""
+        node = self._node
+        node.is_recording, compacts = True, rng.randrange(4)
+
+        def on_recorded() -> None:
+            node.is_recording = False
+            if compacts:
+                self.compact(rng)
+
+        self._driver.write(write, on_recorded)
+
+    @action(share=0.5, weight=5)
+    def receive_chunk(self, rng: Random) -> None:
+        """Store the next chunk of a leader's snapshot. With the last one, install the snapshot."""
+        node, driver = self._node, self._driver
+        if node.is_chunk_pending or node.is_recording:
+            return
+        if node.receiving is None or node.receiving.index <= self._commit_index:
+            self.restart_transfer(rng)
+        last, offset = node.receiving, node.received_bytes
+        assert last is not None, "a transfer was started"
+        content = content_of(last, _SNAPSHOT_SIZES[last.index % len(_SNAPSHOT_SIZES)])
+        data = content[offset : offset + driver.sizes.chunk_bytes]
+        write = Write(seq=0, chunk=SnapshotChunk(last_included=last, offset=offset, data=data))
+        node.received_bytes += len(data)
+        if node.received_bytes < len(content):
+            node.is_chunk_pending = True
+            driver.write(write, lambda: setattr(node, "is_chunk_pending", False))
+            return
+        if all(entry.id != last for entry in driver.latest.entries):
+            write.truncate_from = driver.latest.before_log.index + 1
+        write.hard_state = HardState(last.term) if last.term > self._term else None
+        write.snapshot = SnapshotMark(
+            last_included=last,
+            configuration=_configuration(2),
+            size_bytes=len(content),
+            checksum=crc32(content),
+            before_log=last,
+        )
+        node.receiving = None
+        self._record(write, rng)
+
+    @action(share=0.3)
+    def restart_transfer(self, rng: Random) -> None:
+        """Start to receive another snapshot, or the same one again."""
+        node, last = self._node, self._driver.latest.last
+        index = rng.randint(self._commit_index + 1, max(last.index, self._commit_index) + 3)
+        candidates = [EntryId(self._term + 1, index), last, node.receiving]
+        newer = [item for item in candidates if item and item.index > self._commit_index]
+        node.receiving, node.received_bytes = rng.choice(newer), 0
+        self._highest_index = max(self._highest_index, index)
+
+    @action(share=0.7)
+    def compact(self, _rng: Random) -> None:
+        node, driver, state = self._node, self._driver, self._driver.latest
+        if node.taking is None and not node.is_recording and state.snapshot is not None:
+            compact, has_space = Compact(state.before_log, state.last_included), driver.has_space
+            if node.receiving is not None and node.receiving <= state.last_included:
+                node.receiving = None
+            driver.append(lambda: driver.log.steps_for_compaction(compact, has_space=has_space))
+
+    @action(share=0.3)
+    def send_snapshot(self, rng: Random) -> None:
+        """Read the snapshot for a follower. If a bit flips on the way, that must be detected."""
+        driver, mark = self._driver, self._driver.possible[0].snapshot
+        if mark is None or not mark.size_bytes or self._node.is_recording:
+            return
+        offsets, transfer = range(0, mark.size_bytes, driver.sizes.chunk_bytes), rng.randrange(3)
+        damaged_offset = rng.choice((None, rng.choice(offsets)))
+        verdicts, count = [], rng.choice((1, len(offsets), len(offsets)))
+        for offset in offsets[:count]:
+            request = ReadSnapshotChunk(
+                transfer=transfer,
+                last_included=mark.last_included,
+                offset=offset,
+                size_bytes=min(driver.sizes.chunk_bytes, mark.size_bytes - offset),
+            )
+            data = driver.directory.perform(read_chunk(request)) or b""
+            if offset == damaged_offset:
+                data = rng.choice((flip_bit(data, rng), data[:-1]))
+            verdicts.append(self._node.verifier.check(request, mark, data))
+        if count == len(offsets) and any(verdicts) != (damaged_offset is not None):
+            explanation = f"the damaged chunk is at {damaged_offset}; reported are {verdicts}"
+            raise PropertyViolated(NO_DAMAGE_RESTORED, explanation)
+
+    # --- Faults ---
+
+    @action(share=0.3)
+    def fill_or_free_disk(self, _rng: Random) -> None:
+        self._driver.has_space = not self._driver.has_space
+
+    @action(share=0.7, weight=2)
+    def crash(self, rng: Random) -> None:
+        """Kill the process or cut the power, and start again."""
+        self._crash(self._driver.directory, rng)
+        self._commit_index = 0  # `take` raises it again
+        self.start()
+
+    @action(share=0.3)
+    def stop(self, rng: Random) -> None:
+        """Shut down cleanly, after which any damage must be detected, and start again."""
+        self._driver.work()
+        self._driver.append(self._driver.log.steps_to_stop)
+        self._driver.work(rng.choice((100, rng.randrange(8))))
+        self.damage_a_copy(rng)
+        self.crash(rng)
+
+    @action(share=0.7, weight=4)
+    def crash_a_copy(self, rng: Random) -> None:
+        self._driver.recover(self._crash(deepcopy(self._driver.directory), rng))
+
+    @action(share=0.5, weight=4)
+    def damage_a_copy(self, rng: Random) -> None:
+        directory = self._crash(deepcopy(self._driver.directory), rng)
+        if damage := damage_a_file(directory, rng):
+            self.journal.log_event(damage.description)
+            self._driver.recover(directory, damage)
+
+    def _crash(self, directory: SimulatedDirectory, rng: Random) -> SimulatedDirectory:
+        self._driver.interrupt(directory, rng)
+        if rng.randrange(3):
+            self.journal.log_event("the power fails")
+            directory.cut_power(rng)
+        return directory
+
+
+def _configuration(members: int) -> Configuration:
+    numbers = range(1, members + 1)
+    return Configuration(
+        tuple(Member(node_id=NodeId(n), name=f"n{n}", address=f"a{n}") for n in numbers)
+    )
