@@ -37,7 +37,9 @@ class StateMachine(Protocol):
         """Serialize the current state.
 
         Returns:
-            Bytes that `restore` accepts. Equal states must produce equal bytes.
+            Bytes that `restore` accepts. Equal states should produce equal bytes, because the
+            simulator compares them. If they cannot, define `state_digest() -> bytes`, which the
+            simulator then compares instead.
         """
         ...
 

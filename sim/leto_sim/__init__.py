@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from leto_sim.api.machine_check.check import MachineBroken, MachineReport, check_machine
     from leto_sim.api.machine_check.trial import Finding
-    from leto_sim.api.simulated_cluster import DidNotHappen, Pending, SimulatedCluster
+    from leto_sim.api.simulated_cluster import Attempt, DidNotHappen, Pending, SimulatedCluster
     from leto_sim.api.simulation import SimulatedResult, simulate
     from leto_sim.api.stateful import ClusterStateMachine
     from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
@@ -20,11 +20,13 @@ if TYPE_CHECKING:
     from leto_sim.runs.answers import MaybeApplied, NotApplied
     from leto_sim.runs.invariants import CustomFault, Invariant, ScheduledFault, Strike
     from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, Query, Seen, Workload
+    from leto_sim.workloads.classes import encoded_calls
     from leto_sim.workloads.profile import ClientProfile, Habits
     from leto_sim.world.result import RunResult, SimulationFailed, Violation
 
 _MODULES = {
     "nemesis.cluster_view": "ClusterView NodeDown NodeView",
+    "workloads.classes": "encoded_calls",
     "workloads.profile": "ClientProfile Habits",
     "runs.invariants": "CustomFault Invariant ScheduledFault Strike",
     "api.machine_check.check": "MachineBroken MachineReport check_machine",
@@ -32,7 +34,7 @@ _MODULES = {
     "node_level.scenario": "Scenario draw_scenario",
     "world.result": "RunResult SimulationFailed Violation",
     "reports.text": "render",
-    "api.simulated_cluster": "DidNotHappen Pending SimulatedCluster",
+    "api.simulated_cluster": "Attempt DidNotHappen Pending SimulatedCluster",
     "runs.answers": "MaybeApplied NotApplied",
     "api.simulation": "SimulatedResult simulate",
     "api.stateful": "ClusterStateMachine",
@@ -41,6 +43,7 @@ _MODULES = {
 _MODULE_BY_NAME = {name: module for module, names in _MODULES.items() for name in names.split()}
 
 __all__ = [
+    "Attempt",
     "ClientProfile",
     "ClusterStateMachine",
     "ClusterView",
@@ -72,6 +75,7 @@ __all__ = [
     "Workload",
     "check_machine",
     "draw_scenario",
+    "encoded_calls",
     "render",
     "simulate",
 ]

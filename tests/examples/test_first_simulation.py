@@ -15,13 +15,16 @@ README = ROOT / "README.md"
 HOW_TO = ROOT / "docs" / "how-to" / "test-your-own-state-machine.md"
 EMBED = ROOT / "docs" / "tutorial" / "embed-the-core.md"
 PROGRAM = ROOT / "docs" / "how-to" / "test-your-own-program.md"
-PAGES = [README, TUTORIAL, HOW_TO, EMBED, PROGRAM]
+CLASSES = ROOT / "docs" / "how-to" / "test-a-class-with-commands.md"
+PAGES = [README, TUTORIAL, HOW_TO, CLASSES, EMBED, PROGRAM]
 BLOCK = re.compile(r"<!-- (?P<source>.*?) -->\n```(?P<kind>\w+)\n(?P<code>.*?)```", re.DOTALL)
 BLOCKS = [match for page in PAGES for match in BLOCK.finditer(page.read_text())]
 QUOTES = [(block["source"], block["code"]) for block in BLOCKS if "/" in block["source"]]
 TESTS = [block["code"] for block in BLOCKS if block["source"] == "a test"]
 (IMPORTS,) = [block["code"] for block in BLOCKS if block["source"] == "the imports"]
 TESTS += [IMPORTS + one["code"] for one in BLOCKS if one["source"] == "a test, after the imports"]
+(CLASS,) = [block["code"] for block in BLOCKS if block["source"] == "the class"]
+TESTS += [CLASS + one["code"] for one in BLOCKS if one["source"] == "a test, after the class"]
 FAILING = [block["code"] for block in BLOCKS if block["source"] == "a test that fails"]
 
 

@@ -5,29 +5,38 @@ during which a property is violated raises `SimulationFailed`.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar, overload
+from functools import cached_property, wraps
+from inspect import isfunction
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 import attrs
 
-from leto.machine import StateMachine
 from leto.raft.types import Micros
+from leto.replicated import CommandTable
 from leto.resp import Reply
 from leto_sim.faults import Fault, ServerFault
 from leto_sim.levels import level_named, level_of
-from leto_sim.nemesis.cluster_view import ClusterView, NodeView
+from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
 from leto_sim.runs.invariants import Invariant, ScheduledFault
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.workloads import CommandWorkload, Query
+from leto_sim.workloads.classes import AnyFactory, CommandProxy, require_command_table
 from leto_sim.world.result import PropertyViolated, RunResult, SimulationFailed
 from leto_sim.world.scenario import AnyScenario
 from leto_sim.world.time import MS
 
+if TYPE_CHECKING:
+    from leto.machine import StateMachine
+
 DEFAULT_TIMEOUT_US = 10_000 * MS
 _BOOTSTRAP_TIMEOUT_US = 60_000 * MS
 AnswerT = TypeVar("AnswerT")
-MachineT = TypeVar("MachineT", bound=StateMachine)
+MachineT = TypeVar("MachineT")
+DefaultT = TypeVar("DefaultT")
+ClassT = TypeVar("ClassT", bound=type)
+Arguments = ParamSpec("Arguments")
 MANUAL_WORKLOAD: Final = CommandWorkload(commands=())
 """A workload that generates no requests, but still numbers the commands that a test sends."""
 
@@ -63,6 +72,60 @@ class DidNotHappen(AssertionError):
     """Raised if an awaited condition does not become true within its timeout."""
 
 
+@attrs.frozen
+class Attempt(Generic[AnswerT]):
+    """The outcome of a request that faults may have left without an answer.
+
+    Attributes:
+        value: The answer; None if there is none.
+        error: The `NotApplied`, `MaybeApplied`, `DidNotHappen` or `NodeDown` that explains why
+            there is no answer; None if there is one.
+    """
+
+    value: AnswerT | None = None
+    error: Exception | None = None
+
+    @property
+    def is_answered(self) -> bool:
+        """True if the request was executed, and `value` is its result."""
+        return self.error is None
+
+    @property
+    def is_unknown(self) -> bool:
+        """True if the command may have been applied, or may be applied later."""
+        return isinstance(self.error, MaybeApplied)
+
+    def result(self) -> AnswerT:
+        """Return the answer, or raise `error` if there is none."""
+        if self.error is not None:
+            raise self.error
+        return cast("AnswerT", self.value)
+
+    def result_or(self, default: DefaultT) -> AnswerT | DefaultT:
+        """Return the answer, or `default` if there is none."""
+        return self.result() if self.is_answered else default
+
+
+def _with_checked_view_methods(cls: ClassT) -> ClassT:
+    """Make the methods that a class inherits from `ClusterView` raise `SimulationFailed`.
+
+    They do not advance time, but a node may react to them at once, and violate a property.
+    """
+
+    def checked(method: Callable[..., object]) -> Callable[..., object]:
+        @wraps(method)
+        def call(self: "SimulatedCluster", *args: object, **kwargs: object) -> object:
+            return self._call_checked(lambda: method(self, *args, **kwargs))  # pyright: ignore[reportPrivateUsage]
+
+        return call
+
+    for name, method in vars(ClusterView).items():
+        if isfunction(method) and not name.startswith("_"):
+            setattr(cls, name, checked(method))
+    return cls
+
+
+@_with_checked_view_methods
 class SimulatedCluster(ClusterView):
     """A running simulated cluster that you control: send requests, inject faults, advance time.
 
@@ -71,8 +134,8 @@ class SimulatedCluster(ClusterView):
     in microseconds of virtual time.
 
     Args:
-        machine: A factory of state machines, such as the class. The default is registers at node
-            level, and Leto's key-value store at server level.
+        machine: A factory of state machines, such as the class, with or without `@command`. The
+            default is registers at node level, and Leto's key-value store at server level.
         level: `"node"` runs the machine on the Raft core alone. `"server"` runs it in whole
             servers, with files, the wire protocol and group commit.
         nodes: The initial number of nodes.
@@ -83,11 +146,14 @@ class SimulatedCluster(ClusterView):
         faults: Your own faults, injected on their schedules.
         compares_every_content: Whether to compare the nodes' snapshots after each command.
         recorded: Whether to record the run for `page`, which doubles the run time.
+
+    Attributes:
+        sent_commands: The commands that were sent to a node so far, whatever their outcome.
     """
 
     def __init__(
         self,
-        machine: Callable[[], StateMachine] | None = None,
+        machine: AnyFactory | None = None,
         *,
         level: str = "node",
         nodes: int = 3,
@@ -109,6 +175,7 @@ class SimulatedCluster(ClusterView):
         )
         scenario = selected_level.without_clients(scenario or default_scenario)
         self._run = selected_level.with_system(system).create_run(scenario, traced=True)
+        self.sent_commands: list[bytes] = []
         self._recording = self._run.record() if recorded else None
         super().__init__(self._run.view)
         description = "the founding of a cluster"
@@ -212,6 +279,7 @@ class SimulatedCluster(ClusterView):
             NotApplied: There is no leader, or the node is not running.
         """
         name, pending = self._resolve_target(to), Pending(command)
+        self.sent_commands.append(command)
         self._call_checked(lambda: self._run.propose(name, command, pending.settle))
         return pending
 
@@ -241,6 +309,52 @@ class SimulatedCluster(ClusterView):
             raise pending.error
         assert pending.result is not None, "what is committed has a result"
         return pending.result
+
+    def client(self, to: str | None = None, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> Any:  # noqa: ANN401 - it has the methods of any class
+        """Return an object that calls the commands of a class with `@command` by name.
+
+        For example: `cluster.client().withdraw(3).result()`. Each call advances time like
+        `propose`, and returns an `Attempt`. If the command raises an exception, so does the call.
+
+        Args:
+            to: The name of the node to send calls to. By default, wait for a leader and use that.
+            within_us: The timeout of each call, for the leader and for the outcome separately.
+
+        Raises:
+            TypeError: The state machine is not a class with `@command`.
+        """
+        table = self._command_table
+
+        def call(name: str, body: bytes) -> Attempt[object]:
+            sent = self.attempt(self.propose, body, to, within_us=within_us)
+            if not sent.is_answered:
+                return Attempt(error=sent.error)
+            return Attempt(table.decode_result(name, sent.result()))
+
+        return CommandProxy(table, call)
+
+    @cached_property
+    def _command_table(self) -> CommandTable:
+        return require_command_table(self._run.system.machine)
+
+    @staticmethod
+    def attempt(
+        request: Callable[Arguments, AnswerT], /, *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> Attempt[AnswerT]:
+        """Make a request, and return its outcome instead of raising if faults prevent an answer.
+
+        For example: `cluster.attempt(cluster.propose, b"buy").result_or(None)`. All other
+        exceptions propagate, including `SimulationFailed`.
+
+        Args:
+            request: A method such as `propose` or `query`, or any function that uses the cluster.
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments.
+        """
+        try:
+            return Attempt(request(*args, **kwargs))
+        except (NotApplied, MaybeApplied, DidNotHappen, NodeDown) as error:
+            return Attempt(error=error)
 
     @overload
     def query(
@@ -284,7 +398,7 @@ class SimulatedCluster(ClusterView):
         """
         if not isinstance(kind, Query):
             if answer is None:
-                raise TypeError(f"what is a {kind.__name__} asked? Say query({kind.__name__}, ...)")
+                raise TypeError(f"a query needs a function: query({kind.__name__}, lambda m: ...)")
             kind = Query.of(kind, answer)
         if at is None:
             self.wait_for_leader(within_us=within_us)
@@ -364,10 +478,10 @@ class SimulatedCluster(ClusterView):
             on_timeout()
             raise error_class(f"no answer within {within_us / 1e6:g} s") from timeout
 
-    def _call_checked(self, function: Callable[[], object]) -> None:
+    def _call_checked(self, function: Callable[[], AnswerT]) -> AnswerT:
         """Call `function`, and convert `PropertyViolated` into `SimulationFailed`."""
         try:
-            function()
+            return function()
         except PropertyViolated as error:
             raise SimulationFailed(self._run.result(error)) from error
 

@@ -1,17 +1,19 @@
 """`simulate`, which runs a state machine in a cluster with faults (see `leto_sim.runs.run`)."""
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
-from leto.machine import StateMachine
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.levels import level_named, level_of, run_scenario
 from leto_sim.runs.invariants import Invariant, ScheduledFault
 from leto_sim.runs.system_under_test import REGISTERS, SystemUnderTest
-from leto_sim.workloads import Workload
+from leto_sim.workloads import CommandWorkload, Workload
+from leto_sim.workloads.classes import AnyFactory, command_table_of
+from leto_sim.workloads.random_calls import draw_calls
+from leto_sim.world.randomness import stream
 from leto_sim.world.result import RunResult
 from leto_sim.world.scenario import AnyScenario
 
@@ -42,7 +44,7 @@ class SimulatedResult(RunResult):
 
 
 def simulate(
-    machine: Callable[[], StateMachine] | None = None,
+    machine: AnyFactory | None = None,
     *,
     scenario: AnyScenario | None = None,
     level: str = "node",
@@ -67,7 +69,8 @@ def simulate(
         seed: The seed from which the scenario is generated.
         nodes: The initial number of nodes.
         events: The number of events after which the fault phase ends.
-        workload: The clients' requests. Required with your own machine.
+        workload: The clients' requests. For a class with `@command`, the default is random calls of
+            all its public commands. Any other machine of your own requires a workload.
         invariants: Your own properties, checked in addition to Leto's.
         faults: Your own faults, injected in addition to the scenario's.
         compares_every_content: Whether to compare the nodes' snapshots after each command, instead
@@ -77,11 +80,11 @@ def simulate(
         The result. A violation is reported in it, not raised; call `raise_if_violated`.
 
     Raises:
-        ValueError: `machine` was given without a `workload`.
+        ValueError: There is no `workload`, and none can be generated for `machine`.
         UnknownLevel: There is no level of that name.
     """
     if machine is not None and workload is None:
-        raise ValueError("which commands do clients send? Say workload=CommandWorkload(...)")
+        workload = _generate_workload(machine, seed if scenario is None else scenario.seed)
     uses_defaults = machine is None and workload is None
     if scenario is None:
         selected_level, tests_only_leto = (
@@ -111,3 +114,13 @@ def simulate(
             ),
         )
     return SimulatedResult.of(result, scenario, system)
+
+
+def _generate_workload(machine: AnyFactory, seed: int) -> CommandWorkload:
+    """Return a workload of random calls for a class with `@command`, or raise `ValueError`."""
+    table = command_table_of(machine)
+    if table is None:
+        raise ValueError(
+            "a state machine of bytes needs commands: pass workload=CommandWorkload(...)"
+        )
+    return CommandWorkload(commands=draw_calls(table, stream(seed, "calls")))

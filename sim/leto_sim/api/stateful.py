@@ -3,29 +3,35 @@
 For an example, see `docs/how-to/test-your-own-state-machine.md`.
 """
 
-from contextlib import suppress
+import sys
+from functools import cache
 from typing import ClassVar
 
 from leto_sim.dependencies import missing_dependency_error
 
 try:
+    from hypothesis import currently_in_test_context, note
     from hypothesis import strategies as st
-    from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+    from hypothesis.control import current_build_context
+    from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
     from hypothesis.strategies import DataObject, SearchStrategy
 except ModuleNotFoundError as error:
     raise missing_dependency_error(error) from error
 
-from leto.machine import StateMachine
 from leto.raft.actions import RoleName
-from leto_sim.api.simulated_cluster import DidNotHappen, Pending, SimulatedCluster
-from leto_sim.nemesis.cluster_view import NodeDown
-from leto_sim.runs.answers import MaybeApplied, NotApplied
-from leto_sim.workloads import Registers, encode_write
+from leto_sim.api.machine_check.check import COMMANDS_MAX, MachineBroken
+from leto_sim.api.machine_check.classes import as_bytes_factory, as_class_factory, call_strategy
+from leto_sim.api.machine_check.trial import WELL_BEHAVED, RuleBroken, Trial
+from leto_sim.api.simulated_cluster import Pending, SimulatedCluster
+from leto_sim.workloads import Query, Registers, encode_write
+from leto_sim.workloads.classes import AnyFactory
 from leto_sim.world.time import MS
 
 _LONGEST_MS = 1_000
 _SETTLE_TIMEOUT_US = 60_000 * MS
-_EXPECTED_ERRORS = (NotApplied, MaybeApplied, DidNotHappen, NodeDown)
+_SNAPSHOT_US = 200 * MS  # ample for a healthy node to catch up, or to save a snapshot
+_REGISTER_WRITES = st.builds(encode_write, st.integers(0, 3), st.integers(0, 999))
+_SEEDS = st.integers(0, 2**32 - 1)
 _nodes = st.integers(0, 6)
 
 
@@ -36,57 +42,70 @@ class ClusterStateMachine(RuleBasedStateMachine):
     are active throughout. At the end the cluster is healed, and all nodes must agree.
 
     Attributes:
-        machine: The class of the state machine (class attribute).
-        commands: The strategy that generates commands (class attribute).
+        machine: The class of the state machine, with or without `@command` (class attribute).
+        commands: The strategy that generates commands for the built-in rules (class attribute).
+            For a class with `@command`, the default is calls of all its public commands. With None,
+            only your own rules send commands.
         level: The simulation level, `"node"` or `"server"` (class attribute).
         nodes: The initial number of nodes (class attribute).
-        seed: The seed of the cluster (class attribute).
+        seed: The seed of the cluster. Unless the class sets it, Hypothesis draws one for each
+            example, and prints it with a failure.
         cluster: The `SimulatedCluster` under test.
         pending: The commands that `submit` has sent.
         acknowledged: The commands that `propose` has seen applied.
     """
 
-    machine: ClassVar[type[StateMachine]] = Registers
-    commands: ClassVar[SearchStrategy[bytes]] = st.builds(
-        encode_write, st.integers(0, 3), st.integers(0, 999)
-    )
+    machine: ClassVar[AnyFactory] = Registers
+    commands: ClassVar[SearchStrategy[bytes] | None] = _REGISTER_WRITES
     level: ClassVar[str] = "node"
     nodes: ClassVar[int] = 3
-    seed: ClassVar[int] = 0
+    seed: int | None = None
 
     def __init__(self) -> None:
         super().__init__()
         cls = type(self)
+        if self.seed is None:
+            self.seed = _draw_seed()
         self.cluster = SimulatedCluster(
-            cls.machine, level=cls.level, nodes=cls.nodes, seed=cls.seed
+            cls.machine, level=cls.level, nodes=cls.nodes, seed=self.seed
         )
+        self._machine_factory = cls.machine or Registers
         self.pending: list[Pending] = []
         self.acknowledged: list[bytes] = []
+        self._earlier_error = sys.exception()  # one that the caller is handling; see `teardown`
 
+    @precondition(lambda self: self.commands is not None)
     @rule(data=st.data())
     def propose(self, data: DataObject) -> None:
         """Propose a command to the leader, and wait for the outcome."""
-        command = data.draw(self.commands)
-        with suppress(*_EXPECTED_ERRORS):
-            self.cluster.propose(command, within_us=_LONGEST_MS * MS)
+        command = self._draw_command(data)
+        if self.cluster.attempt(
+            self.cluster.propose, command, within_us=_LONGEST_MS * MS
+        ).is_answered:
             self.acknowledged.append(command)
 
+    @precondition(lambda self: self.commands is not None)
     @rule(data=st.data(), node=_nodes)
     def submit(self, data: DataObject, node: int) -> None:
         """Propose a command to any node, without waiting."""
-        command = data.draw(self.commands)
-        with suppress(*_EXPECTED_ERRORS):
-            self.pending.append(self.cluster.submit(command, to=self.name(node)))
+        sent = self.cluster.attempt(self.cluster.submit, self._draw_command(data), self.name(node))
+        if sent.is_answered:
+            self.pending.append(sent.result())
+
+    def _draw_command(self, data: DataObject) -> bytes:
+        commands = self.commands
+        assert commands is not None, "a precondition of the rules"
+        if commands is _REGISTER_WRITES:
+            commands = _default_commands(self._machine_factory)
+        return data.draw(commands)
 
     @rule(node=_nodes)
     def query(self, node: int) -> None:
         """Perform a linearizable read on any node."""
-        with suppress(*_EXPECTED_ERRORS):
-            name = self.name(node)
-            machine_class = type(self.cluster.node(name).machine)
-            self.cluster.query(
-                machine_class, machine_class.snapshot, at=name, within_us=_LONGEST_MS * MS
-            )
+        query = Query(lambda machine: machine.snapshot())
+        self.cluster.attempt(
+            lambda: self.cluster.query(query, at=self.name(node), within_us=_LONGEST_MS * MS)
+        )
 
     @rule(milliseconds=st.integers(1, _LONGEST_MS))
     def let_time_pass(self, milliseconds: int) -> None:
@@ -99,6 +118,33 @@ class ClusterStateMachine(RuleBasedStateMachine):
     @rule(node=_nodes)
     def restart(self, node: int) -> None:
         self.cluster.start(self.name(node))
+
+    @rule(node=_nodes)
+    def take_snapshot(self, node: int) -> None:
+        self.cluster.take_snapshot(self.name(node))
+
+    @rule(node=_nodes)
+    def restart_from_snapshot(self, node: int) -> None:
+        """Let a node save a snapshot, then restart it, so that it restores that snapshot."""
+        self.cluster.run_for(_SNAPSHOT_US)
+        self.cluster.take_snapshot(self.name(node))
+        self.cluster.run_for(_SNAPSHOT_US)
+        name = self.name(node)  # only now, because nodes may have left in the meantime
+        self.cluster.crash(name)
+        self.cluster.start(name)
+
+    @rule(node=_nodes)
+    def lose_disk(self, node: int) -> None:
+        """Replace a node with an empty one, unless that could lose an acknowledged write."""
+        self.cluster.lose_disk(self.name(node))
+
+    @rule(node=_nodes)
+    def pause(self, node: int) -> None:
+        self.cluster.pause(self.name(node))
+
+    @rule(node=_nodes)
+    def resume(self, node: int) -> None:
+        self.cluster.resume(self.name(node))
 
     @rule(sides=st.lists(st.booleans(), min_size=2, max_size=7))
     def partition(self, sides: list[bool]) -> None:
@@ -133,11 +179,55 @@ class ClusterStateMachine(RuleBasedStateMachine):
         assert len(leaders) == len({node.current_term for node in leaders}), leaders
 
     def teardown(self) -> None:
-        """Heal the cluster, and check that all nodes converge to the same content."""
+        """Heal the cluster, and check that all nodes converge to the same content.
+
+        Also check that the commands have the same effects after a restore from a snapshot.
+
+        Hypothesis also calls this after a rule has failed. Do nothing then, because another
+        exception would replace that failure in the report.
+        """
+        if sys.exception() is not self._earlier_error:
+            return
         self.cluster.heal()
         self.cluster.settle(within_us=_SETTLE_TIMEOUT_US)
+        self._check_snapshots()
+
+    def _check_snapshots(self) -> None:
+        """Apply this example's commands twice without a cluster, with a restore at each position.
+
+        State that a snapshot omits shows only if the right command follows the restore, and the
+        rules alone rarely produce that order.
+        """
+        machine = self._machine_factory
+        commands = self.cluster.sent_commands[:COMMANDS_MAX] * 2
+        try:
+            Trial(as_bytes_factory(machine), commands, watches_calls=False).run()
+        except RuleBroken as broken:
+            # The machine may raise here because the user's rules would never repeat a command.
+            if broken.finding.rule != WELL_BEHAVED:
+                message = broken.finding.render(getattr(machine, "__name__", repr(machine)))
+                raise MachineBroken(message, finding=broken.finding) from None
 
     def name(self, node: int) -> str:
         """Return the name of the node with this number, modulo the number of nodes."""
         nodes = self.cluster.nodes
         return nodes[node % len(nodes)].name
+
+
+def _draw_seed() -> int:
+    """Let Hypothesis choose the seed of the current example; return 0 outside of its tests.
+
+    An `@initialize` rule would be too late: a subclass may use the cluster in its `__init__`.
+    """
+    if not currently_in_test_context():
+        return 0
+    seed: int = current_build_context().data.draw(_SEEDS)
+    note(f"# The cluster has seed = {seed}")
+    return seed
+
+
+@cache
+def _default_commands(machine: AnyFactory) -> SearchStrategy[bytes]:
+    """Return calls of the commands of a class with `@command`, or else writes to registers."""
+    factory = as_class_factory(machine)
+    return _REGISTER_WRITES if factory is None else call_strategy(factory)

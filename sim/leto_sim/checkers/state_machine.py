@@ -2,10 +2,13 @@
 
 Contents are also compared with a reference machine that is never restored from a snapshot, because
 two nodes can agree and both be wrong.
+
+The content of a machine is its snapshot. A machine whose snapshots of equal states may differ, such
+as a database file, defines `state_digest()` instead, and then only its digests are compared.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias, cast
 
 import attrs
 
@@ -27,6 +30,7 @@ NEVER_RAISES: Final = "the state machine never raises"
 RETURNS_BYTES: Final = "the state machine returns bytes"
 RESTORE_ROUND_TRIPS: Final = "restore() brings back what snapshot() gave"
 _DISPLAY_BYTES_MAX: Final = 160
+_DIGEST_METHOD: Final = "state_digest"
 
 DiffFormatter: TypeAlias = Callable[[bytes, bytes, object], tuple[str, str]]
 """A function that describes two differing snapshots, returning one text for each.
@@ -36,7 +40,10 @@ Its third argument is the machine that produced the second snapshot, or None.
 
 
 class ReferenceMachine(Protocol):
-    """A state machine that only replays the log. It may also define `begin_entry(index)`."""
+    """A state machine that only replays the log.
+
+    It may also define `begin_entry(index)`, and `state_digest()` together with `restore(content)`.
+    """
 
     def apply(self, command: bytes) -> bytes: ...
 
@@ -131,9 +138,11 @@ class StateMachineSafety:
         return index <= self._restored_index[node.node_id]
 
     def check_content(self, node: ObservedNode, index: Index, content: bytes) -> None:
-        """Compare a node's content at `index` with other nodes' and the reference machine's."""
+        """Compare a node's snapshot at `index` with other nodes' and the reference machine's."""
         if self.may_differ:
             return
+        if self._new_reference is not None and has_digest(self._reference):
+            content = _digest_of_snapshot(node.name, self._new_reference(), content)
         other, other_name = self._contents.setdefault(index, (content, node.name))
         if other != content:
             ours, theirs = self._format_diff(content, other, None)
@@ -154,7 +163,7 @@ class StateMachineSafety:
                     self._reference.begin_entry(entry_index)
                 self._reference.apply(entry.payload.data[self._command_offset :])
         self._reference_index = index
-        if (expected := self._reference.snapshot()) != content:
+        if (expected := content_of(self._reference)) != content:
             ours, theirs = self._format_diff(content, expected, self._reference)
             explanation = (
                 f"as of entry {index} {node.name} holds {ours}; the log's commands lead to {theirs}"
@@ -167,7 +176,7 @@ class _FirstResult:
     """The outcome of a command on the first node that applied it."""
 
     result: bytes
-    content: bytes | None  # the snapshot after the command; None if none was taken
+    content: bytes | None  # after the command; None if it is not compared
     node: str
 
 
@@ -234,10 +243,40 @@ def call_checked(
     raise PropertyViolated(RETURNS_BYTES, explanation, node=node)
 
 
+def has_digest(machine: object) -> bool:
+    """Return whether a machine is compared by `state_digest()` instead of by its snapshots."""
+    return callable(getattr(machine, _DIGEST_METHOD, None))
+
+
+def content_method_of(machine: object) -> str:
+    """Return the name of the method whose result is equal for machines in equal states."""
+    return _DIGEST_METHOD if has_digest(machine) else "snapshot"
+
+
+def content_of(machine: object) -> bytes:
+    """Return the bytes by which a machine is compared: its digest, or else its snapshot."""
+    return cast("bytes", getattr(machine, content_method_of(machine))())
+
+
+def content_checked(node: str, machine: StateMachine) -> bytes:
+    """Return `content_of` a user's machine, and check that it gives bytes without raising."""
+    method_name = content_method_of(machine)
+    return call_checked(node, method_name, getattr(machine, method_name))
+
+
+def _digest_of_snapshot(node: str, new_machine: object, snapshot: bytes) -> bytes:
+    """Restore a snapshot into a new machine, and return the digest of the resulting state."""
+    machine = cast("StateMachine", new_machine)
+    call_checked(node, "restore", machine.restore, snapshot)
+    return content_checked(node, machine)
+
+
 def restore_checked(node: str, machine: StateMachine, content: bytes, *, is_compared: bool) -> None:
     """Restore a user's state machine; if `is_compared`, check that it then holds `content`."""
     call_checked(node, "restore", machine.restore, content)
-    if is_compared and (restored := call_checked(node, "snapshot", machine.snapshot)) != content:
+    if not is_compared or has_digest(machine):  # its snapshots need not be equal
+        return
+    if (restored := content_checked(node, machine)) != content:
         explanation = f"holds {format_bytes(restored, content)} after restore({format_bytes(content, restored)})"
         raise PropertyViolated(RESTORE_ROUND_TRIPS, explanation, node=node)
 

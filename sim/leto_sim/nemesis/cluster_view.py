@@ -15,8 +15,9 @@ from leto.raft.status import Status
 from leto.raft.types import Index, Micros, Term
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.nemesis.operator import Cluster, Machine, Operator
+from leto_sim.workloads.classes import unwrap_machine
 
-MachineT = TypeVar("MachineT", bound=StateMachine)
+MachineT = TypeVar("MachineT")
 Link: TypeAlias = tuple[str, str]  # a directed link: (source name, target name)
 
 
@@ -96,7 +97,11 @@ class NodeView:
 
     @property
     def machine(self) -> StateMachine:
-        """The node's state machine. You may inspect it, but must not modify it."""
+        """The node's state machine. You may inspect it, but must not modify it.
+
+        For a class with `@command`, this is an adapter that has the instance's fields. `machine_as`
+        returns the instance itself.
+        """
         _ = self._status  # raises `NodeDown` if the node is not running
         machine = self._get_state().machine
         assert machine is not None, "without a machine of yours there are only keys and values"
@@ -112,9 +117,7 @@ class NodeView:
             NodeDown: The node is not running.
             AssertionError: The state machine is not an instance of `kind`.
         """
-        machine = self.machine
-        assert isinstance(machine, kind), f"{self.name} has a {machine!r}, not a {kind.__name__}"
-        return machine
+        return unwrap_machine(self.machine, kind)
 
     @property
     def _status(self) -> Status:

@@ -75,7 +75,7 @@ class Cluster:
         self.checker_set = Checkers(
             trusts_clocks=not scenario.breaks_clock_bound, config=scenario.config
         )
-        self.checker_set.safety.set_reference(parts.machine, parts.workload.header_bytes)
+        self.checker_set.safety.set_reference(parts.new_machine, parts.workload.header_bytes)
         self.network = DatagramNetwork(self.scheduler, self.seed, scenario.weather, self._deliver)
         self.hosts: list[Host] = []
         self.disk_speed = scenario.disk
@@ -205,7 +205,7 @@ class Cluster:
 
     def _bootstrap(self) -> None:
         """Create and start the initial members, each with the same initial snapshot."""
-        scenario, content = self.scenario, self.system.machine().snapshot()
+        scenario, content = self.scenario, self.system.new_machine().snapshot()
         node_ids = [self._new_node_id() for _ in range(scenario.nodes)]
         roles = [MemberRole.VOTER] * (scenario.nodes - scenario.learners)
         roles += [MemberRole.LEARNER] * scenario.learners

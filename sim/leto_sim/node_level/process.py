@@ -34,7 +34,7 @@ from leto_sim.checkers import Checkers
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.observed_node import node_violation
 from leto_sim.checkers.requests import RequestEvent
-from leto_sim.checkers.state_machine import call_checked, restore_checked
+from leto_sim.checkers.state_machine import call_checked, content_checked, restore_checked
 from leto_sim.node_level.disk import Disk, DiskSpeed
 from leto_sim.node_level.network import DatagramNetwork
 from leto_sim.node_level.scenario import Scenario
@@ -304,7 +304,7 @@ class MachineRunner:
 
     def __init__(self, process: "Process", cluster: Environment, draws: Draws) -> None:
         system, scenario = cluster.system, cluster.scenario
-        self.machine: StateMachine = system.machine()
+        self.machine: StateMachine = system.new_machine()
         self.index: Index = 0  # the last applied log index
         self.slowed_by_us: Micros = 0  # extra time for each job; set by the process
         self.chunks_to_corrupt = 0  # how many of the next chunks read; set by the nemesis
@@ -391,7 +391,8 @@ class MachineRunner:
         where = f" at index {index}"
         result = call_checked(self._process.name, "apply", self.machine.apply, command, where=where)
         self.results[index] = result
-        content = self._snapshot() if self._compares_every_content else None
+        is_compared = self._compares_every_content
+        content = content_checked(self._process.name, self.machine) if is_compared else None
         self._checkers.determinism.check_result(self._process, index, command, result, content)
 
     def _restore(self, action: act.RestoreSnapshot) -> None:

@@ -30,7 +30,7 @@ from leto_sim.aliases import find_method
 from leto_sim.checkers.forced_recovery import ForcedRecovery
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.checkers.memory import IdleMemoryCheck
-from leto_sim.checkers.state_machine import format_bytes
+from leto_sim.checkers.state_machine import content_of, format_bytes
 from leto_sim.nemesis.nemesis import Nemesis
 from leto_sim.nemesis.operator import Operator, World, can_lead
 from leto_sim.reports.text import (
@@ -174,7 +174,7 @@ class Run(ABC):
             with suppress(Exception):  # the user's machine may be the broken part
                 event = self.journal.restored_at_event.get(node.name)
                 restored = "" if event is None else f", restored from a snapshot at event {event}"
-                content = format_bytes(node.machine.snapshot())
+                content = format_bytes(content_of(node.machine))
                 yield f"{node.name} has applied {node.last_applied}{restored}, holds {content}"
 
     def node_summaries(self) -> Sequence[NodeSummary]:
@@ -375,9 +375,9 @@ class Run(ABC):
                 idle_check.raise_violation()
 
     def compare_contents(self) -> None:
-        """Raise `PropertyViolated` unless all running state machines have equal snapshots."""
-        snapshots = [(node.name, node.machine.snapshot()) for node in self.view.running]
-        for (name, ours), (other_name, theirs) in pairwise(snapshots):
+        """Raise `PropertyViolated` unless all running state machines have equal contents."""
+        contents = [(node.name, content_of(node.machine)) for node in self.view.running]
+        for (name, ours), (other_name, theirs) in pairwise(contents):
             if ours != theirs:
                 contrast = (
                     f"{format_bytes(ours, theirs)}, {other_name} {format_bytes(theirs, ours)}"

@@ -1,12 +1,11 @@
 """The code that a run tests. Together with a scenario, which is data, it defines the run."""
 
-from collections.abc import Callable
-
 import attrs
 
 from leto.machine import StateMachine
 from leto_sim.runs.invariants import Invariant, ScheduledFault
 from leto_sim.workloads import Registers, RegisterWorkload, Workload
+from leto_sim.workloads.classes import AnyFactory, as_state_machine
 
 
 @attrs.frozen(kw_only=True)
@@ -16,11 +15,15 @@ class SystemUnderTest:
     Each start of a node creates a new state machine.
     """
 
-    machine: Callable[[], StateMachine] = Registers
+    machine: AnyFactory = Registers
     workload: Workload = attrs.field(factory=RegisterWorkload)
     invariants: tuple[Invariant, ...] = ()
     faults: tuple[ScheduledFault, ...] = ()  # in addition to the scenario's plan
     compares_every_content: bool = False  # compare after each command, not only at snapshots
+
+    def new_machine(self) -> StateMachine:
+        """Create a state machine, in an adapter if it is a class with `@command`."""
+        return as_state_machine(self.machine())
 
     @property
     def has_user_machine(self) -> bool:

@@ -7,7 +7,12 @@ from leto.machine import StateMachine
 from leto.raft.entries import Command, Entry
 from leto.server.program.bytes_machine import SNAPSHOT_FORMAT
 from leto_sim.checkers.observed_node import ObservedNode
-from leto_sim.checkers.state_machine import DeterminismChecker, call_checked, restore_checked
+from leto_sim.checkers.state_machine import (
+    DeterminismChecker,
+    call_checked,
+    content_checked,
+    restore_checked,
+)
 from leto_sim.reports.trace import Journal
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.server_log import requests_in
@@ -20,7 +25,7 @@ class UserMachine(StateMachine):
     """
 
     def __init__(self, name: str, system: SystemUnderTest, journal: Journal) -> None:
-        self.machine = system.machine()
+        self.machine = system.new_machine()
         self.returns_wrong_results = False  # set to simulate a node that diverges
         self._name = name
         self._journal = journal
@@ -34,7 +39,8 @@ class UserMachine(StateMachine):
         result = call_checked(
             self._name, "apply", self.machine.apply, command[self._command_offset :]
         )
-        self._uncompared.append((result, self.snapshot() if self._compares_contents else None))
+        content = content_checked(self._name, self.machine) if self._compares_contents else None
+        self._uncompared.append((result, content))
         return result + b"!" if self.returns_wrong_results else result
 
     def snapshot(self) -> bytes:
@@ -65,8 +71,9 @@ class ReferenceUserMachine:
     """The reference model: a user's state machine that applies the committed log directly."""
 
     def __init__(self, system: SystemUnderTest) -> None:
-        self._machine = system.machine()
+        self._machine = system.new_machine()
         self._command_offset = system.workload.header_bytes
+        self.state_digest = getattr(self._machine, "state_digest", None)
 
     def apply(self, command: bytes) -> bytes:
         for user_command in commands_in(command):
@@ -75,6 +82,9 @@ class ReferenceUserMachine:
 
     def snapshot(self) -> bytes:
         return SNAPSHOT_FORMAT + self._machine.snapshot()
+
+    def restore(self, content: bytes) -> None:
+        self._machine.restore(content.removeprefix(SNAPSHOT_FORMAT))
 
 
 def commands_in(data: bytes) -> Sequence[bytes]:

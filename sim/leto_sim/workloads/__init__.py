@@ -1,7 +1,8 @@
 """Workloads: the requests that clients send, and the checks of the resulting history.
 
 `RegisterWorkload` is the default, and `CommandWorkload` drives a user's own state machine. Pacing,
-routing and retries are in `client`, and the amount of load is in `profile`.
+routing and retries are in `client`, and the amount of load is in `profile`. `classes` and
+`random_calls` make commands from the methods of a class with `@command`.
 """
 
 import zlib
@@ -20,6 +21,7 @@ from leto_sim.lincheck.model import CommandT, Model, Operation, ResultT, Verdict
 from leto_sim.lincheck.register import Read, Register, RegisterOperation, WriteValue
 from leto_sim.lincheck.search import DEFAULT_STEP_BUDGET, Search, check_history
 from leto_sim.lincheck.witness import Witness, describe_operation, find_witness, timeline
+from leto_sim.workloads.classes import unwrap_machine
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.result import Evidence, PropertyViolated
 
@@ -34,7 +36,7 @@ _WRITE_BYTES = 8
 _VALUE_RANGE = 1 << 48  # a register's values are below this
 _FINGERPRINT_BYTES = 4
 
-MachineT = TypeVar("MachineT", bound=StateMachine)
+MachineT = TypeVar("MachineT")
 
 
 @attrs.frozen
@@ -92,8 +94,7 @@ class Query:
         """
 
         def answer_of(instance: StateMachine) -> object:
-            assert isinstance(instance, machine), f"a {machine.__name__} is asked, not {instance!r}"
-            return answer(instance)
+            return answer(unwrap_machine(instance, machine))
 
         return cls(answer_of, question, key)
 

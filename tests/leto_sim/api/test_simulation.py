@@ -51,5 +51,5 @@ def test_invariants_and_faults_of_users_reach_keys_and_values():
 
 
 def test_a_machine_needs_commands():
-    with pytest.raises(ValueError, match="which commands do clients send"):
+    with pytest.raises(ValueError, match="needs commands"):
         simulate(Adder)

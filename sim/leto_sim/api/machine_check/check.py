@@ -21,7 +21,6 @@ from hypothesis.strategies import SearchStrategy
 
 from leto.replicated import CommandTable
 from leto_sim.api.machine_check.classes import (
-    AnyFactory,
     ClassFactory,
     alternating_versions,
     as_bytes_factory,
@@ -34,6 +33,7 @@ from leto_sim.api.simulation import simulate, simulated
 from leto_sim.reports.text import render
 from leto_sim.runs.invariants import Invariant
 from leto_sim.workloads import CommandWorkload, check_commands
+from leto_sim.workloads.classes import AnyFactory
 from leto_sim.world.result import RunResult
 
 SEEDS = range(10)

@@ -16,10 +16,10 @@ from leto.machine import StateMachine
 from leto.replicated import BytesAdapter, CommandTable, Machine, NotPlain
 from leto.replicated.encoding import from_bytes
 from leto.replicated.state import freeze
+from leto_sim.workloads.classes import AnyFactory, as_state_machine, public_commands
 
 Factory: TypeAlias = Callable[[], StateMachine]
 ClassFactory: TypeAlias = Callable[[], Machine]
-AnyFactory: TypeAlias = Factory | ClassFactory
 
 # Small domains make it likely that different calls use the same values.
 _SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
@@ -29,12 +29,11 @@ _SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
 
 
 def as_bytes_factory(factory: AnyFactory) -> Factory:
-    """Return a factory of `StateMachine`s, which wraps any `Machine` in a `BytesAdapter`."""
+    """Return a factory of `StateMachine`s, which wraps any `Machine` in an adapter."""
 
     @wraps(factory)  # so that a subprocess can import it by name
     def make() -> StateMachine:
-        machine = factory()
-        return BytesAdapter(machine) if isinstance(machine, Machine) else machine
+        return as_state_machine(factory())
 
     return make
 
@@ -47,7 +46,7 @@ def as_class_factory(factory: AnyFactory) -> ClassFactory | None:
 def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchStrategy[bytes]:
     """Return a strategy for encoded calls of the public commands, as of version `since`."""
     table = CommandTable(factory())
-    names = [name for name in table.names(since) if not name.rpartition(".")[2].startswith("_")]
+    names = public_commands(table, since)
     if not names:
         raise ValueError(f"{type(factory()).__name__} has no @command that could be tried")
     return st.one_of([_command_call_strategy(table, name) for name in names])

@@ -14,11 +14,11 @@ from importlib.util import module_from_spec, spec_from_file_location
 from operator import attrgetter
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import IO, Final, cast
+from typing import IO, TYPE_CHECKING, Final, cast
 
 import attrs
 
-from leto_sim.api.machine_check.classes import AnyFactory, as_bytes_factory
+from leto_sim.api.machine_check.classes import as_bytes_factory
 from leto_sim.api.machine_check.trial import (
     WELL_BEHAVED,
     Factory,
@@ -28,6 +28,9 @@ from leto_sim.api.machine_check.trial import (
     Trial,
     compare_steps,
 )
+
+if TYPE_CHECKING:
+    from leto_sim.workloads.classes import AnyFactory
 
 HASH_SEEDS: Final = (1, 2)
 _SUBPROCESS_ENV_VAR: Final = (

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 import attrs
 
 from leto.machine import StateMachine
-from leto_sim.checkers.state_machine import format_bytes
+from leto_sim.checkers.state_machine import content_method_of, format_bytes, has_digest
 
 DETERMINISTIC = "the same commands lead to the same results and content"
 RESTORE_ROUND_TRIPS = "restore() brings back what snapshot() gave, and nothing else"
@@ -88,10 +88,11 @@ class Finding:
 
 @attrs.frozen
 class Step:
-    """A command's result, and the machine's snapshot after it."""
+    """A command's result, and the machine's state after it."""
 
     result: bytes
-    content: bytes
+    content: bytes  # what is compared: the machine's digest if it has one, or else the snapshot
+    snapshot: bytes
 
 
 class RuleBroken(Exception):
@@ -149,8 +150,8 @@ class Trial:
         expected: list[Step] = []
         for position, step in enumerate(self.steps(machine)):
             expected.append(step)
-            if (second_snapshot := self._snapshot(machine, position)) != step.content:
-                sides = (("once", step.content), ("again", second_snapshot))
+            if (again := self._content(machine, position)) != step.content:
+                sides = (("once", step.content), ("again", again))
                 description = "two snapshots at the same place differ"
                 raise self._make_error(DETERMINISTIC, description, position, sides)
         # Detecting impure calls is the slowest part, and once is enough.
@@ -172,7 +173,7 @@ class Trial:
 
     def steps(self, machine: StateMachine, after: int = 0) -> Iterator[Step]:
         """Yield the machine's content, then apply and yield each command after position `after`."""
-        yield Step(b"", self._snapshot(machine, after))
+        yield self._capture(b"", machine, after)
         for position, command in enumerate(self._commands[after:], after + 1):
             apply = partial(
                 self._call_for_bytes, "apply()", position, partial(machine.apply, command)
@@ -182,19 +183,25 @@ class Trial:
             )
             if impure_call is not None:
                 raise self._make_error(PURE, f"apply() calls {impure_call}", position)
-            yield Step(result, self._snapshot(machine, position))
+            yield self._capture(result, machine, position)
 
     def _check_after_restore(
         self, expected: Sequence[Step], machine: StateMachine, after: int, label: str
     ) -> None:
         """Restore the snapshot taken after `after` commands, and compare the remaining steps."""
-        content = expected[after].content
+        content = expected[after].snapshot
         self._call_checked(f"restore({content!r})", after, partial(machine.restore, content))
         steps = self.steps(machine, after)
         compare_steps(self._commands, expected, steps, f"{label}, restored", restored_after=after)
 
-    def _snapshot(self, machine: StateMachine, position: int) -> bytes:
-        return self._call_for_bytes("snapshot()", position, machine.snapshot)
+    def _capture(self, result: bytes, machine: StateMachine, position: int) -> Step:
+        snapshot = self._call_for_bytes("snapshot()", position, machine.snapshot)
+        content = self._content(machine, position) if has_digest(machine) else snapshot
+        return Step(result, content, snapshot)
+
+    def _content(self, machine: StateMachine, position: int) -> bytes:
+        method_name = content_method_of(machine)
+        return self._call_for_bytes(f"{method_name}()", position, getattr(machine, method_name))
 
     def _call_for_bytes(self, call_text: str, position: int, method: Callable[[], object]) -> bytes:
         """Call a machine's method, and require `bytes`: a bytearray or view could change later."""

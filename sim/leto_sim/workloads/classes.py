@@ -1,0 +1,104 @@
+"""Support for classes with `@command`, in a simulator that replicates bytes.
+
+`ClassAdapter` runs such a class as a `StateMachine`, and `encoded_calls` turns calls into commands.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeAlias, TypeVar
+
+from leto.machine import StateMachine
+from leto.replicated import BytesAdapter, CommandTable, Machine
+
+AnyFactory: TypeAlias = Callable[[], StateMachine | Machine]
+"""A factory, such as a class, of either kind of state machine."""
+CallHandler: TypeAlias = Callable[[str, bytes], object]
+"""A function that receives the name of a command, and the encoded call."""
+MachineT = TypeVar("MachineT")
+
+
+class ClassAdapter(BytesAdapter):
+    """A `BytesAdapter` through which tests can also read the fields of the wrapped machine."""
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - any field
+        return getattr(object.__getattribute__(self, "machine"), name)
+
+    def __repr__(self) -> str:
+        return repr(self.machine)
+
+
+def as_state_machine(machine: StateMachine | Machine) -> StateMachine:
+    """Wrap an instance of a class with commands in an adapter; return other machines unchanged."""
+    return ClassAdapter(machine) if isinstance(machine, Machine) else machine
+
+
+def unwrap_machine(machine: StateMachine, cls: type[MachineT]) -> MachineT:
+    """Return the machine as an instance of `cls`, taking it out of its adapter if necessary.
+
+    Raises:
+        AssertionError: The machine is of another class.
+    """
+    if isinstance(machine, cls):
+        return machine
+    if isinstance(machine, BytesAdapter) and isinstance(machine.machine, cls):
+        return machine.machine
+    raise AssertionError(f"the state machine is {machine!r}, not a {cls.__name__}")
+
+
+class CommandProxy:
+    """An object with a method for each command of a class, including those of nested machines."""
+
+    def __init__(self, table: CommandTable, handle: CallHandler, prefix: str = "") -> None:
+        # Mangled names, which cannot hide a command.
+        self.__table, self.__handle, self.__prefix = table, handle, prefix
+
+    def __getattr__(self, attribute: str) -> Any:  # noqa: ANN401 - any command
+        if attribute.startswith(("__", "_CommandProxy__")):
+            raise AttributeError(attribute)  # `copy` and `pickle` ask before `__init__` has run
+        table, name = self.__table, self.__prefix + attribute
+        names = table.names()
+        if any(other.startswith(f"{name}.") for other in names):
+            return CommandProxy(table, self.__handle, f"{name}.")
+        if name not in names:
+            raise AttributeError(f"there is no command {name!r}; there are {', '.join(names)}")
+
+        def call(*arguments: object, **keywords: object) -> object:
+            return self.__handle(name, table.build_call(name, arguments, keywords).body)
+
+        call.__name__ = call.__qualname__ = name  # Hypothesis prints it
+        return call
+
+
+def command_table_of(factory: AnyFactory) -> CommandTable | None:
+    """Return the commands of the machines that a factory makes; None for a machine of bytes."""
+    machine = factory()
+    if isinstance(machine, Machine):
+        return CommandTable(machine)
+    return machine.commands if isinstance(machine, BytesAdapter) else None
+
+
+def encoded_calls(machine: AnyFactory) -> Any:  # noqa: ANN401 - it has the methods of any class
+    """Return an object whose methods encode calls of a class's commands as `bytes`.
+
+    Use it wherever the simulator takes commands, for example
+    `CommandWorkload(commands=[encoded_calls(Bank).withdraw(3)])`.
+
+    Args:
+        machine: A class with `@command`, or a factory of its instances.
+
+    Raises:
+        TypeError: The machine has no `@command` methods, because it works on bytes.
+    """
+    return CommandProxy(require_command_table(machine), lambda _name, body: body)
+
+
+def require_command_table(factory: AnyFactory) -> CommandTable:
+    """Return the commands of the machines that a factory makes, or raise `TypeError`."""
+    table = command_table_of(factory)
+    if table is None:
+        raise TypeError("only a class with @command has commands that can be called by name")
+    return table
+
+
+def public_commands(table: CommandTable, since: int | None = None) -> list[str]:
+    """Return the names of the commands without a leading underscore, as of version `since`."""
+    return [name for name in table.names(since) if not name.rpartition(".")[2].startswith("_")]

@@ -1,0 +1,125 @@
+"""Random calls of a class's commands, with arguments drawn from their type annotations.
+
+This does not use Hypothesis, whose examples depend on its version and on the loaded modules: a seed
+must always give the same run. The domains are small, so that calls often touch the same data.
+"""
+
+import dataclasses
+from collections import abc
+from collections.abc import Mapping, Sequence
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from random import Random
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from uuid import UUID
+
+import attrs
+
+from leto.replicated import CommandTable
+from leto_sim.workloads.classes import public_commands
+
+_CALLS_PER_COMMAND: Final = 12
+_ITEMS_MAX: Final = 3
+_DEPTH_MAX: Final = 4  # deeper collections are empty, so that recursive types end
+_ANY_VALUES: Final = (None, 0, 1, "a", "b")
+_DOMAINS: Final[Mapping[object, Sequence[object]]] = {
+    Any: _ANY_VALUES,
+    object: _ANY_VALUES,
+    None: (None,),
+    NoneType: (None,),
+    bool: (False, True),
+    int: range(-2, 10),
+    float: (-1.0, 0.0, 0.5, 1.0, 2.5),
+    str: ("", "a", "b", "c"),
+    bytes: (b"", b"a", b"b", b"\x00\xff"),
+    Decimal: tuple(map(Decimal, ("-1", "0", "0.10", "2.50"))),
+    UUID: tuple(UUID(int=number) for number in range(3)),
+    date: tuple(date(2024, 1, day) for day in (1, 2, 3)),
+    datetime: tuple(datetime(2024, 1, day, tzinfo=UTC) for day in (1, 2, 3)),
+    timedelta: tuple(timedelta(seconds=seconds) for seconds in (0, 1, 60)),
+}
+
+
+def draw_calls(table: CommandTable, rng: Random) -> Sequence[bytes]:
+    """Return some encoded calls of each public command.
+
+    Raises:
+        ValueError: There is no public command, or no valid arguments were found for one.
+    """
+    calls = [call for name in public_commands(table) for call in _draw_calls_of(table, name, rng)]
+    if not calls:
+        raise ValueError("the class has no public @command")
+    return calls
+
+
+def _draw_calls_of(table: CommandTable, name: str, rng: Random) -> Sequence[bytes]:
+    """Return encoded calls of one command. Repetitions stay, so that all commands are as likely."""
+    calls: list[bytes] = []
+    problem: Exception | None = None
+    for _ in range(_CALLS_PER_COMMAND):
+        try:
+            arguments = _draw_fields(table.parameters(name), rng, 0)
+            calls.append(table.build_call(name, (), arguments).body)
+        except Exception as error:  # noqa: BLE001 - a user's validator may raise anything
+            problem = error
+    if not calls:
+        raise ValueError(
+            f"cannot generate arguments for {name} ({problem}); write the calls yourself:"
+            " workload=CommandWorkload(commands=[encoded_calls(YourClass).your_command(...)])"
+        ) from problem
+    return calls
+
+
+def _draw_fields(annotations: Mapping[str, Any], rng: Random, depth: int) -> dict[str, object]:
+    return {name: _draw(annotation, rng, depth) for name, annotation in annotations.items()}
+
+
+def _draw(annotation: Any, rng: Random, depth: int) -> object:  # noqa: ANN401 - any annotation
+    """Return a random value of a type, or raise `TypeError`."""
+    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    if origin is Annotated:
+        return _draw(arguments[0], rng, depth)
+    if origin in _DOMAINS:
+        return rng.choice(_DOMAINS[origin])
+    if origin is Literal:
+        return rng.choice(arguments)
+    if origin in {Union, UnionType}:
+        is_too_deep = depth >= _DEPTH_MAX and NoneType in arguments
+        return None if is_too_deep else _draw(rng.choice(arguments), rng, depth)
+    if hasattr(origin, "__supertype__"):  # a `NewType`
+        return _draw(origin.__supertype__, rng, depth)
+    if origin in {list, tuple, dict, abc.Sequence, abc.Mapping}:
+        return _draw_collection(origin, arguments, rng, depth + 1)
+    if isinstance(origin, type) and issubclass(origin, Enum):
+        return rng.choice(list(origin))
+    return origin(**_draw_fields(_constructor_parameters(origin), rng, depth + 1))
+
+
+def _draw_collection(origin: type, arguments: Sequence[Any], rng: Random, depth: int) -> object:
+    """Return a random list, tuple or dict, whose type has the given type arguments."""
+    if origin is tuple and arguments and arguments[-1] is not Ellipsis:
+        return tuple(_draw(argument, rng, depth) for argument in arguments)
+    first, second, *_ = (*arguments, Any, Any)
+    length = rng.randint(0, _ITEMS_MAX) if depth < _DEPTH_MAX else 0
+    items = [_draw(first, rng, depth) for _ in range(length)]
+    if origin in {dict, abc.Mapping}:
+        return {key: _draw(second, rng, depth) for key in items}
+    return tuple(items) if origin is tuple else items
+
+
+def _constructor_parameters(cls: Any) -> Mapping[str, Any]:  # noqa: ANN401 - any annotation
+    """Return the parameter types of an attrs class, dataclass, named tuple or pydantic model."""
+    if hasattr(cls, "model_fields"):
+        return {name: field.annotation for name, field in cls.model_fields.items()}
+    if attrs.has(cls):
+        names = {field.alias: field.name for field in attrs.fields(cls) if field.init}
+    elif dataclasses.is_dataclass(cls):
+        names = {field.name: field.name for field in dataclasses.fields(cls) if field.init}
+    elif hasattr(cls, "_fields"):
+        names = {name: name for name in cls._fields}
+    else:
+        raise TypeError(f"no values are known for {cls!r}")
+    hints = get_type_hints(cls)
+    return {parameter: hints[name] for parameter, name in names.items()}
