@@ -55,7 +55,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
         acknowledged: The commands that `propose` has seen applied.
     """
 
-    machine: ClassVar[AnyFactory] = Registers
+    machine: ClassVar[AnyFactory | None] = Registers
     commands: ClassVar[SearchStrategy[bytes] | None] = _REGISTER_WRITES
     level: ClassVar[str] = "node"
     nodes: ClassVar[int] = 3
