@@ -31,6 +31,7 @@ WALKS: Final[Mapping[str, str]] = {
     "kv-walk": "leto_sim.walks.kv.walk:KeyValueWalk",
     "session-walk": "leto_sim.walks.sessions.walk:SessionWalk",
     "object-walk": "leto_sim.walks.sessions.objects:ObjectWalk",
+    "server-walk": "leto_sim.walks.server.walk:ServerWalk",
 }
 """The class of each random walk, by its level name. See `leto_sim.walks`."""
 

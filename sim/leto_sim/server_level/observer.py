@@ -226,6 +226,8 @@ class ServerIncarnation:
         self._cluster.event_recorder.after_turn(process)
 
     def on_stop(self, process: Process, stop: world.Stop) -> None:
+        if self.has_started and stop.exit_code == 0:  # its last turn may have committed entries
+            self._checkers.check_state_change(self)
         self._cluster.event_recorder.on_stop(process, stop)
         self._cluster.on_server_stopped(self._machine, stop)
 
@@ -257,6 +259,7 @@ class ServerIncarnation:
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
         """Yield the log records that a disk job writes to segment files."""
+        written_until = "", 0
         for step in job.steps:
             if isinstance(step, disk_ops.WriteAt):
                 if step.file != self._log_file[0]:
@@ -264,8 +267,11 @@ class ServerIncarnation:
                     if segment is None:
                         continue
                     self._log_file = step.file, SegmentReader(segment, read_record)
-                self._log_file[1].resume()
-                for frame in self._log_file[1].feed(step.data):
+                reader = self._log_file[1]
+                if (step.file, step.offset) != written_until:  # a long frame takes several writes
+                    reader.resume()
+                written_until = step.file, step.offset + len(step.data)
+                for frame in reader.feed(step.data):
                     yield frame.record
 
     def _on_write_issued(self, write: Write) -> None:

@@ -25,6 +25,7 @@ from leto_sim.world.time import SECOND, format_duration
 ACKNOWLEDGED_SURVIVES: Final = "acknowledged writes survive"
 REFUSED_NEVER_APPLIED: Final = "refused writes are never applied"
 ONLY_REQUESTED_APPLIED: Final = "only what was asked for is applied, once"
+IN_CLIENT_ORDER: Final = "a client's commands take effect in its order"
 NO_LATE_WRITES: Final = "fifteen seconds after it was sent, a write is in the log or never will be"
 FINAL_AFTER_US: Final = 15 * SECOND
 PROGRESS_KEY: Final = b"progress"
@@ -262,7 +263,7 @@ class ClientOrderChecker:
                 ):
                     message = f"{self._client}: {access.kind} of {access.token!r} out of order"
                     message += "" if seen_token is None else f", behind {seen_token!r}"
-                    raise PropertyViolated("a client's commands take effect in its order", message)
+                    raise PropertyViolated(IN_CLIENT_ORDER, message)
                 seen, seen_on_connection = (
                     max(seen, (position, access.token)),
                     max(seen_on_connection, (position, access.token)),

@@ -61,6 +61,7 @@ class ServerLevelRun(Run):
     _quorum_only_probability = 0.2  # low, because that phase takes as long as all the others
     _cluster_kind: Callable[..., ServerCluster] = ServerCluster
     _nemesis_kind: Callable[..., ServerNemesis] = ServerNemesis
+    _operator_kind: Callable[..., ServerOperator] = ServerOperator
 
     def __init__(
         self,
@@ -86,7 +87,7 @@ class ServerLevelRun(Run):
             reply_checker=reply_checker,
             new_object=object_factory,
         )
-        self.server_operator = ServerOperator(self.cluster)
+        self.server_operator = self._operator_kind(self.cluster)
         nemesis = self._nemesis_kind(self.cluster, self.server_operator)
         super().__init__(self.cluster, parts, nemesis, self.server_operator)
         self.key_history = History(self.cluster.reply_checker, lambda: self.scheduler.now)

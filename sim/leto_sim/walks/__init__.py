@@ -6,6 +6,7 @@ those meet often (swarm testing). A few general rules judge every step.
 - `scenario`: a walk's input, which can be saved, replayed and shrunk.
 - `walk`: the base class of all walks, and its adapter for `leto-sim`.
 - `limits`: how a walk shrinks the thresholds that are constants of Leto's modules.
+- `server`: the walk over whole servers.
 - `raft`, `wal`, `kv`, `sessions`: the walks over the Raft core, the write-ahead log, the key-value
   machine, and sessions with replicated objects.
 

@@ -14,6 +14,7 @@ SEEDS_IN_CI = {
     "kv-walk": 100,
     "session-walk": 150,
     "object-walk": 80,
+    "server-walk": 30,
 }
 """How many seeds each walk runs: up to three seconds of processor time."""
 

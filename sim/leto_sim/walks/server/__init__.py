@@ -1,0 +1,11 @@
+"""The walk over whole servers, in the world and with the checkers of the server level.
+
+- `walk`, `limits`: the actions, and the limits that a seed may choose.
+- `cluster`: the simulated servers, and how they must recover in the end.
+- `operator`: the operator who changes the membership at any time.
+- `connection`: a client's connection, and the rules for any reply.
+- `operations`: the commands that clients send, and the ways to wrap them.
+- `twin`: the plain state machine that predicts each reply.
+- `client`, `clients`: the rules for one client's replies, and for all clients in the end.
+- `queue`: the rules for blocking pops.
+"""

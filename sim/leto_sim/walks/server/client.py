@@ -1,0 +1,267 @@
+"""One client of the walk, and the rules that judge all that it receives.
+
+Invariants:
+    1. The reply to a write is the twin's reply at the write's position.
+    2. The reply to a read is the twin's reply in some state that is no older than what was
+       committed when the read was sent.
+    3. A connection's operations take effect in the order in which they were sent.
+    4. A transaction is executed only if the key that it watches still has the value that was read.
+    5. The guest user is served only if it had access while its operation was under way.
+    6. A subscriber receives the channel's messages in order, without gaps.
+"""
+
+from collections.abc import Callable, Sequence
+from enum import Enum
+from functools import partial
+from typing import Final
+
+import attrs
+
+from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
+from leto_sim.server_level.redis_client import request_outcome_of
+from leto_sim.server_level.reply_checker import (
+    ACKNOWLEDGED_SURVIVES,
+    IN_CLIENT_ORDER,
+    REFUSED_NEVER_APPLIED,
+    RequestOutcome,
+)
+from leto_sim.walks.server.connection import Call, Connection, words
+from leto_sim.walks.server.operations import CHANNEL, Operation, Wrapping
+from leto_sim.walks.server.twin import Twin
+from leto_sim.world.result import PropertyViolated
+
+REPLY_MATCHES_TWIN: Final = "each reply is what a plain machine answers at that place in the log"
+READS_ARE_CURRENT: Final = "a read sees all that was committed before it was sent"
+WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
+ACCESS_CONTROLLED: Final = "a user is served only while its rules allow it"
+MESSAGES_IN_ORDER: Final = "a subscriber receives every message once, in order"
+# Errors that a correct server may give, although the cluster is healthy. They have no effect.
+_REFUSALS: Final = (
+    "NOSCRIPT",
+    "NOPERM",
+    "user executing the script",
+    "UNBLOCKED",
+    "needs every node to speak",
+    "RAFT UPGRADE",
+)
+
+
+class Feature(Enum):
+    """A mode of a connection, with the command that enables it."""
+
+    CACHE = "CLIENT TRACKING ON"
+    BROADCAST_CACHE = "CLIENT TRACKING ON BCAST"
+    SUBSCRIPTION = f"SUBSCRIBE {CHANNEL.decode()}"
+    STALE_READS = "READONLY"
+    GUEST = "AUTH guest password"
+    RESP3 = "HELLO 3"
+
+
+def outcome_of(reply: Reply) -> RequestOutcome:
+    """Classify a reply. An error that no correct server gives counts as the operation's result."""
+    is_refusal = isinstance(reply, ErrorReply) and any(part in reply.message for part in _REFUSALS)
+    return RequestOutcome.REJECTED if is_refusal else request_outcome_of(reply)
+
+
+@attrs.define
+class _Attempt:
+    """One sending of an operation, with what was known at that moment."""
+
+    operation: Operation
+    is_retry: bool = False
+    is_watched: bool = False
+    committed_position: int = 0
+    node_position: int = 0  # what the client's node had applied
+
+
+class Client:
+    """A connection that sends operations, and checks their replies against the twin."""
+
+    def __init__(
+        self,
+        cluster: ServerCluster,
+        machine: ServerMachine,
+        twin: Twin,
+        db_index: int,
+        features: Sequence[Feature],
+    ) -> None:
+        self.connection = Connection(cluster, machine, self._on_push)
+        self.db_index = db_index
+        self.features = features
+        self.is_ready = False  # its features are enabled, so it may send operations
+        self.result_count = 0
+        self._twin = twin
+        self._position = 0  # the oldest state that it can have seen last
+        self._last_read: tuple[Request, Reply] | None = None  # since WATCH
+        self._cache: dict[Request, Reply] = {}
+        self._next_message: int | None = None  # an index into the twin's messages
+        self._subscribed_at: int | None = None  # the number of messages at that time
+        needs_pushes = set(features) - {Feature.STALE_READS, Feature.GUEST}
+        setup = [*([Feature.RESP3] if needs_pushes else []), *features]
+        requests = [words(f"SELECT {db_index}")] if db_index else []
+        requests += [words(feature.value) for feature in setup]
+        self.is_ready = not requests
+        if requests:
+            self.connection.queue(Call(requests, self._on_set_up))
+            self.connection.flush()
+
+    def _on_set_up(self, replies: Sequence[Reply]) -> None:
+        if any(isinstance(reply, ErrorReply) for reply in replies):
+            self.connection.close()
+            return
+        self.is_ready = True
+        if Feature.SUBSCRIPTION in self.features:
+            self._subscribed_at = len(self._twin.messages)
+
+    # --- Sending ---
+
+    def queue(
+        self,
+        operation: Operation,
+        requests: Sequence[Request],
+        *,
+        is_retry: bool = False,
+        is_watched: bool = False,
+        may_fail: Callable[[Reply], bool] = lambda _: False,
+    ) -> None:
+        """Queue the requests of an operation. `may_fail` accepts further errors as rejections."""
+        attempt = _Attempt(operation, is_retry, is_watched)
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            if not may_fail(replies[-1]):
+                self._on_replies(attempt, replies)
+
+        self.connection.queue(Call(requests, on_replies, partial(self._on_sent, attempt)))
+
+    def queue_watch(self, read: Operation) -> None:
+        """Queue WATCH and a read of the same key. A transaction must follow."""
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            is_read = replies[0] == OK and not isinstance(replies[1], ErrorReply)
+            self._last_read = (read.commands[0], replies[1]) if is_read else None
+
+        self.connection.queue(Call([(b"WATCH", *read.keys), *read.commands], on_replies))
+
+    def _on_sent(self, attempt: _Attempt) -> None:
+        incarnation = self.connection.machine.incarnation
+        applied = incarnation.status.last_applied if incarnation and incarnation.has_started else 0
+        attempt.committed_position = self._twin.position
+        attempt.node_position = self._twin.position_at(applied)
+
+    # --- Judging replies ---
+
+    def _on_replies(self, attempt: _Attempt, replies: Sequence[Reply]) -> None:
+        operation, reply = attempt.operation, replies[-1]
+        is_aborted = attempt.is_watched and (reply is None or reply is NULL_ARRAY)
+        outcome = RequestOutcome.REJECTED if is_aborted else outcome_of(reply)
+        if outcome is RequestOutcome.REJECTED and operation.wrapping is not Wrapping.SESSION:
+            if operation.position is not None:
+                raise self._violation(REFUSED_NEVER_APPLIED, operation, f"{reply!r}, and applied")
+            operation.rejection = NULL_ARRAY if reply is None else reply
+        if outcome is not RequestOutcome.ACKNOWLEDGED:
+            return
+        results = operation.results_in(reply)
+        if type(results) is not tuple or len(results) != len(operation.commands):
+            raise self._violation(REPLY_MATCHES_TWIN, operation, repr(reply))
+        seen = (self._check_write if operation.writes else self._check_read)(attempt, results)
+        self._check_watch(attempt, seen)
+        self._check_access(attempt, seen)
+        self.result_count += 1
+        if Feature.CACHE in self.features or Feature.BROADCAST_CACHE in self.features:
+            self._remember(operation, results)
+
+    def _check_write(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
+        """Check invariants 1 and 3, and return the position that the operation started from."""
+        operation, position = attempt.operation, attempt.operation.position
+        if position is None:
+            raise self._violation(ACKNOWLEDGED_SURVIVES, operation, f"{results}, but not committed")
+        for command, got, expected in zip(
+            operation.commands, results, operation.results, strict=True
+        ):
+            # PUBLISH counts the subscribers of one node.
+            if got != expected and not (command[0] == b"PUBLISH" and type(got) is int):
+                raise self._violation(REPLY_MATCHES_TWIN, operation, f"{got!r}, not {expected!r}")
+        if position <= self._position and not attempt.is_retry:
+            explanation = f"{results}, which precedes what the connection has sent before"
+            raise self._violation(IN_CLIENT_ORDER, operation, explanation)
+        self._position = max(self._position, position)
+        return position - 1
+
+    def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
+        """Check invariants 2 and 3, and return the oldest position that explains the results."""
+        operation, states = attempt.operation, self._twin.states
+        pairs = [*zip(operation.commands, results, strict=True)]
+
+        def fits(position: int) -> bool:
+            replies = states[position].replies
+            return all(replies[operation.db_index, read] == got for read, got in pairs)
+
+        floor = 0 if Feature.STALE_READS in self.features else attempt.committed_position
+        position = next(filter(fits, range(max(floor, self._position), len(states))), None)
+        if position is not None:
+            self._position = position
+            return position
+        newest = next(filter(fits, reversed(range(len(states)))), None)
+        if newest is None:
+            raise self._violation(REPLY_MATCHES_TWIN, operation, f"{results}, which fits no state")
+        rule = READS_ARE_CURRENT if newest < floor else IN_CLIENT_ORDER
+        explanation = f"{results}, which was outdated by entry {states[newest + 1].index}"
+        raise self._violation(rule, operation, explanation)
+
+    def _check_watch(self, attempt: _Attempt, position: int) -> None:
+        if attempt.is_watched and attempt.operation.writes and self._last_read is not None:
+            read, got = self._last_read
+            current = self._twin.states[position].replies[self.db_index, read]
+            if current != got and Feature.STALE_READS not in self.features:
+                explanation = f"results, although {got!r} has become {current!r}"
+                raise self._violation(WATCH_ISOLATES, attempt.operation, explanation)
+
+    def _check_access(self, attempt: _Attempt, position: int) -> None:
+        """Check invariant 5. A write was allowed when it was sent, a read also when it was done."""
+        operation = attempt.operation
+        if Feature.GUEST not in self.features or operation.commands[0][0] == b"PUBLISH":
+            return
+        first = attempt.node_position if operation.writes else max(attempt.node_position, position)
+        if not any(state.admits_guest for state in self._twin.states[first:]):
+            raise self._violation(ACCESS_CONTROLLED, operation, "results, as the guest")
+
+    def _violation(self, rule: str, operation: Operation, outcome: str) -> PropertyViolated:
+        name = self.connection.machine.name
+        return PropertyViolated(rule, f"{name} answers {operation} with {outcome:.400}", node=name)
+
+    # --- Caches and subscriptions ---
+
+    def _remember(self, operation: Operation, results: Sequence[Reply]) -> None:
+        """Cache the results of an operation that only reads."""
+        if not operation.writes:
+            self._cache.update(zip(operation.commands, results, strict=True))
+
+    def _on_push(self, push: Sequence[Reply]) -> None:
+        if push[0] == b"invalidate":
+            keys = push[1] if isinstance(push[1], tuple) else [read[1] for read in self._cache]
+            self._cache = {read: got for read, got in self._cache.items() if read[1] not in keys}
+            return
+        messages, index = self._twin.messages, self._next_message
+        if index is None:  # it may begin with any message that precedes the confirmation
+            latest = len(messages) if self._subscribed_at is None else self._subscribed_at
+            earlier = messages[: latest + 1]
+            index = earlier.index(push[2]) if push[2] in earlier else latest
+        if messages[index : index + 1] != [push[2]]:
+            name = self.connection.machine.name
+            explanation = f"{name} sends {push[2]!r} instead of {messages[index : index + 1]}"
+            raise PropertyViolated(MESSAGES_IN_ORDER, explanation, node=name)
+        self._next_message = index + 1
+
+    def missing_pushes(self) -> Sequence[str]:
+        """Describe the invalidations and messages that the client has yet to receive."""
+        current, name = self._twin.states[-1].replies, self.connection.machine.name
+        missing = [
+            f"a client of {name} has cached {got!r} for {b' '.join(read)!r}"
+            for read, got in self._cache.items()
+            if got != current[self.db_index, read]
+        ]
+        if self._subscribed_at is not None:
+            unseen = self._twin.messages[self._next_message or self._subscribed_at :]
+            missing += [f"a subscriber at {name} lacks {message!r}" for message in unseen[:1]]
+        return missing if self.connection.is_open else ()

@@ -1,0 +1,244 @@
+"""All clients of a walk over key-value servers, and what they must have got in the end."""
+
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.raft.types import Index
+from leto.resp import Reply
+from leto.server import WriteMode
+from leto_sim.checkers import Checkers
+from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.walks.server import queue
+from leto_sim.walks.server.client import Client, Feature
+from leto_sim.walks.server.cluster import WalkedServers
+from leto_sim.walks.server.connection import Call
+from leto_sim.walks.server.operations import Operation, Workload, Wrapping
+from leto_sim.walks.server.twin import LogReplay, Twin
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS
+
+_PENDING_MAX: Final = 12  # a client with more unanswered calls is not used for new ones
+_RETRY_US: Final = 50 * MS
+
+
+@attrs.define
+class _Session:
+    id: int
+    operations: list[Operation] = attrs.field(factory=list[Operation])  # numbered from 1
+
+
+class Clients:
+    """The clients, their operations, and the twin that follows the committed log."""
+
+    def __init__(self, run: WalkedServers) -> None:
+        self._run, self._cluster = run, run.cluster
+        self._rng = rng = stream(run.scenario.seed, "clients")
+        self._workload = Workload(rng, is_sharded=False)
+        self._operations: dict[bytes, Operation] = {}  # by token
+        self._all: list[Client] = []
+        self._active: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
+        self._features = [feature for feature in Feature if not rng.randrange(4)]
+        if self._workload.has_expiry and Feature.STALE_READS in self._features:
+            self._features.remove(Feature.STALE_READS)  # they hide keys before the log expires them
+        self._start_history(LogReplay())
+        self._cluster.checker_set.on_change = self._follow_log
+        self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
+        run.server_operator.on_forced = self._on_forced_recovery
+
+    @property
+    def has_guests(self) -> bool:
+        return Feature.GUEST in self._features
+
+    # --- Following the log ---
+
+    def _start_history(self, kept: LogReplay) -> None:
+        """Start with a new twin, which has executed only the entries of `kept`."""
+        self._twin = Twin(self._workload, self._operations.get)
+        self._log, self._queue = LogReplay(), queue.Queue()
+        self._session: _Session | None = None
+        for entry in kept.entries:
+            self._twin.apply(entry, self._log)
+
+    def _follow_log(self) -> None:
+        self._catch_up(self._cluster.checker_set, self._log)
+
+    def _catch_up(self, checkers: Checkers, log: LogReplay) -> None:
+        """Pass the newly committed entries of one shard to the twin."""
+        last = checkers.committed_log.last
+        if last.index <= len(log.entries):
+            return
+        nodes = filter(None, (machine.incarnation for machine in self._cluster.machines))
+        for node in nodes:
+            image = node.memory_log
+            is_source = node.connection_checker.checkers is checkers and image.contains(last)
+            if is_source and image.before_log.index <= len(log.entries):
+                for entry in image.entries_between(len(log.entries), last.index):
+                    self._twin.apply(entry, log)
+                return
+
+    def _on_forced_recovery(self, last_kept_index: Index) -> None:
+        """Disconnect all clients, and forget what happened after the entries that were kept."""
+        self._cluster.reply_checker.on_forced_recovery(last_kept_index)
+        for client in self._all:
+            client.connection.close(abort=True)
+        for operation in self._operations.values():
+            operation.position = None
+        del self._log.entries[last_kept_index:]
+        self._start_history(self._log)
+
+    # --- Requests ---
+
+    def choose(self, rng: Random, machine: ServerMachine) -> Client | None:
+        """Choose a client, and replace it with one at `machine` if it cannot be used any more.
+
+        Return None if the client is not ready yet.
+        """
+        slot = rng.randrange(len(self._active))
+        client = self._active[slot]
+        if not (
+            client and client.connection.is_open and client.connection.pending_count < _PENDING_MAX
+        ):
+            features = [feature for feature in self._features if rng.randrange(3)]
+            if Feature.CACHE in features and Feature.BROADCAST_CACHE in features:
+                features.remove(Feature.BROADCAST_CACHE)
+            db_index = rng.choice(self._workload.db_indexes)
+            client = self._active[slot] = self._connect(machine, db_index, features)
+        return client if client.is_ready else None
+
+    def _connect(
+        self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
+    ) -> Client:
+        self._all.append(Client(self._cluster, machine, self._twin, db_index, features))
+        return self._all[-1]
+
+    def _draw(
+        self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
+    ) -> Operation:
+        operation = self._workload.draw(rng, client.db_index, wrapping, writes=writes)
+        self._operations[operation.token] = operation
+        return operation
+
+    def queue_operation(
+        self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
+    ) -> None:
+        operation = self._draw(rng, client, wrapping, writes=writes)
+        client.queue(operation, operation.requests(rng))
+
+    def queue_watched_transaction(self, rng: Random, client: Client) -> None:
+        read = self._draw(rng, client, Wrapping.PLAIN, writes=False)
+        transaction = self._draw(rng, client, Wrapping.TRANSACTION)
+        client.queue_watch(read)
+        client.queue(transaction, transaction.requests(rng), is_watched=True)
+
+    def queue_in_session(self, rng: Random, client: Client) -> None:
+        """Register the walk's session, or send a new or an earlier write in it."""
+        session = self._session
+        if Feature.GUEST in client.features:
+            return  # a session belongs to one user
+        if session is None:
+            client.connection.queue(Call([(b"SESSION", b"REGISTER")], self._on_registered))
+            return
+        recent = [each for each in session.operations[-3:] if each.db_index == client.db_index]
+        is_retry = bool(recent) and bool(rng.randrange(2))
+        if is_retry:
+            operation = rng.choice(recent)
+        else:
+            operation = self._draw(rng, client, Wrapping.SESSION, writes=True)
+            session.operations.append(operation)
+        number = session.operations.index(operation) + 1
+        prefix = (b"SESSION", b"PERFORM", b"%d" % session.id, b"%d" % number, b"1")
+        # Whichever attempt comes first in the log, the others get its reply.
+        client.queue(operation, [(*prefix, *operation.commands[0])], is_retry=True)
+
+    def _on_registered(self, replies: Sequence[Reply]) -> None:
+        if isinstance(replies[0], int):
+            self._session = _Session(replies[0])
+
+    def queue_push_or_pop(self, rng: Random, client: Client) -> None:
+        if client.db_index == 0:
+            client.connection.queue(
+                self._queue.push() if rng.randrange(2) else self._queue.pop(rng)
+            )
+
+    # --- The end ---
+
+    def demand(self, machines: Sequence[ServerMachine], *, writes: bool = True) -> None:
+        """Send operations to the leaders among `machines`, or else to all, until one succeeds."""
+        clients: dict[str, Client] = {}
+        rng, db_index = self._rng, self._workload.db_indexes[0]
+
+        def send() -> None:
+            for machine in [each for each in machines if each.is_leader] or machines:
+                client = clients.get(machine.name)
+                if client is None or not (client.connection.is_open or client.result_count):
+                    client = clients[machine.name] = self._connect(machine, db_index)
+                if client.is_ready and not client.connection.pending_count:
+                    self.queue_operation(rng, client, Wrapping.PLAIN, writes=writes)
+                    client.connection.flush()
+
+        names = ", ".join(machine.name for machine in machines)
+        self._repeat_until(
+            lambda: any(client.result_count for client in clients.values()),
+            send,
+            f"no {'write' if writes else 'read'} succeeds at {names}",
+        )
+
+    def _repeat_until(
+        self, is_done: Callable[[], bool], act: Callable[[], None], text: str
+    ) -> None:
+        scheduler, due_at = self._cluster.scheduler, 0
+
+        def poll() -> bool:
+            nonlocal due_at
+            if not is_done() and scheduler.now >= due_at:
+                due_at = scheduler.now + _RETRY_US
+                act()
+            return is_done()
+
+        self._run.run_until(poll, text)
+
+    def await_replies(self) -> None:
+        """Wait until every request is answered. Push elements for the blocked clients."""
+        feeders: list[Client] = []
+
+        def feed() -> None:
+            is_feeding = feeders and feeders[-1].connection.pending_count
+            leaders = self._run.leaders()
+            if self._queue.pops and leaders and not is_feeding and not self._remaining_jobs():
+                feeders.append(self._connect(self._rng.choice(leaders)))
+                feeders[-1].connection.queue(self._queue.push())
+                feeders[-1].connection.flush()
+
+        for client in self._all:
+            client.connection.flush()
+        self._repeat_until(
+            lambda: not any(client.connection.pending_count for client in self._all),
+            feed,
+            "requests are not answered",
+        )
+
+    def _remaining_jobs(self) -> Sequence[bytes]:
+        return queue.remaining_in(self._log.machine)
+
+    def demand_service(self) -> None:
+        """Check that every node serves reads, and writes too if nodes forward them."""
+        mode = self._cluster.scenario.writes
+        for machine in self._cluster.machines:
+            self.demand(
+                [machine], writes=mode is WriteMode.FORWARD and bool(self._rng.randrange(2))
+            )
+
+    def check_settled(self, *, had_faults: bool) -> None:
+        """Check that caches and subscribers catch up, and that the queue has lost nothing."""
+
+        def missing() -> Sequence[str]:
+            return [text for client in self._all for text in client.missing_pushes()]
+
+        self._run.run_until(lambda: not missing(), "; ".join(missing()[:1]))
+        if not self._cluster.reply_checker.has_forced_recovery:
+            self._queue.check(self._remaining_jobs(), had_faults=had_faults)
+        for client in self._all:
+            client.connection.close()

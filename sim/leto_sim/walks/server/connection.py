@@ -1,0 +1,131 @@
+"""A client's connection to a server, which sends only when a step of the walk says so."""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+import attrs
+
+from leto.raft.types import Micros
+from leto.resp import Push, Reply, ReplyParser, Request, encode_request
+from leto.server import world
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
+from leto_sim.server_level.network import ConnectionEnd, Sockets
+from leto_sim.server_level.redis_client import ONE_REPLY, is_push
+from leto_sim.server_level.server_log import UNLIMITED
+from leto_sim.world.result import PropertyViolated
+
+_HOST = "10.0.2.1"
+
+
+def words(text: str) -> Request:
+    """Split a command into its arguments."""
+    return tuple(text.encode().split())
+
+
+@attrs.define(eq=False)
+class Call:
+    """Consecutive requests whose replies are judged together, such as MULTI to EXEC."""
+
+    requests: Sequence[Request]
+    on_replies: Callable[[Sequence[Reply]], None] = lambda _: None
+    on_sent: Callable[[], None] = lambda: None  # called when the last request is sent
+    sent_count: int = 0
+    replies: list[Reply] = attrs.field(factory=list[Reply])
+
+
+class Connection:
+    """One connection. If it is lost, its unanswered calls get no replies."""
+
+    def __init__(
+        self,
+        cluster: ServerCluster,
+        machine: ServerMachine,
+        on_push: Callable[[Sequence[Reply]], None] = lambda _: None,
+    ) -> None:
+        self.machine = machine
+        self._network, self._scheduler = cluster.network, cluster.scheduler
+        self._on_push = on_push
+        self._sockets = Sockets(_HOST, self._on_fact)
+        self._end: ConnectionEnd | None = None  # None while dialling
+        self._is_closed = False
+        self._parser = ReplyParser()
+        self._unsent: deque[Call] = deque()
+        self._unanswered: deque[Call] = deque()  # includes the unsent calls
+        self._output = b""  # sent while dialling
+        self._network.dial(self._sockets, world.DialId(1), machine.client_address)
+
+    @property
+    def is_open(self) -> bool:
+        """False once either side has ended the connection, even if the other has not noticed."""
+        return not (self._is_closed or (self._end is not None and self._end.peer.is_gone))
+
+    @property
+    def pending_count(self) -> int:
+        """The number of calls that may still get their replies."""
+        return len(self._unanswered) if self.is_open else 0
+
+    def queue(self, call: Call) -> None:
+        """Add a call to those that `flush` will send."""
+        self._unsent.append(call)
+        self._unanswered.append(call)
+
+    def flush(self, *, keep: int = 0) -> None:
+        """Send the queued requests in one write, except for the last `keep`."""
+        queued_count = sum(len(call.requests) - call.sent_count for call in self._unsent)
+        for _ in range(queued_count - keep):
+            call = self._unsent[0]
+            self._output += encode_request(call.requests[call.sent_count])
+            call.sent_count += 1
+            if call.sent_count == len(call.requests):
+                self._unsent.popleft().on_sent()
+        self._transmit()
+
+    def stop_reading(self, for_us: Micros) -> None:
+        if self._end is not None:
+            self._network.pause(self._sockets, self._end.connection)
+            self._scheduler.after(for_us, self._network.resume, self._sockets, self._end.connection)
+
+    def close(self, *, abort: bool = False) -> None:
+        """Hang up, without waiting for replies."""
+        self._is_closed = True
+        if self._end is not None:
+            self._network.close(self._sockets, self._end.connection, abort=abort)
+
+    def _transmit(self) -> None:
+        if self._end is not None:
+            self._network.transmit(self._sockets, self._end.connection, self._output)
+            self._output = b""
+
+    def _on_fact(self, fact: world.Fact) -> None:
+        match fact:
+            case world.BytesReceived(data=data):
+                self._parser.feed(data)
+                for reply in self._parser.take(UNLIMITED):
+                    if not self._is_closed:
+                        self._on_reply(reply)
+                if self._parser.error is not None:
+                    raise self._violation(f"sends a malformed reply: {self._parser.error}")
+            case world.ConnectionDialled(connection=connection):
+                self._end = self._sockets.ends[connection]
+                self._transmit()
+                if self._is_closed:
+                    self.close()
+            case world.DialFailed() | world.ConnectionClosed():
+                self._is_closed = True
+            case _:
+                pass
+
+    def _on_reply(self, reply: Reply) -> None:
+        if isinstance(reply, Push) and is_push(reply):
+            self._on_push(reply.members)
+            return
+        call = self._unanswered[0] if self._unanswered else None
+        if call is None or len(call.replies) == call.sent_count:
+            raise self._violation(f"sends {reply!r} without a request")
+        call.replies.append(reply)
+        if len(call.replies) == len(call.requests):
+            self._unanswered.popleft().on_replies(call.replies)
+
+    def _violation(self, explanation: str) -> PropertyViolated:
+        name = self.machine.name
+        return PropertyViolated(ONE_REPLY, f"{name} {explanation}", node=name)

@@ -1,0 +1,130 @@
+"""The limits and options of the walk over servers, and the server-level scenario that has them."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from leto.raft import Config
+from leto.server import Limits, ReadMode, WriteMode
+from leto_sim.server_level.disk import DiskTiming
+from leto_sim.server_level.network import StreamConditions
+from leto_sim.server_level.process import HostClock
+from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.walks.scenario import WalkScenario
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS
+
+HEARTBEAT_US: Final = 50 * MS
+_CONFIG: Final = Config(
+    heartbeat_interval_us=HEARTBEAT_US,
+    election_timeout_min_us=3 * HEARTBEAT_US,
+    election_timeout_max_us=6 * HEARTBEAT_US,
+)
+_WRITE_MODES: Final = (WriteMode.FORWARD, WriteMode.REFUSE, WriteMode.MOVED, WriteMode.READONLY)
+
+LIMIT_CHOICES: Final[Mapping[str, Sequence[int | None]]] = {
+    # What kind of walk it is.
+    "is_calm": (*[None] * 7, 1),  # no faults, so that stronger rules hold
+    "loses_data": (None, None, 1),  # disks are destroyed, and the operator is careful otherwise
+    "starts_unformed": (*[None] * 7, 1),
+    "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
+    "lease_us": (None, None, 2 * HEARTBEAT_US),
+    "joins_all": (None, None, 1),
+    "has_secret": (*[None] * 7, 1),
+    "names_hosts": (None, 1, 1),
+    "round_us": (None, 100, MS, 3 * MS),
+    "entry_us": (None, None, 200),
+    "restarts_in_the_end": (*[None] * 7, 1),
+    "waits_for_memory": (*[None] * 15, 1),
+    # The world.
+    "network.delay_tail_us": (None, MS, 5 * MS),
+    "network.window_bytes": (None, None, 200),
+    "network.unreachable_us": (MS, 200 * MS),
+    "splits_packets": (None, None, 1),
+    "disk.sync_tail_us": (None, 100, 5 * MS),
+    "disk.search_us": (None, None, 5 * MS),
+    # Settings.
+    "raft.commit_delay_us": (None, 10 * MS),
+    "raft.append_bytes_max": (None, 1, 300),
+    "raft.appends_in_flight_max": (None, 1, 2),
+    "raft.uncommitted_bytes_max": (None, None, 1_000),
+    "raft.apply_bytes_max": (None, 1),
+    "raft.log_memory_bytes": (None, 1, 500),
+    "raft.snapshot_chunk_bytes": (None, 200, 1_000),
+    "raft.snapshot_after_entries": (None, 2, 5, 15),
+    "raft.trailing_entries": (None, 0, 0, 3),
+    "server.reply_within_us": (8 * HEARTBEAT_US, 30 * HEARTBEAT_US, None),
+    "server.stop_within_us": (None, HEARTBEAT_US),
+    "server.pipeline_commands_max": (None, None, 2, 8),
+    "server.pipeline_bytes_max": (None, None, 200),
+    "server.output_soft_bytes": (None, 10, 300),
+    "server.batch_bytes_max": (None, 100),
+    "server.batch_commands_max": (None, 1, 5),
+    "server.writes_in_flight_max": (None, 2, 5),
+    "server.link_backlog_bytes_max": (None, None, 300),
+    "server.link_silence_max_us": (12 * HEARTBEAT_US, 40 * HEARTBEAT_US),
+    "server.segment_bytes": (None, 400, 2_000),
+    "server.log_piece_bytes": (None, 300),
+    "server.snapshot_piece_bytes": (None, 100),
+    "server.snapshot_chunk_bytes": (None, 100),
+    "server.snapshot_chunk_interval_us": (None, 100, HEARTBEAT_US),
+    "server.apply_bytes_per_call": (None, 1, 300),
+    # What counts as long work, which is done in steps.
+    "ELEMENTS_AT_ONCE": (None, 8),
+    "ELEMENTS_PER_STEP": (None, 4),
+    "LONG_BYTES": (None, 300),
+    "REPLY_CHUNK_BYTES": (None, 100),
+    "PARSE_CHUNK_BYTES": (None, 100),
+    "RESTORED_BYTES_PER_TURN": (None, 100),
+    "_LARGE_REPLY_BYTES": (None, 100),
+    "_LARGE_REQUEST_BYTES": (None, None, 200),
+    "_ACCOUNTING_THRESHOLD_BYTES": (None, 100),
+    "_ARGS_PER_STEP": (None, 4),
+    "_REQUESTS_PER_STEP": (None, 1),
+    "_WRITES_AT_ONCE_BYTES": (None, 20),
+    "_ROLL_MIN_BYTES": (None, 300),
+    # The capacities of tables.
+    "COMPLETED_KEPT_MAX": (None, 1),
+    "CANCELLED_ENTRIES_MAX": (None, 1),
+    # Delays, so that a short walk outlasts them.
+    "_EXIT_DELAY_US": (2 * HEARTBEAT_US,),
+    "_URGENT_INTERVAL_US": (10 * HEARTBEAT_US,),
+    "_IDLE_INTERVAL_US": (20 * HEARTBEAT_US,),
+    "_PROBE_RETRY_US": (20 * HEARTBEAT_US,),
+    "_PROMOTION_WAIT_US": (None, 6 * HEARTBEAT_US),
+    "_LEADER_FULL_BACKOFF_US": (None, 2 * HEARTBEAT_US),
+    "_SKEW_GRACE_US": (8 * HEARTBEAT_US,),
+    "SNAPSHOT_REQUEST_INTERVAL_US": (None, 4 * HEARTBEAT_US),
+    "APPEND_TIMEOUT_MS": (None, 500),
+}
+
+
+def server_scenario(walk: WalkScenario) -> ServerScenario:
+    """Return the server-level scenario, without faults, that has the walk's limits."""
+    reply_within_us = walk.option("server.reply_within_us", Limits().reply_within_us)
+    limits = Limits(
+        leader_wait_us=reply_within_us * 3 // 4,
+        link_ping_interval_us=4 * HEARTBEAT_US,
+        dial_backoff_min_us=HEARTBEAT_US // 5,
+        dial_backoff_max_us=4 * HEARTBEAT_US,
+        handshake_within_us=10 * HEARTBEAT_US,
+        log_ahead_bytes=600,
+    )
+    network = StreamConditions(cut_chance=0.2 * walk.option("splits_packets"))
+    rng = stream(walk.seed, "clocks")
+    return ServerScenario(
+        seed=walk.seed,
+        nodes=walk.nodes,
+        config=walk.settings("raft", _CONFIG),
+        limits=walk.settings("server", limits),
+        reads=ReadMode.LEASE if walk.option("lease_us") else ReadMode.LINEARIZABLE,
+        writes=_WRITE_MODES[walk.option("write_mode")],
+        names_hosts=bool(walk.option("names_hosts")),
+        # A node that a reckless operator has removed could find the list of all nodes outdated.
+        joins_all=bool(walk.option("joins_all") and walk.option("loses_data") and walk.nodes > 1),
+        weather=walk.settings("network", network),
+        disk=walk.settings("disk", DiskTiming()),
+        round_us=walk.option("round_us"),
+        entry_us=walk.option("entry_us"),
+        clocks=tuple(HostClock(zero=rng.randrange(10**12)) for _ in range(walk.nodes)),
+        secret="secret" if walk.option("has_secret") else "",
+    )

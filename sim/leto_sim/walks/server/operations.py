@@ -1,0 +1,144 @@
+"""The commands that the clients of one walk send, and the ways in which they wrap them.
+
+An operation is a few commands that take effect atomically. Each has a unique token, which appears
+in all of its writes, so that the twin can find it in the log. The commands have the same replies in
+RESP2, RESP3 and Lua. The `kv-walk` covers all other commands.
+"""
+
+from collections.abc import Mapping, Sequence
+from enum import Enum
+from hashlib import sha1
+from itertools import count
+from random import Random
+from re import compile as pattern
+from typing import Final
+
+import attrs
+
+from leto.resp import Reply, Request
+from leto_sim.walks.server.connection import words
+
+TOKEN: Final = pattern(rb"<#\d+>")
+CHANNEL: Final = b"news"
+
+# For each type of key: its reads, and its writes. `k` is the key, `v` a value that contains the
+# token, `vv` many such values, and `k2` a missing key in the same hash slot.
+_COMMANDS: Final[Mapping[str, tuple[Sequence[str], Sequence[str]]]] = {
+    "list": (("LRANGE k 0 -1", "LLEN k"), ("RPUSH k v", "RPUSH k v", "LPUSH k vv")),
+    "string": (("GET k",), ("SET k v", "SET k v GET", "APPEND k v", "SET k v NX", "DEL k k2")),
+    "hash": (("HVALS k",), ("HSET k v v", "HSET k f v", "HSETNX k f v", "UNLINK k k2")),
+    "scores": (("ZRANGE k 0 -1",), ("ZADD k 1 v", "ZADD k 2 v")),
+    "expiring": (("GET k",), ("SET k v PX 20 GET", "SET k v NX PX 200", "SET k v KEEPTTL")),
+    "channel": ((), (f"PUBLISH {CHANNEL.decode()} v",)),
+}
+_MANY: Final = 10  # more than the smallest `ELEMENTS_AT_ONCE`
+_SCRIPT: Final = b"""local out, at = {ARGV[1]}, 2
+while at <= #ARGV do
+  out[#out + 1] = redis.call(unpack(ARGV, at + 1, at + ARGV[at])) at = at + ARGV[at] + 1
+end return out"""
+_SCRIPT_SHA: Final = sha1(_SCRIPT, usedforsecurity=False).hexdigest().encode()
+
+
+class Wrapping(Enum):
+    PLAIN = "plain"
+    TRANSACTION = "transaction"
+    SCRIPT = "script"
+    SESSION = "session"
+
+
+@attrs.define(eq=False, kw_only=True)
+class Operation:
+    """Commands that take effect atomically, and what is known about their fate.
+
+    A position is the number of a state of the twin.
+    """
+
+    token: bytes
+    db_index: int
+    commands: Sequence[Request]
+    keys: Sequence[bytes]
+    wrapping: Wrapping
+    writes: bool
+    position: int | None = None  # of the state that its writes have led to
+    results: Sequence[Reply] = ()  # the twin's replies, once it has a position
+    rejection: Reply = None  # the reply that said that it would never be applied
+
+    def __str__(self) -> str:
+        text = b"; ".join(b" ".join(command) for command in self.commands)
+        return f"{self.wrapping.value} {self.token.decode()} {text!r:.200}"
+
+    def requests(self, rng: Random) -> Sequence[Request]:
+        """Return the requests that perform the commands, without a session's prefix."""
+        if self.wrapping is Wrapping.TRANSACTION:
+            return (words("MULTI"), *self.commands, words("EXEC"))
+        if self.wrapping is not Wrapping.SCRIPT:
+            return self.commands
+        suffix = b"" if self.writes else rng.choice((b"", b"_RO"))
+        name, script = rng.choice(
+            ((b"EVAL", _SCRIPT), (b"EVAL", _SCRIPT), (b"EVALSHA", _SCRIPT_SHA))
+        )
+        arguments = [part for each in self.commands for part in (b"%d" % len(each), *each)]
+        keys = (b"%d" % len(self.keys), *self.keys)
+        return ((name + suffix, script, *keys, self.token, *arguments),)
+
+    def results_in(self, reply: Reply) -> Reply:
+        """Return the replies to the single commands, given the reply to the last request."""
+        if self.wrapping is Wrapping.SCRIPT and type(reply) is tuple and reply[:1] == (self.token,):
+            return reply[1:]
+        return reply if self.wrapping is Wrapping.TRANSACTION else (reply,)
+
+
+class Workload:
+    """The few keys of one walk, and a source of operations on them.
+
+    With `is_sharded`, an operation stays within one hash slot, and nothing depends on a single log:
+    there are no expiry times, messages or further databases.
+    """
+
+    def __init__(self, rng: Random, *, is_sharded: bool) -> None:
+        types = [*_COMMANDS][: -2 if is_sharded else None]
+        drawn = [rng.choice(types[:-1]), *rng.choices(types, k=rng.choice((0, 1, 2)) + is_sharded)]
+        self._types = {
+            b"{%c}%b" % (tag, name.encode()): name for tag, name in enumerate(drawn, ord("a"))
+        }
+        self._is_sharded = is_sharded
+        self._padding = b"." * rng.choice((0, 0, 0, 100))
+        self._read_share = rng.choice((0.2, 0.5, 0.7))
+        self._numbers = count(1)
+        self.db_indexes = (0,) if is_sharded else rng.choice(((0,), (0,), (0,), (1,), (0, 1)))
+        self.keys = [key for key, name in self._types.items() if _COMMANDS[name][0]]
+        self.reads = [
+            self._fill(read, key, b"")
+            for key in self.keys
+            for read in _COMMANDS[self._types[key]][0]
+        ]
+        self.has_expiry = "expiring" in drawn
+
+    def draw(
+        self, rng: Random, db_index: int, wrapping: Wrapping, *, writes: bool | None = None
+    ) -> Operation:
+        """Draw an operation. `writes` forces all of its commands to be writes, or reads."""
+        token = b"<#%d>" % next(self._numbers)
+        size = rng.randint(1, 3) if wrapping in (Wrapping.TRANSACTION, Wrapping.SCRIPT) else 1
+        kinds = [rng.random() > self._read_share if writes is None else writes for _ in range(size)]
+        may_publish = wrapping is not Wrapping.SESSION
+        keys = [rng.choice([*self._types] if kind and may_publish else self.keys) for kind in kinds]
+        if self._is_sharded:
+            keys = keys[:1] * size
+        commands = [
+            self._fill(rng.choice(_COMMANDS[self._types[key]][kind]), key, token)
+            for key, kind in zip(keys, kinds, strict=True)
+        ]
+        return Operation(
+            token=token,
+            db_index=db_index,
+            commands=commands,
+            keys=keys,
+            wrapping=wrapping,
+            writes=any(kinds),
+        )
+
+    def _fill(self, template: str, key: bytes, token: bytes) -> Request:
+        value = token + self._padding
+        values = {b"k": (key,), b"k2": (key + token,), b"v": (value,), b"vv": (token,) * _MANY}
+        return tuple(part for word in words(template) for part in values.get(word, (word,)))

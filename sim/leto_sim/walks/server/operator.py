@@ -1,0 +1,80 @@
+"""An operator who sends any administrative command at any time, to any node."""
+
+from collections.abc import Callable, Sequence
+
+from leto.raft.configuration import MemberRole
+from leto.resp import Reply
+from leto.server.world import Stop
+from leto_sim.server_level.cluster import ServerCluster, ServerMachine
+from leto_sim.server_level.operator import NO_UNEXPECTED_EXIT, REMOVED_MESSAGE, ServerOperator
+from leto_sim.walks.server.connection import Call, Connection, words
+from leto_sim.world.result import PropertyViolated
+
+
+class RecklessOperator(ServerOperator):
+    """An operator who waits for nothing. A node that has been removed joins again, empty.
+
+    The inherited methods that destroy data rely on a stable membership, so a walk uses either those
+    or `remove` and changes of roles.
+    """
+
+    def __init__(self, cluster: ServerCluster) -> None:
+        super().__init__(cluster)
+        self._connections: list[Connection] = []
+        self._told_to_leave: set[str] = set()
+
+    @property
+    def has_no_pending_change(self) -> bool:
+        self._connections = [each for each in self._connections if each.pending_count]
+        return super().has_no_pending_change and not self._connections
+
+    @property
+    def is_idle(self) -> bool:
+        """True if all machines are members with their final roles, at their current ports."""
+        leader = self._cluster.leader
+        if leader is None or not leader.status.is_ready or not self.has_no_pending_change:
+            return False
+        committed = leader.status.committed_configuration
+        members = {
+            (member.node_id, member.address.rpartition(":")[2])
+            for member in committed.members
+            if member.role is not MemberRole.JOINING
+        }
+        machines = {(each.node_id, str(each.peer_port)) for each in self._cluster.machines}
+        is_stable = committed == leader.status.configuration and not committed.is_joint
+        return is_stable and members == machines
+
+    def send(
+        self,
+        machine: ServerMachine,
+        *commands: str,
+        on_replies: Callable[[Sequence[Reply]], None] = lambda _: None,
+    ) -> None:
+        """Send commands once, on a new connection."""
+        self._cluster.log_event(f"to {machine.name}: {'; '.join(commands)}")
+        connection = Connection(self._cluster, machine)
+
+        def finish(replies: Sequence[Reply]) -> None:
+            connection.close()
+            on_replies(replies)
+
+        connection.queue(Call([words(command) for command in commands], finish))
+        connection.flush()
+        self._connections.append(connection)
+
+    def remove(self, machine: ServerMachine, via: ServerMachine) -> None:
+        self._told_to_leave.add(machine.name)
+        self.send(via, f"LEAVE {machine.name}")
+
+    def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
+        if machine.name not in self._told_to_leave or REMOVED_MESSAGE not in stop.message:
+            super()._on_stop(machine, stop)
+            return
+        cluster = self._cluster
+        committed = cluster.checker_set.configurations.last_committed()
+        if committed and machine.node_id and committed.member(machine.node_id):
+            explanation = f"{machine.name} is a member, and exits: {stop.message}"
+            raise PropertyViolated(NO_UNEXPECTED_EXIT, explanation, node=machine.name)
+        others = [other.client_address for other in cluster.machines if other is not machine]
+        cluster.wipe(machine, ",".join(others))
+        cluster.start(machine)

@@ -1,0 +1,94 @@
+"""A list that clients push to and pop from with blocking commands.
+
+The twin does not predict these replies, because a server may try a pop many times, and undo it.
+
+Invariants:
+    1. No element is delivered twice, and none whose push was rejected.
+    2. An element is lost only together with the reply to a pop. If its client has hung up, it is
+       pushed back, unless a fault prevents that.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from leto.kv import KeyValueMachine
+from leto.resp import NULL_ARRAY, RESP2, Reply, decode_reply, encode_reply
+from leto_sim.server_level.applications.blocking_workers import POPPED_ONCE
+from leto_sim.server_level.redis_client import flatten_reply
+from leto_sim.server_level.reply_checker import RequestOutcome
+from leto_sim.walks.server.client import REPLY_MATCHES_TWIN, outcome_of
+from leto_sim.walks.server.connection import Call, words
+from leto_sim.world.result import PropertyViolated
+
+KEY: Final = b"{a}queue"
+_POPS: Final = ("BLPOP {key} {s}", "BRPOP {{a}}empty {key} {s}", "BLMPOP {s} 1 {key} LEFT")
+_PREFIX: Final = b"job-"
+
+
+class Queue:
+    """The record of what was pushed and popped."""
+
+    def __init__(self) -> None:
+        self.pops: list[Call] = []  # those without a certain outcome
+        self._pushes: dict[bytes, RequestOutcome] = {}
+        self._delivered = Counter[bytes]()
+
+    def push(self) -> Call:
+        job = b"%b%d" % (_PREFIX, len(self._pushes))
+        self._pushes[job] = RequestOutcome.OPEN
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            self._pushes[job] = outcome_of(replies[0])
+
+        return Call([(b"RPUSH", KEY, job)], on_replies)
+
+    def pop(self, rng: Random) -> Call:
+        timeout_s = rng.choice((0.02, 0.3, 0))
+        request = words(rng.choice(_POPS).format(key=KEY.decode(), s=timeout_s))
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            reply, outcome = replies[0], outcome_of(replies[0])
+            if outcome is not RequestOutcome.UNKNOWN:
+                self.pops.remove(call)
+            has_result = outcome is RequestOutcome.ACKNOWLEDGED and reply not in (None, NULL_ARRAY)
+            if has_result and len(_jobs_in(reply)) != 1:
+                raise PropertyViolated(REPLY_MATCHES_TWIN, f"{request} is answered with {reply!r}")
+
+        call = Call([request], on_replies)
+        self.pops.append(call)
+        return call
+
+    def on_server_reply(self, reply: Reply) -> None:
+        """Count the elements in a reply when it leaves a server, even if it never arrives."""
+        if type(reply) is tuple and reply[:1] == (KEY,):
+            self._delivered.update(_jobs_in(reply))
+
+    def check(self, remaining: Sequence[bytes], *, had_faults: bool) -> None:
+        """Check the invariants, given the elements that are still in the list."""
+        counts = self._delivered + Counter(remaining)
+        for job, count in counts.items():
+            if count > (self._pushes.get(job) is not RequestOutcome.REJECTED):
+                explanation = (
+                    f"{job!r} exists {count} times; its push was {self._pushes[job].value}"
+                )
+                raise PropertyViolated(POPPED_ONCE, explanation)
+        lost = [
+            job
+            for job, outcome in self._pushes.items()
+            if outcome is RequestOutcome.ACKNOWLEDGED and job not in counts
+        ]
+        if len(lost) > (len(self.pops) if had_faults else 0):
+            raise PropertyViolated(POPPED_ONCE, f"{lost} were neither delivered nor kept")
+
+
+def _jobs_in(reply: Reply) -> Sequence[bytes]:
+    parts = flatten_reply(reply)
+    return [part for part in parts if isinstance(part, bytes) and part.startswith(_PREFIX)]
+
+
+def remaining_in(machine: KeyValueMachine) -> Sequence[bytes]:
+    """Return the elements that the machine has in the list."""
+    reply = machine.read((b"LRANGE", KEY, b"0", b"-1"), 0)
+    return _jobs_in(decode_reply(encode_reply(reply, RESP2)))

@@ -1,0 +1,146 @@
+"""The plain state machine that predicts the reply to each operation.
+
+The twin takes only the order of the operations from the committed log. It executes the commands as
+the client has sent them, one by one, and never sees a script, a transaction, a session or a
+snapshot. After each change, it records the replies to all reads of the walk as a new state.
+
+Invariants:
+    1. An operation takes effect at most once, and never after a reply has rejected it.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from leto.control_commands import CLOCK, DATABASE, LEVEL
+from leto.kv import KeyValueMachine, in_database
+from leto.kv.requests.envelope import CHANGE_USERS
+from leto.raft.entries import Command, Entry
+from leto.raft.types import Index
+from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, Request, decode_reply, encode_reply
+from leto.steps import run_to_end
+from leto_sim.server_level.key_comparison import client_requests_in
+from leto_sim.server_level.reply_checker import ONLY_REQUESTED_APPLIED, REFUSED_NEVER_APPLIED
+from leto_sim.server_level.server_log import stamp_of
+from leto_sim.walks.server.operations import TOKEN, Operation, Workload, Wrapping
+from leto_sim.world.result import PropertyViolated
+
+GRANT: Final = b"allkeys"
+"""The ACL rule that gives the guest user access to the keys. Any other change revokes it."""
+
+
+@attrs.frozen
+class State:
+    """What clients may see at one position."""
+
+    index: Index  # of the log entry that has led to it
+    replies: Mapping[tuple[int, Request], Reply]  # by database and read
+    admits_guest: bool
+
+
+class LogReplay:
+    """One shard's committed log, and a machine that executes it as it was logged.
+
+    Its replies tell whether a logged request was turned down, for example because a watched key had
+    changed.
+    """
+
+    def __init__(self, inherited: Sequence[Entry] = ()) -> None:
+        self.entries: list[Entry] = []  # from index 1
+        self.machine = KeyValueMachine()
+        for entry in inherited:
+            self.append(entry)
+
+    def append(self, entry: Entry) -> Sequence[tuple[Request, Reply]]:
+        """Apply the next entry, and return its requests with their replies."""
+        self.entries.append(entry)
+        if not isinstance(entry.payload, Command):
+            return ()
+        data, machine = entry.payload.data, self.machine
+        machine.begin_entry(entry.id.index)
+        run_to_end(machine.advance_time(stamp_of(data)))
+        return [(each, machine.apply(each, stamp_of(data))) for each in client_requests_in(data)]
+
+
+class Twin:
+    """The states that the committed operations lead to. A state's number is its position."""
+
+    def __init__(
+        self, workload: Workload, find_operation: Callable[[bytes], Operation | None]
+    ) -> None:
+        self.states: list[State] = []
+        self.messages: list[bytes] = []  # all that were published
+        self._workload = workload
+        self._find_operation = find_operation
+        self._machine = KeyValueMachine()
+        self._stamp_ms = 0
+        self._admits_guest = False
+        self._record_state(0)
+
+    @property
+    def position(self) -> int:
+        return len(self.states) - 1
+
+    def position_at(self, index: Index) -> int:
+        """Return the position of a node that has applied the log up to `index`."""
+        return bisect_right(self.states, index, key=lambda state: state.index) - 1
+
+    def apply(self, entry: Entry, log: LogReplay) -> None:
+        """Append a committed entry to its shard's log, and execute the operations in it."""
+        logged, index = log.append(entry), entry.id.index
+        if not isinstance(entry.payload, Command):
+            return
+        self._stamp_ms = max(self._stamp_ms, stamp_of(entry.payload.data))
+        self._advance_time(index)
+        for request, reply in logged:
+            if isinstance(reply, ErrorReply) or reply is NULL_ARRAY:
+                continue
+            if request[0] == DATABASE and request[2] in (LEVEL, CLOCK):
+                self._machine.apply(request, self._stamp_ms)
+                self._advance_time(index)
+            elif request[0] == DATABASE and request[2] == CHANGE_USERS:
+                self._admits_guest = GRANT in request or b"~*" in request
+                self._record_state(index)
+            # The reply of a script may contain older tokens, but its own comes first.
+            elif token := TOKEN.search(b" ".join(request)):
+                self._execute(self._find_operation(token.group()), index)
+
+    def _advance_time(self, index: Index) -> None:
+        key_count = self._machine.key_count
+        run_to_end(self._machine.advance_time(self._stamp_ms))
+        if self._machine.key_count != key_count:
+            self._record_state(index)
+
+    def _execute(self, operation: Operation | None, index: Index) -> None:
+        if operation is None or not operation.writes:
+            return
+        if operation.position is not None:
+            if operation.wrapping is Wrapping.SESSION:
+                return  # a retry
+            raise PropertyViolated(ONLY_REQUESTED_APPLIED, f"{operation} is again in entry {index}")
+        if operation.rejection is not None:
+            explanation = f"{operation} got {operation.rejection!r}, and is in entry {index}"
+            raise PropertyViolated(REFUSED_NEVER_APPLIED, explanation)
+        self.messages += [command[2] for command in operation.commands if command[0] == b"PUBLISH"]
+        operation.results = [
+            self._reply_to(operation.db_index, each) for each in operation.commands
+        ]
+        self._record_state(index)
+        operation.position = self.position
+
+    def _reply_to(self, db_index: int, command: Request) -> Reply:
+        """Execute a command, and return its reply as a client would parse it."""
+        run = self._machine.read if command in self._workload.reads else self._machine.apply
+        return decode_reply(
+            encode_reply(run(in_database(db_index, command), self._stamp_ms), RESP2)
+        )
+
+    def _record_state(self, index: Index) -> None:
+        replies = {
+            (db_index, read): self._reply_to(db_index, read)
+            for db_index in self._workload.db_indexes
+            for read in self._workload.reads
+        }
+        self.states.append(State(index, replies, self._admits_guest))
