@@ -21,7 +21,7 @@ class RecklessOperator(ServerOperator):
     def __init__(self, cluster: ServerCluster) -> None:
         super().__init__(cluster)
         self._connections: list[Connection] = []
-        self._told_to_leave: set[str] = set()
+        self._leave_requested: set[str] = set()
 
     @property
     def has_no_pending_change(self) -> bool:
@@ -63,11 +63,11 @@ class RecklessOperator(ServerOperator):
         self._connections.append(connection)
 
     def remove(self, machine: ServerMachine, via: ServerMachine) -> None:
-        self._told_to_leave.add(machine.name)
+        self._leave_requested.add(machine.name)
         self.send(via, f"LEAVE {machine.name}")
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
-        if machine.name not in self._told_to_leave or REMOVED_MESSAGE not in stop.message:
+        if machine.name not in self._leave_requested or REMOVED_MESSAGE not in stop.message:
             super()._on_stop(machine, stop)
             return
         cluster = self._cluster
