@@ -9,6 +9,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from leto_sim.api.log_stores.store import LogStore, LogStoreBroken
+    from leto_sim.api.log_stores.suite import LogStoreSuite
     from leto_sim.api.machine_check.check import MachineBroken, MachineReport, check_machine
     from leto_sim.api.machine_check.trial import Finding
     from leto_sim.api.simulated_cluster import Attempt, DidNotHappen, Pending, SimulatedCluster
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
     from leto_sim.world.result import RunResult, SimulationFailed, Violation
 
 _MODULES = {
+    "api.log_stores.store": "LogStore LogStoreBroken",
+    "api.log_stores.suite": "LogStoreSuite",
     "nemesis.cluster_view": "ClusterView NodeDown NodeView",
     "workloads.classes": "encoded_calls",
     "workloads.profile": "ClientProfile Habits",
@@ -54,6 +58,9 @@ __all__ = [
     "Habits",
     "HistoryEntry",
     "Invariant",
+    "LogStore",
+    "LogStoreBroken",
+    "LogStoreSuite",
     "MachineBroken",
     "MachineReport",
     "MaybeApplied",

@@ -1,0 +1,222 @@
+"""A user's log store beside a model of a correct one, compared after every action.
+
+The store is reopened in two ways. After each change, a copy of its directory is opened: that is
+what a killed process leaves behind, and the node can go on with state that a restart may discard,
+such as a partly received snapshot. When the node restarts, the store itself is reopened.
+"""
+
+import shutil
+import zlib
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing, contextmanager
+from itertools import zip_longest
+from pathlib import Path
+from typing import Any, Final, cast
+
+import attrs
+
+from leto.raft.actions import Compact, ReadEntries, ReadSnapshotChunk, Write
+from leto.raft.entries import Entry, Restored, SnapshotChunk, SnapshotMark, SnapshotPart
+from leto.raft.events import SnapshotTaken
+from leto.raft.types import BEFORE_LOG, EntryId, NodeId
+from leto_sim.api.log_stores.store import LogStore, LogStoreBroken
+from leto_sim.checkers.state_machine import format_bytes
+from leto_sim.world.durable_log import DurableState
+
+_STEPS_SHOWN: Final = 10
+_VALUE_CHARS_MAX: Final = 400
+_INCARNATIONS: Final = range(1 << 32)
+
+
+class CheckedStore:
+    """The storage of one node. Any method raises `LogStoreBroken` if the user's store is wrong.
+
+    The node runs on the model's state, with the suite's own ids and initial configuration. So the
+    user's store may choose any node id, and may start blank or with a snapshot at index 0.
+    """
+
+    def __init__(
+        self, open_store: Callable[[Path], LogStore], directory: Path, initial: SnapshotMark
+    ) -> None:
+        self._open_store = open_store
+        self._directory = directory
+        self._model = DurableState(initial)
+        self._store: LogStore | None = None
+        self._first: Restored | None = None  # the state of the new store
+        self._incarnations: list[int] = []
+        self._received: dict[EntryId, bytes] = {}  # the longest received prefix of each snapshot
+        self._steps: list[str] = []
+        directory.mkdir()
+
+    @property
+    def can_read_entries(self) -> bool:
+        return hasattr(self._store, "read_entries")
+
+    def restart(self, node_id: NodeId) -> Restored:
+        """Open or reopen the store, and return the state from which the node starts."""
+        self.close()
+        with self._step("open"):
+            self._store = self._open_store(self._directory)
+            restored = self._store.recover()
+            self._first = self._first or restored
+            self._check_recovered(self._store, restored)
+        self._incarnations.append(restored.incarnation)
+        if (part := restored.part) is not None:  # the transfer resumes behind what the store kept
+            kept = self._received[part.last_included][: part.size_bytes]
+            chunk = SnapshotChunk(last_included=part.last_included, offset=0, data=kept)
+            self._model.apply_write(Write(seq=0, chunk=chunk))
+        return attrs.evolve(self._model.recover(node_id, len(self._incarnations)), part=part)
+
+    def close(self) -> None:
+        store, self._store = self._store, None
+        if store is not None:
+            with self._step("close"):
+                store.close()
+
+    def write(self, action: Write) -> None:
+        self._model.apply_write(action)
+        if (chunk := action.chunk) is not None:
+            known = self._received.get(chunk.last_included, b"")
+            prefix = known[: chunk.offset] + chunk.data
+            self._received[chunk.last_included] = max(known, prefix, key=len)
+        with self._step(_describe_write(action)):
+            self._opened.write(action)
+        self._check_copy()
+
+    def save_snapshot(self, last_included: EntryId, content: bytes) -> SnapshotTaken:
+        self._model.store_snapshot(last_included, content)
+        expected = SnapshotTaken(
+            last_included=last_included, size_bytes=len(content), checksum=zlib.crc32(content)
+        )
+        with self._step(f"save_snapshot({last_included}, {len(content)} bytes)"):
+            self._expect("the result", self._opened.save_snapshot(last_included, content), expected)
+        self._check_copy()
+        return expected
+
+    def compact(self, action: Compact) -> None:
+        self._model.compact(action.before_log, action.last_included)
+        with self._step(f"compact({action})"):
+            self._opened.compact(action)
+        self._check_copy()
+
+    def load_snapshot(self, snapshot: SnapshotMark) -> None:
+        with self._step(f"load_snapshot({snapshot.last_included})"):
+            self._check_content(self._opened, snapshot)
+
+    def read_snapshot_chunk(self, action: ReadSnapshotChunk) -> bytes:
+        data = self._model.read_snapshot_chunk(
+            action.last_included, action.offset, action.size_bytes
+        )
+        with self._step(f"read_snapshot_chunk({action})"):
+            self._expect("the result", self._opened.read_snapshot_chunk(action), data)
+        return data
+
+    def read_entries(self, action: ReadEntries) -> tuple[Entry, ...]:
+        expected = self._model.read_entries(action.first, action.last_index)
+        with self._step(f"read_entries({action})"):
+            entries = tuple(cast("Any", self._opened).read_entries(action))
+            self._expect_entries("the result", entries, expected[: len(entries) or None])
+        return entries
+
+    @property
+    def _opened(self) -> LogStore:
+        assert self._store is not None, "the node has been started"
+        return self._store
+
+    def _check_copy(self) -> None:
+        """Check the state that a store recovers from a copy of the directory."""
+        copy = self._directory.with_name(f"{self._directory.name}-copy")
+        shutil.copytree(self._directory, copy)
+        with self._step("open a copy of the directory"), closing(self._open_store(copy)) as store:
+            self._check_recovered(store, store.recover())
+        self._steps.pop()  # it would make up half of each report
+        shutil.rmtree(copy)
+
+    def _check_recovered(self, store: LogStore, restored: Restored) -> None:
+        """Compare the state of a store that was just opened with the model."""
+        first, model, snapshot = self._first, self._model, self._model.snapshot
+        assert first is not None, "the store has been opened"
+        assert snapshot is not None, "the model starts with one"
+        self._expect("Restored.node_id", restored.node_id, first.node_id)
+        if restored.incarnation in self._incarnations or restored.incarnation not in _INCARNATIONS:
+            raise self._error(
+                f"Restored.incarnation is {restored.incarnation}, but must have at most 32 bits and"
+                f" differ from those of the earlier starts: {self._incarnations}"
+            )
+        self._expect("Restored.hard_state", restored.hard_state, model.hard_state)
+        is_initial = snapshot.last_included == BEFORE_LOG
+        self._expect(
+            "Restored.snapshot", restored.snapshot, first.snapshot if is_initial else snapshot
+        )
+        entries = model.log.entries_between(snapshot.before_log.index, model.log.last_index)
+        self._expect_entries("Restored.entries", restored.entries, entries)
+        if restored.part is not None:
+            last_included = restored.part.last_included
+            kept = self._received.get(last_included, b"")[: restored.part.size_bytes]
+            part = SnapshotPart(
+                last_included=last_included, size_bytes=len(kept), checksum=zlib.crc32(kept)
+            )
+            self._expect("Restored.part", restored.part, part)
+            self._received.setdefault(last_included, b"")
+        self._check_content(store, snapshot)
+
+    def _check_content(self, store: LogStore, snapshot: SnapshotMark) -> None:
+        if snapshot.last_included != BEFORE_LOG:  # the initial snapshot is only in the model
+            content = self._model.snapshot_content(snapshot)
+            self._expect("the result of load_snapshot", store.load_snapshot(snapshot), content)
+
+    def _expect_entries(
+        self, what: str, actual: Sequence[Entry], expected: Sequence[Entry]
+    ) -> None:
+        ids = _describe_entries(actual), _describe_entries(expected)
+        if ids[0] != ids[1]:
+            raise self._error(f"{what} is wrong\n  actual:   {ids[0]}\n  expected: {ids[1]}")
+        for entry, expected_entry in zip_longest(actual, expected):
+            self._expect(f"an entry in {what}", entry, expected_entry)
+
+    def _expect(self, what: str, actual: object, expected: object) -> None:
+        if actual != expected:
+            texts = _format_value(actual, expected), _format_value(expected, actual)
+            raise self._error(f"{what} is wrong\n  actual:   {texts[0]}\n  expected: {texts[1]}")
+
+    @contextmanager
+    def _step(self, description: str) -> Generator[None]:
+        """Record a step for reports, and report an exception of the user's store during it."""
+        self._steps.append(description)
+        try:
+            yield
+        except LogStoreBroken:
+            raise
+        except Exception as error:
+            raise self._error(f"the store raised {error!r}") from error
+
+    def _error(self, problem: str) -> LogStoreBroken:
+        steps = "".join(f"\n  {step}" for step in self._steps[-_STEPS_SHOWN:])
+        return LogStoreBroken(
+            f"{problem}\nthe last steps of the store in {self._directory}:{steps}"
+        )
+
+
+def _describe_write(write: Write) -> str:
+    parts: list[str] = []
+    if write.hard_state is not None:
+        parts.append(str(write.hard_state))
+    if write.truncate_from is not None:
+        parts.append(f"truncate_from={write.truncate_from}")
+    if write.entries:
+        parts.append(_describe_entries(write.entries))
+    if (chunk := write.chunk) is not None:
+        parts.append(f"{len(chunk.data)} bytes at {chunk.offset} of snapshot {chunk.last_included}")
+    if (snapshot := write.snapshot) is not None:
+        parts.append(f"snapshot {snapshot.last_included} with before_log={snapshot.before_log}")
+    return f"write({', '.join(parts)})"
+
+
+def _describe_entries(entries: Sequence[Entry]) -> str:
+    return f"entries {entries[0].id} to {entries[-1].id}" if entries else "no entries"
+
+
+def _format_value(value: object, other: object) -> str:
+    if isinstance(value, bytes) and isinstance(other, bytes):
+        return format_bytes(value, other)
+    return repr(value)[:_VALUE_CHARS_MAX]
