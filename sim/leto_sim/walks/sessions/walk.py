@@ -155,7 +155,7 @@ class SessionWalk(SessionClients):
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
-        self._twin, self._machine, self._spare = (system.machine() for _ in range(3))
+        self._twin, self._machine, self._spare = (system.new_machine() for _ in range(3))
         self._sessions, self._spare_sessions = (
             Sessions(machine, sessions_max=self._sessions_max)
             for machine in (self._machine, self._spare)
