@@ -62,6 +62,7 @@ bench: $(VENV)/bench.stamp ## Measure three nodes: throughput, failover, expiry,
 	$(BIN)/python -m benchmarks.speed.linearizability
 	$(BIN)/python -m benchmarks.speed.simulation
 	$(BIN)/python -m benchmarks.speed.programs
+	$(BIN)/python -m benchmarks.speed.hosts
 
 dissertation: $(VENV)/test.stamp ## Write build/dissertation.md: what Raft demands, and the tests that show it
 	@mkdir -p build
@@ -94,6 +95,7 @@ ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
 	tests/leto/kv/lua/test_numbers.py tests/leto/resp/test_requests.py \
 	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
+	tests/leto_sim/hosts/test_services.py::test_the_nodes_of_replicate_are_checked \
 	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \
 	tests/leto/server/keys/test_routing.py tests/leto/server/keys/test_forwarding.py \
 	tests/leto/server/keys/test_transactions.py tests/leto/server/keys/test_blocked_clients.py

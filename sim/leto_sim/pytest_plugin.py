@@ -51,6 +51,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="run each test that takes leto_seed for N seeds, or for those from A up to B",
     )
     group.addoption(
+        "--leto-faults",
+        type=_parse_faults,
+        metavar="A,B|none",
+        help="in a test with hosts, inject only the storm's faults with these numbers",
+    )
+    group.addoption(
         "--leto-attempts",
         type=int,
         default=100,
@@ -91,7 +97,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 def pytest_collection_finish() -> None:
     """Record the programs' module variables before any test can change them."""
-    if module_isolation := sys.modules.get("leto_sim.programs.module_isolation"):
+    if module_isolation := sys.modules.get("leto_sim.hosts.isolation.modules"):
         module_isolation.record_original_variables()
 
 
@@ -274,6 +280,10 @@ def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
             f"@pytest.mark.{MARK}: no such option {unknown[0]}; there are {known}"
         )
     return {**_OPTIONS, **options}
+
+
+def _parse_faults(text: str) -> frozenset[int]:
+    return frozenset(() if text == "none" else map(int, text.split(",")))
 
 
 def _parse_seeds(text: str) -> range:

@@ -35,6 +35,7 @@ OFFERED = {
     "leto_sim": "",
     "leto_sim.levels": "level_named",
     "leto_sim.lincheck": "",
+    "leto_sim.hosts": "",
     "leto_sim.programs.world": "",
     "leto_sim.scenario_files": "read_scenario",
     "leto_sim.strategies": "configs faults plans scenarios",

@@ -1,11 +1,9 @@
-"""Simulation testing of ordinary Redis client programs, with servers, time and network from one
-seed.
+"""Simulation testing of ordinary programs with pytest.
 
-Start with `world`, the public API, and `fault_search`, which chooses the fault for each run.
-`simulated_world` runs the programs against `servers`. `calls` tracks their requests and times the
-faults, and `report` explains a failure.
+Start with `world`, the public API. A test with `hosts=` goes on to `host_tests`. A test of a Redis
+client goes on to `fault_search`, which chooses the fault for each run. `simulated_world` then runs
+the programs against `servers`, as processes of `leto_sim.hosts`. `calls` tracks their requests and
+times the faults, and `report` explains a failure.
 
-A program runs in a `process` on the event loop of `loop`. `fakes` and `patching` replace its clock
-and randomness. `module_isolation`, `settings`, `variables` and `marshalling` give it private module
-state. `real_world` and `proxy` inject faults between real programs and a real server.
+`real_world` and `proxy` inject faults between real programs and a real server.
 """

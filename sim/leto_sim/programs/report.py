@@ -1,6 +1,9 @@
 """The report for a failed test: the injected faults, and the programs' requests and replies."""
 
-from collections.abc import Iterator
+import logging
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from io import StringIO
 from typing import TYPE_CHECKING, Final
 
 from leto_sim.programs.calls import Call, CallTracker
@@ -18,6 +21,22 @@ _ROWS_BEFORE: Final = 5  # rows shown before the first fault
 _COLUMNS: Final = 110
 _REQUEST_COLUMNS: Final = 50
 _IMMEDIATE_US: Final = 10_000
+NOT_REPEATABLE: Final = (
+    "\nThe run went differently when it was repeated. It depends on something that the seed does not"
+    "\ndetermine, such as the order of a set of strings (which PYTHONHASHSEED=0 fixes)."
+)
+
+
+@contextmanager
+def suppress_output() -> Generator[None]:
+    """Discard the programs' output and logging, which only repeated runs display."""
+    before = logging.root.manager.disable
+    logging.disable()
+    try:
+        with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
+            yield
+    finally:
+        logging.disable(before)
 
 
 def add_failure_note(

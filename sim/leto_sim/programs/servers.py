@@ -14,6 +14,7 @@ from leto.raft.config import KIB
 from leto.server import Limits, WriteMode
 from leto.wal import disk_ops
 from leto_sim.checkers import Checkers
+from leto_sim.hosts.network import Address
 from leto_sim.nemesis.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
 from leto_sim.reports.text import ClientOperation
@@ -100,15 +101,16 @@ class Servers(ClusterView):
         except PropertyViolated as fault:
             raise SimulationFailed(self._run.result(fault)) from fault
 
-    def addresses_of(self, name: str, port: int) -> Sequence[str]:
+    def addresses_of(self, name: str, port: int) -> Sequence[Address]:
         """Resolve a host name to client addresses. Cluster names give all nodes, leader first."""
         machines, leader = self._cluster.machines, self._cluster.leader
         if name in _CLUSTER_HOSTNAMES:
             leader_name = "" if leader is None else leader.name
             machines = sorted(machines, key=lambda machine: machine.name != leader_name)
-            return [machine.client_address for machine in machines]
-        # A client may combine a resolved IP address with the port from its URL, so accept any port.
-        return [machine.client_address for machine in machines if name == machine.host and port]
+        else:  # a client may combine a resolved address with the port of its URL, so any port works
+            machines = [machine for machine in machines if name == machine.host and port]
+        addresses = (machine.client_address.rpartition(":") for machine in machines)
+        return [(host, int(number)) for host, _, number in addresses]
 
     @property
     def hosts(self) -> Sequence[str]:

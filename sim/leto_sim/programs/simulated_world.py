@@ -1,30 +1,30 @@
 """A deterministic simulation of servers and client programs, and the API that tests use on it."""
 
-import gc
 import signal
-import warnings
-from asyncio import all_tasks, current_task, gather, get_running_loop, sleep
+from asyncio import sleep
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from importlib import import_module
-from traceback import clear_frames
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from leto.raft.types import Micros
 from leto.server.world import BytesReceived, ConnectionClosed, ConnectionId, Fact
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.errors import TookTooLong
+from leto_sim.hosts.isolation.marshalling import Packed, pack_each
+from leto_sim.hosts.isolation.modules import IsolatedModules
+from leto_sim.hosts.journal import TLS_HANDSHAKE
+from leto_sim.hosts.kernel import TEST, TEST_ADDRESS, Kernel
+from leto_sim.hosts.network import Address, Network, TrafficObserver
+from leto_sim.hosts.process import TURN_US, Process
 from leto_sim.programs.calls import CallFault, CallPhase, CallTracker, ConnectionState
-from leto_sim.programs.fakes import OutsideTheWorld, install_fakes, seeded_random
-from leto_sim.programs.marshalling import Packed, copy_across, pack_each, rebind_error_class
-from leto_sim.programs.module_isolation import IsolatedModules
-from leto_sim.programs.process import TURN_US, Process
 from leto_sim.programs.servers import Servers
-from leto_sim.world.randomness import stream
+from leto_sim.server_level.network import ConnectionEnd
 from leto_sim.world.time import SECOND
 
 if TYPE_CHECKING:
     import redis.asyncio
 
-TEST: Final = "test"
 _HOUR_US: Final = 3_600 * SECOND
 _RESTART_US: Final = SECOND
 _PAUSE_US: Final = 60 * SECOND  # longer than the TTL of most locks
@@ -33,10 +33,6 @@ _RETRIES_MAX: Final = 30  # for the test's own client
 _NETWORK_ERROR_NAMES: Final = {"ConnectionError", "TimeoutError"}
 
 Main: TypeAlias = Callable[..., Coroutine[Any, Any, object]]
-
-
-class TookTooLong(AssertionError):
-    """The test waited for an hour of simulated time with nothing scheduled to wake it."""
 
 
 class Program:
@@ -60,10 +56,9 @@ class Program:
         self.result: object = None
         self.process: Process | None = None
         self.is_restart_pending = False
-        self._host = host
+        self.address = host
         self._world = world
         self._main = pack_each([main, *arguments])  # copied now, for every incarnation
-        self._incarnation = 0
 
     @property
     def is_running(self) -> bool:
@@ -75,16 +70,11 @@ class Program:
         self.is_restart_pending = False
         if self.process is not None or self._world.is_over:
             return
-        self._incarnation += 1
-        world, rng = self._world, stream(self._world.seed, self.name, self._incarnation)
-        self.process = Process(self.name, self._host, world.servers, world.observer, rng)
-        world.processes.append(self.process)
-        world.calls.record_event(self.name, "starts")
-        self.process.isolation = modules = IsolatedModules()
-        self.process.start(
-            partial(_run_and_cancel_rest, partial(_load_and_run, modules, self._main)),
-            self._on_ended,
-        )
+        with outside():
+            kernel, modules = self._world.kernel, IsolatedModules()
+            self.process = Process(kernel, self.name, self.address, self._on_ended, modules=modules)
+            self.process.start(partial(_load_and_run, modules, self._main))
+        self._world.calls.record_event(self.name, "starts")
 
     def kill(self) -> None:
         """Kill the program, which loses its memory. If `restarts`, it restarts after a second."""
@@ -97,7 +87,7 @@ class Program:
     def stop(self) -> None:
         """Send SIGTERM and disable restarts. A program without a SIGTERM handler is killed."""
         self.restarts = False
-        if self.process is not None and not self.process.deliver_signal(signal.SIGTERM):
+        if self.process is not None and not self.process.send_signal(signal.SIGTERM):
             self.kill()
 
     def pause(self) -> None:
@@ -132,20 +122,14 @@ class Program:
     @property
     def _links(self) -> Sequence[tuple[str, str]]:
         hosts = self._world.servers.hosts
-        return [link for host in hosts for link in ((self._host, host), (host, self._host))]
+        return [link for host in hosts for link in ((self.address, host), (host, self.address))]
 
     def _on_ended(self, result: object, error: BaseException | None) -> None:
         """Store the result or error of the ended program, and schedule a restart if it failed."""
-        error = None if error is None else rebind_error_class(error)
-        self.process, self.result, self.error = None, copy_across(result), error
+        self.process, self.result, self.error = None, result, error
         text = "ends" if error is None else f"ends with {type(error).__name__}: {error}"
         self._world.calls.record_event(self.name, text)
-        cleared: list[BaseException] = []  # a chain of causes may be cyclic
-        while error is not None and error not in cleared:  # free the locals in the tracebacks
-            clear_frames(error.__traceback__)
-            cleared.append(error)
-            error = error.__cause__ or error.__context__
-        if self.error is not None:
+        if error is not None:
             self._schedule_restart()
 
     def _schedule_restart(self) -> None:
@@ -167,27 +151,26 @@ def _is_network_error(error: BaseException | None) -> bool:
     return not names.isdisjoint(_NETWORK_ERROR_NAMES)
 
 
-class _FaultInjector:
-    """A `TrafficObserver` that tracks the programs' calls and injects the planned faults."""
+class _FaultInjector(TrafficObserver):
+    """An observer that tracks the programs' calls to servers, and injects the planned faults."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self._connections: dict[tuple[Process, ConnectionId], ConnectionState] = {}
-        self._deferred_faults: dict[
-            Process, list[tuple[CallFault, str]]
-        ] = {}  # injected after the process's next turn
 
-    def on_send(self, process: Process, connection: ConnectionId, data: bytes) -> None:
+    def on_send(self, process: Process, end: ConnectionEnd, data: bytes) -> None:
         """Track a request, and inject any fault that is planned before it arrives."""
-        state = self._connections.get((process, connection))
+        state = self._connections.get((process, end.connection))
         if state is None:
-            end = process.sockets.ends.get(connection)
-            if end is None:
-                return  # the connection has closed, and the program does not know yet
+            if end.peer.sockets.host not in self._world.servers.hosts:
+                return  # a connection between programs
+            if data.startswith(TLS_HANDSHAKE):
+                process.reject("TLS to a simulated server; use redis://")
             node = self._world.servers.name_at(end.peer.sockets.host)
-            state = self._connections[process, connection] = ConnectionState(process.name, node)
+            state = self._connections[process, end.connection] = ConnectionState(process.name, node)
         if fault := self._world.calls.on_request_data(state, data):
-            self._inject(fault, state.node)
+            with outside():
+                self._inject(fault, state.node)
 
     def on_fact(self, process: Process, fact: Fact) -> bool:
         """Track a reply and inject its faults; return whether the program receives the fact."""
@@ -198,14 +181,16 @@ class _FaultInjector:
             return True
         for fault in self._world.calls.on_reply_data(state, fact.data):
             if fault.phase is CallPhase.REPLIED:
-                self._deferred_faults.setdefault(process, []).append((fault, state.node))
+                self._inject_after_delivery(fault, state.node)
             elif self._inject(fault, state.node) in {state.node, process.name}:
                 return False  # the server or the program died before the reply arrived
         return True
 
-    def after_turn(self, process: Process) -> None:
-        for fault, node in self._deferred_faults.pop(process, ()):
+    def _inject_after_delivery(self, fault: CallFault, node: str) -> None:
+        def inject() -> None:
             self._inject(fault, node)
+
+        self._world.servers.scheduler.after(0, inject)
 
     def _inject(self, fault: CallFault, node: str) -> str:
         """Inject a fault for a call to `node`; return the killed victim's name, or "" if paused."""
@@ -225,24 +210,8 @@ class _FaultInjector:
 
 
 async def _load_and_run(modules: IsolatedModules, program: Packed) -> object:
-    main, *arguments = modules.load(program)
-    return await main(*arguments)
-
-
-async def _run_and_cancel_rest(main: Callable[[], Coroutine[Any, Any, object]]) -> object:
-    """Run a program's main function, then cancel its other tasks, as `asyncio.run` does.
-
-    This is not a method of `Program`, because a killed program's frames are leaked and must not
-    keep the `World` alive.
-    """
-    try:
-        return await main()
-    finally:
-        others = sorted(all_tasks() - {current_task()}, key=hash)
-        for task in others:
-            task.cancel()
-        await gather(*others, return_exceptions=True)
-        await get_running_loop().shutdown_asyncgens()
+    """Import a program's modules while its event loop runs, and run its main function."""
+    return await modules.call(program)
 
 
 class World:
@@ -277,15 +246,23 @@ class World:
         self.calls = CallTracker(
             lambda: self.servers.now_us, self.servers.log_program_event, [*faults]
         )
-        self.observer = _FaultInjector(self)
+        scheduler = self.servers.scheduler
+        network = Network(
+            scheduler, seed, self.servers.network, self._resolve, _FaultInjector(self)
+        )
+        self.kernel = Kernel(seed, scheduler, network)
+        self.kernel.dispatcher.step = self.servers.step
         self.programs: list[Program] = []
-        self.processes: list[Process] = []  # every incarnation of every program
-        self.is_over = False
         self._clients: dict[str, redis.asyncio.Redis] = {}  # keyed by their options
 
     @property
     def now_us(self) -> Micros:
         return self.servers.now_us
+
+    @property
+    def is_over(self) -> bool:
+        """True once the run has ended."""
+        return self.kernel.dispatcher.is_stopped
 
     def program(self, name: str) -> Program:
         """Return the program with this name."""
@@ -373,56 +350,28 @@ class World:
 
     def run(self, test: Main) -> object:
         """Run `test(world)` on its own host, end the simulation, and return the test's result."""
-        gc_was_on = gc.isenabled()
-        gc.disable()  # collections would run finalizers at nondeterministic times
-        try:
-            with warnings.catch_warnings(), install_fakes(), seeded_random(self.seed):
-                # A program that ends relies on the operating system to close its connections.
-                warnings.simplefilter("ignore", ResourceWarning)
-                try:
-                    return self._run(test)
-                except Exception as error:
-                    self.on_failure(error)
-                    raise
-                finally:
-                    self._end()
-        finally:
-            if gc_was_on:
-                gc.enable()
 
-    def _run(self, test: Main) -> object:
-        """Step the simulation until the test ends; return its result or raise its error."""
-
-        async def run() -> object:
+        async def run_and_close_clients() -> object:
             try:
                 return await test(self)
             finally:
-                for client in self._clients.values():
+                for client in () if self.is_over else self._clients.values():
                     await client.aclose()
 
-        outcomes: list[tuple[object, BaseException | None]] = []
-        process = Process(TEST, "10.0.3.1", self.servers, self.observer, stream(self.seed, TEST))
-        self.processes.append(process)
-        process.start(run, lambda result, error: outcomes.append((result, error)))
-        while not outcomes:
-            self.servers.step()
-            if self.now_us > process.idle_since + _HOUR_US:
-                raise TookTooLong("the test has waited for an hour, and nothing will wake it")
-        ((result, error),) = outcomes
-        unsupported = [
-            use for program_process in self.processes for use in program_process.unsupported_uses
-        ]
-        if unsupported and not isinstance(error, OutsideTheWorld):
-            raise OutsideTheWorld(
-                f"a program wanted {unsupported[0]}, which is not simulated"
-            ) from error
-        if error is not None:
-            raise error
-        return result
+        self.servers.scheduler.after(_HOUR_US, self._check_test_can_wake)
+        return self.kernel.run(run_and_close_clients, self.on_failure)
 
-    def _end(self) -> None:
-        self.is_over = True
-        warnings.simplefilter("ignore")  # interrupted programs may emit any warning
-        for process in self.processes:
-            process.release()
-        gc.collect(0)
+    def _check_test_can_wake(self) -> None:
+        """Fail the run if the test has waited for an hour without a timeout; else check later."""
+        threads = [thread for thread in self.kernel.test.threads if not thread.is_done]
+        idle_since = max(self.now_us if t.has_timer else t.last_ran_at for t in threads)
+        if self.now_us >= idle_since + _HOUR_US:
+            raise TookTooLong("the test has waited for an hour, and nothing will wake it")
+        self.servers.scheduler.at(idle_since + _HOUR_US, self._check_test_can_wake)
+
+    def _resolve(self, name: str, port: int) -> Sequence[Address]:
+        """Resolve the name or address of the servers, of a program, or of the test."""
+        if addresses := self.servers.addresses_of(name, port):
+            return addresses
+        hosts = {program.name: program.address for program in self.programs} | {TEST: TEST_ADDRESS}
+        return [(address, port) for host, address in hosts.items() if name in {host, address}]

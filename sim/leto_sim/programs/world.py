@@ -1,44 +1,37 @@
 """The public API for testing a program: `@world.test` runs a test while servers or programs die."""
 
 import inspect
-import logging
 import warnings
-from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager, nullcontext, redirect_stderr, redirect_stdout
-from io import StringIO
-from typing import TYPE_CHECKING, Any, Final, cast, get_args
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast, get_args
 
 import attrs
 
+from leto_sim.hosts import Host, HostWorld
+from leto_sim.hosts.fakes import install_fakes
+from leto_sim.hosts.kernel import TEST
+from leto_sim.hosts.raft import GroupOf
+from leto_sim.hosts.world import TIME_LIMIT_S, host_names
 from leto_sim.programs.calls import Call, Victim
-from leto_sim.programs.fakes import install_fakes
 from leto_sim.programs.fault_search import Failure, Trial, search_for_failure
+from leto_sim.programs.host_tests import SEEDS, HostTest
 from leto_sim.programs.real_world import RealWorld
-from leto_sim.programs.report import add_failure_note
+from leto_sim.programs.report import NOT_REPEATABLE, add_failure_note, suppress_output
 from leto_sim.programs.servers import KEEPS
-from leto_sim.programs.simulated_world import TEST, Program, World
+from leto_sim.programs.simulated_world import Program, World
 
 if TYPE_CHECKING:
     import pytest
 
-__all__ = ["Program", "RealWorld", "World", "test"]
+__all__ = ["Host", "HostWorld", "Program", "RealWorld", "World", "test"]
 
 _VICTIMS: Final = get_args(Victim)
 
-
-def _choose_victims(
-    kill: Victim | Sequence[Victim], keeps: str, server: str | None
-) -> tuple[Victim, ...]:
-    """Validate the arguments of `test`, and return the victims of its faults."""
-    victims: tuple[Victim, ...] = (kill,) if isinstance(kill, str) else tuple(kill)
-    for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
-        if value not in allowed:
-            raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
-    if server is not None:
-        if {"program", "pause"} & set(victims):
-            raise ValueError("of a real program only the connections are broken")
-        victims = ("node",)
-    return victims
+_Request: TypeAlias = "pytest.FixtureRequest | None"
+_Runner: TypeAlias = Callable[[Callable[[Any], Any], _Request], None]
+"""A function that runs a test, which takes only the world, as often as necessary."""
 
 
 def test(
@@ -48,108 +41,150 @@ def test(
     kill: Victim | Sequence[Victim] = "leader",
     keeps: str = "everysec",
     server: str | None = None,
+    hosts: int | Sequence[str] | None = None,
+    time_limit_s: float = TIME_LIMIT_S,
+    check_raft: bool = True,
+    raft_group: GroupOf | None = None,
 ) -> Callable[[Callable[..., object]], Callable[..., None]]:
-    """Return a decorator that runs an async function `test(world)` once per possible fault.
+    """Return a decorator that runs a function `test(world)` many times, with different faults.
+
+    With `hosts`, the test gets a `HostWorld` for services of any kind, and runs once per seed.
+    Otherwise it gets a `World` with Redis servers, and runs once per possible fault.
 
     Args:
         nodes: The number of servers. A single one behaves like a single redis-server.
         seeds: The number of runs. By default there is one for each phase of each call that the
-            programs make.
+            programs make, or 20 with `hosts`.
         kill: The victim of the faults, or several: `"leader"`, `"node"` (the server that the
             program is connected to) or `"program"` (the caller). `"pause"` suspends the program for
             a minute instead of killing it. With `()` the runs differ only in their seed.
         keeps: How much data a single server keeps in a crash; see `World`.
         server: The URL of a real server, for programs that do not use asyncio. The test must then
             be an ordinary function, and receives a `RealWorld`.
+        hosts: The number of simulated hosts, or their names. It excludes `nodes`, `kill`, `keeps`
+            and `server`. The test may be an ordinary or an async function.
+        time_limit_s: With `hosts`, the simulated time after which a run fails.
+        check_raft: With `hosts`, whether to check every `leto.raft.Node` that a program creates.
+        raft_group: With `hosts`, the function that assigns nodes to Raft groups; see `HostWorld`.
 
     Returns:
         A decorator that turns the function into a pytest test.
 
     Raises:
-        ValueError: `kill` or `keeps` is invalid, or `kill` names a program together with `server`.
+        ValueError: An argument is invalid, or does not go with another.
     """
-    victims = _choose_victims(kill, keeps, server)
-
-    def new_world(trial: Trial, *, recorded: bool) -> World | RealWorld:
-        if server is not None:
-            return RealWorld(server, trial.faults)
-        return World(
-            nodes=nodes, seed=trial.seed, keeps=keeps, faults=trial.faults, recorded=recorded
+    victims: tuple[Victim, ...] = (kill,) if isinstance(kill, str) else tuple(kill)
+    if hosts is not None:
+        if (nodes, victims, keeps, server) != (3, ("leader",), "everysec", None):
+            raise ValueError("hosts cannot be combined with nodes, kill, keeps or server")
+        new_world = partial(
+            HostWorld,
+            host_names(hosts),
+            time_limit_s=time_limit_s,
+            check_raft=check_raft,
+            raft_group=raft_group,
         )
-
-    def decorate(main: Callable[..., object]) -> Callable[..., None]:
-        """Wrap `main` in a test function that takes its fixtures and runs the fault search."""
-        names = list(inspect.signature(main).parameters)
-        self_count = 1 if names[:1] == ["self"] else 0
-        if inspect.iscoroutinefunction(main) != (server is None):
-            kind = "an async function" if server is None else "an ordinary function"
-            raise TypeError(f"{main.__name__} is to be {kind}")
-
-        def run(
-            *instance: object, request: "pytest.FixtureRequest | None" = None, **fixtures: object
-        ) -> None:
-            requested_seeds = None if request is None else request.config.getoption("--leto-seeds")
-            numbers = (
-                requested_seeds
-                if requested_seeds is not None
-                else None
-                if seeds is None
-                else range(seeds)
-            )
-
-            def attempt(trial: Trial, *, recorded: bool = False) -> _Attempt:
-                world = new_world(trial, recorded=recorded)
-                shows_output = recorded or requested_seeds is not None
-                try:
-                    with nullcontext() if shows_output else _suppress_output():
-                        world.run(lambda world: cast("Any", main(*instance, world, **fixtures)))
-                except Exception as error:  # noqa: BLE001 - any exception is a test failure
-                    return _Attempt(world, error)
-                return _Attempt(world, None)
-
-            with install_fakes() if server is None else nullcontext():
-                result = search_for_failure(attempt, victims, numbers)
-                if isinstance(result, Failure):
-                    rerun = attempt(result.trial, recorded=True) if server is None else None
-                    raise _annotate_error(result, rerun, request)
-            if result.skipped and requested_seeds is None:
-                warnings.warn(
-                    f"{result.runs} runs are too few to kill something at each call, so this test may"
-                    f" miss a fault: use seeds={result.runs + result.skipped}, or leave out seeds",
-                    stacklevel=2,
-                )
-            if request is not None:  # shown by `pytest -rP`
-                text = f"{result.runs} runs, and no harm done"
-                request.node.add_report_section("call", "leto", text)
-
-        run.__name__, run.__doc__, run.__module__ = main.__name__, main.__doc__, main.__module__
-        vars(run).update(vars(main))  # copy pytest's marks
-        keyword = inspect.Parameter.KEYWORD_ONLY
-        fixture_parameters = [
-            inspect.Parameter(name, keyword) for name in ("request", *names[self_count + 1 :])
-        ]
-        self_parameters = [
-            inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
-        ] * self_count
-        vars(run)["__signature__"] = inspect.Signature([*self_parameters, *fixture_parameters])
-        return run
-
-    return decorate
+        count = SEEDS if seeds is None else seeds
+        return partial(_wrap, lambda main, request: HostTest(main, new_world, request).run(count))
+    if (time_limit_s, check_raft, raft_group) != (TIME_LIMIT_S, True, None):
+        raise ValueError("time_limit_s, check_raft and raft_group need hosts")
+    return _client_test(nodes, seeds, victims, keeps, server)
 
 
 vars(test)["__test__"] = False  # keep pytest from collecting the decorator as a test
 
 
-@contextmanager
-def _suppress_output() -> Generator[None]:
-    """Discard the programs' output and logging, which only repeated runs display."""
-    before = logging.root.manager.disable
-    logging.disable()
-    try:
-        with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
-            yield
-    finally:
-        logging.disable(before)
+def _wrap(runner: _Runner, main: Callable[..., object]) -> Callable[..., None]:
+    """Return a test function that takes the fixtures of `main`, and passes it to `runner`."""
+    names = list(inspect.signature(main).parameters)
+    self_count = 1 if names[:1] == ["self"] else 0
+
+    def run(*instance: object, request: _Request = None, **fixtures: object) -> None:
+        runner(lambda world: main(*instance, world, **fixtures), request)
+
+    run.__name__, run.__doc__, run.__module__ = main.__name__, main.__doc__, main.__module__
+    vars(run).update(vars(main))  # copy pytest's marks
+    keyword = inspect.Parameter.KEYWORD_ONLY
+    fixture_parameters = [
+        inspect.Parameter(name, keyword) for name in ("request", *names[self_count + 1 :])
+    ]
+    self_parameters = [
+        inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    ] * self_count
+    vars(run)["__signature__"] = inspect.Signature([*self_parameters, *fixture_parameters])
+    return run
+
+
+def _client_test(
+    nodes: int, seeds: int | None, victims: Sequence[Victim], keeps: str, server: str | None
+) -> Callable[[Callable[..., object]], Callable[..., None]]:
+    """Return the decorator for a test of Redis client programs."""
+    for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
+        if value not in allowed:
+            raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
+    if server is not None:
+        if {"program", "pause"} & set(victims):
+            raise ValueError("of a real program only the connections are broken")
+        victims = ("node",)
+
+    def decorate(main: Callable[..., object]) -> Callable[..., None]:
+        if inspect.iscoroutinefunction(main) != (server is None):
+            kind = "an async function" if server is None else "an ordinary function"
+            raise TypeError(f"{main.__name__} is to be {kind}")
+        return _wrap(_ClientTest(nodes, seeds, victims, keeps, server).run, main)
+
+    return decorate
+
+
+@attrs.frozen
+class _ClientTest:
+    """The settings of a test of Redis client programs; see `test`."""
+
+    nodes: int
+    seeds: int | None
+    victims: Sequence[Victim]
+    keeps: str
+    server: str | None
+
+    def run(self, main: Callable[[Any], Any], request: _Request) -> None:
+        """Search for a fault that makes the test fail, and raise its error with a report."""
+        requested = None if request is None else request.config.getoption("--leto-seeds")
+        default = None if self.seeds is None else range(self.seeds)
+
+        def attempt(trial: Trial, *, recorded: bool = False) -> _Attempt:
+            world = self._new_world(trial, recorded=recorded)
+            try:
+                with nullcontext() if recorded or requested is not None else suppress_output():
+                    world.run(main)
+            except Exception as error:  # noqa: BLE001 - any exception is a test failure
+                return _Attempt(world, error)
+            return _Attempt(world, None)
+
+        with install_fakes() if self.server is None else nullcontext():
+            numbers = default if requested is None else requested
+            result = search_for_failure(attempt, self.victims, numbers)
+            if isinstance(result, Failure):
+                rerun = attempt(result.trial, recorded=True) if self.server is None else None
+                raise _annotate_error(result, rerun, request)
+        if result.skipped and requested is None:
+            warnings.warn(
+                f"{result.runs} runs are too few to kill something at each call, so this test may"
+                f" miss a fault: use seeds={result.runs + result.skipped}, or leave out seeds",
+                stacklevel=3,
+            )
+        if request is not None:  # shown by `pytest -rP`
+            request.node.add_report_section("call", "leto", f"{result.runs} runs, and no harm done")
+
+    def _new_world(self, trial: Trial, *, recorded: bool) -> World | RealWorld:
+        if self.server is not None:
+            return RealWorld(self.server, trial.faults)
+        return World(
+            nodes=self.nodes,
+            seed=trial.seed,
+            keeps=self.keeps,
+            faults=trial.faults,
+            recorded=recorded,
+        )
 
 
 @attrs.frozen
@@ -173,8 +208,5 @@ def _annotate_error(
         failed.error, reported.world, f"run {run_number}: {failure.trial}", request, run_number
     )
     if type(reported.error) is not type(failed.error):
-        failed.error.add_note(
-            "\nThe same run went otherwise when it was repeated: something has a say that no seed"
-            "\ndecides, such as the order of a set of texts (which PYTHONHASHSEED=0 fixes)."
-        )
+        failed.error.add_note(NOT_REPEATABLE)
     return failed.error

@@ -260,7 +260,7 @@ def summarize_node(machine: MachineState, name_of: NameOf) -> NodeSummary:
         machine.name,
         machine.is_up,
         machine.is_paused,
-        on_disk=_term_runs(machine.durable_state.log),
+        on_disk=term_runs(machine.durable_state.log),
     )
     if machine.node is None:
         return summary
@@ -271,11 +271,11 @@ def summarize_node(machine: MachineState, name_of: NameOf) -> NodeSummary:
         voted_for="" if status.voted_for is None else name_of(status.voted_for),
         commit_index=status.commit_index,
         last_applied=status.last_applied,
-        log=_term_runs(machine.node.memory_log),
+        log=term_runs(machine.node.memory_log),
     )
 
 
-def _term_runs(log: LogImage) -> tuple[Index, TermRuns]:
+def term_runs(log: LogImage) -> tuple[Index, TermRuns]:
     """Return the index before the log's first entry, and its terms, run-length encoded."""
     terms = groupby(entry.id.term for entry in log.entries)
     return log.before_log.index, tuple((term, sum(1 for _ in group)) for term, group in terms)

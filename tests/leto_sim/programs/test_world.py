@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import random
-import socket
 import subprocess
 import time
 import uuid
@@ -13,10 +12,9 @@ import pytest
 import redis.asyncio
 from redis.exceptions import ConnectionError as NotConnected
 
-from leto.server.world import ConnectionClosed, ConnectionDialled, ConnectionId
+from leto_sim.hosts import OutsideTheWorld
 from leto_sim.programs import simulated_world
 from leto_sim.programs.calls import CallFault, CallPhase
-from leto_sim.programs.fakes import OutsideTheWorld
 from leto_sim.programs.simulated_world import TookTooLong, World
 
 
@@ -213,10 +211,9 @@ def test_blocking_work_takes_its_time_where_it_is_done():
     "wants, named",
     [
         (lambda: subprocess.run(["true"], check=True), "another process"),
-        (lambda: socket.create_connection(("127.0.0.1", 22000)), "a real"),
-        (lambda: asyncio.create_subprocess_exec("true"), "subprocess_exec"),
-        (lambda: asyncio.start_server(print, port=22000), "create_server"),
-        (lambda: asyncio.open_connection("example.org", 80), "a connection to example.org:80"),
+        (lambda: asyncio.create_subprocess_exec("true"), "another process"),
+        (lambda: asyncio.open_connection("leto", 6379, ssl=True), "TLS to a simulated server"),
+        (lambda: asyncio.open_connection("db.invalid", 80), "a connection to db.invalid:80"),
     ],
 )
 def test_what_leaves_the_world_is_refused_by_name(wants, named):
@@ -248,18 +245,41 @@ def test_a_program_that_fails_by_itself_fails_the_test():
         World(nodes=1).run(test)
 
 
-def test_a_program_hears_that_a_connection_has_ended_before_it_was_used():
+@pytest.mark.parametrize("host", ["leto", "localhost", "127.0.0.1", "::1"])
+def test_a_fixed_address_leads_to_a_server_that_is_alive(host):
     async def test(world):
-        process = world.processes[0]
-        connecting = asyncio.create_task(asyncio.open_connection("leto", 6379))
-        await asyncio.sleep(0)  # it dials
-        dial = min(process.loop.dials)
-        process.deliver(ConnectionDialled(dial, ConnectionId(99), "10.0.3.1:1", "10.0.0.1:2"))
-        process.deliver(ConnectionClosed(ConnectionId(99), "closed by the other side"))
-        reader, _ = await connecting
-        return await reader.read()
+        world.servers.kill(world.servers.leader.name)
+        reader, writer = await asyncio.open_connection(host, 6379)
+        writer.write(b"PING\r\n")
+        return await reader.readline()
 
-    assert b"" == World(nodes=1).run(test)
+    assert b"+PONG\r\n" == World().run(test)
+
+
+def test_a_program_can_use_threads_and_a_blocking_client():
+    async def program(url):
+        return await asyncio.to_thread(redis.Redis.from_url(url).incr, "n")
+
+    async def test(world):
+        started = await world.start(program, world.url)
+        await world.quiet()
+        return started.result
+
+    assert 1 == World(nodes=1).run(test)
+
+
+def test_a_program_can_listen_on_a_port():
+    async def greeter():
+        server = await asyncio.start_server(lambda _, writer: writer.write(b"hi\n"), port=80)
+        await server.serve_forever()
+
+    async def test(world):
+        await world.start(greeter, name="web")
+        await asyncio.sleep(1)
+        reader, _writer = await asyncio.open_connection("web", 80)
+        return await reader.readline()
+
+    assert b"hi\n" == World(nodes=1).run(test)
 
 
 def test_a_test_that_waits_for_nothing_is_ended(monkeypatch):

@@ -69,10 +69,10 @@ function describeNode(row, standing) {
   const voted = !vote ? "" : ` · voted ${names.includes(vote) ? vote : "for one who is gone"}`;
   row.className = `node ${standing.up ? standing.role : "off"}`;
   row.querySelector("em").textContent = condition(standing);
-  const whole = standing.role
+  const whole = hasRaft(standing)
     ? `term ${term} · commit ${commit} · applied ${applied}${voted}`
-    : `on disk up to ${endOf(standing.disk)}`;
+    : run.run.level === "host" ? "" : `on disk up to ${endOf(standing.disk)}`;
   row.title = whole;
   row.querySelector(".role span").textContent = !isDense ? whole
-    : standing.role ? `t${term} · c${commit}` : "";
+    : hasRaft(standing) ? `t${term} · c${commit}` : "";
 }

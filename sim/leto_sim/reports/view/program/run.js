@@ -8,7 +8,7 @@ const { names, events, times_us: times, lanes, texts } = run;
 const WORLD = -1;  // the lane of what no node was told
 const last = events.length - 1;
 const found = run.run.violation;
-const isServerLevel = run.run.level === "server";
+const isServerLevel = run.run.level !== "node";  // hosts, too, exchange bytes
 
 /** The position of the last element for which `key(element) <= value`; -1 if there is none. */
 function latest(array, value, key = (each) => each) {
@@ -38,6 +38,9 @@ function standingAt(node, moment) {
 function appearance(standing) {
   return `${standing.up} ${standing.paused} ${standing.role} ${standing.term}`;
 }
+
+/** Whether a node has a term and a log. A program on a simulated host may just be "running". */
+function hasRaft(standing) { return Boolean(standing.role) && standing.role !== "running"; }
 
 /** What a node is, in a word. */
 function condition(standing) {

@@ -114,7 +114,7 @@ function drawBand(c, g, y, left, right, standing) {
 
 function drawBandLabel(c, g, y, left, right, standing) {
   const leads = standing.up && standing.role === "leader";
-  const term = standing.up && standing.role && !standing.paused ? ` · term ${standing.term}` : "";
+  const term = standing.up && hasRaft(standing) && !standing.paused ? ` · term ${standing.term}` : "";
   const label = condition(standing) + term;
   c.font = font(11, leads ? 700 : 500);
   const width = c.measureText(label).width;

@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 
 import attrs
 
-from leto_sim.programs.marshalling import (
+from leto_sim.hosts.isolation.marshalling import (
     SCALAR_TYPES,
     Packed,
     adopt,
@@ -30,8 +30,8 @@ from leto_sim.programs.marshalling import (
     unpack_each,
     unpacked_cells,
 )
-from leto_sim.programs.settings import Settings
-from leto_sim.programs.variables import TRACKED_TYPES, MirroredVariable, Owner
+from leto_sim.hosts.isolation.settings import Settings
+from leto_sim.hosts.isolation.variables import TRACKED_TYPES, MirroredVariable, Owner
 
 _MOCK_MODULE: Final = "unittest.mock"
 _CODE_TYPES: Final = (FunctionType, BuiltinMethodType, type)
@@ -76,14 +76,18 @@ class IsolatedModules:
             if variable.name in (originals := _original_variables.get(id(variable.test_owner), {})):
                 originals[variable.name] = value  # so that it is not mistaken for a patch
 
-    def load(self, program: Packed) -> Sequence[Any]:
-        """Unpack the program's main function and arguments, importing the modules they need."""
+    def call(self, program: Packed) -> Any:  # noqa: ANN401 - whatever the function returns
+        """Unpack a main function and its arguments, importing their modules, and call it."""
         unpacked_cells.clear()
-        loaded = unpack_each(program)
+        main, *arguments = unpack_each(program)
         for test_owner, program_owner in unpacked_cells:
             self._watch(test_owner, program_owner, ["cell_contents"])
         unpacked_cells.clear()
-        return loaded
+        return main(*arguments)
+
+    def stop_mirroring(self) -> None:
+        """Keep all further changes of the program's variables from the test."""
+        self._variables.clear()
 
     def clear_modules(self) -> None:
         """Empty a killed program's modules, so that its leaked tasks do not keep their data."""
@@ -192,6 +196,8 @@ class _Loader(Loader):
     def exec_module(self, module: ModuleType) -> None:
         assert module.__spec__ is not None, "importlib has set it"
         module.__spec__.loader = module.__loader__ = self._loader
+        # The module may wait while it loads, and another program then imports its own copy.
+        vars(sys.modules["_frozen_importlib"])["_module_locks"].pop(module.__name__, None)
         try:
             self._loader.exec_module(module)
         except Exception as error:

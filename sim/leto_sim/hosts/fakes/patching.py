@@ -57,22 +57,13 @@ class _BindingCache:
 
 
 @contextmanager
-def patch_everywhere(
-    find: Callable[[], Sequence[Replacement]], excluded: Mapping[str, object]
-) -> Generator[None]:
-    """Install the replacements that `find` returns in all loaded code, within the block.
-
-    The namespace `excluded` keeps the real functions.
-    """
+def patch_everywhere(find: Callable[[], Sequence[Replacement]]) -> Generator[None]:
+    """Install the replacements that `find` returns in all loaded code, within the block."""
     modules = len(sys.modules), next(reversed(sys.modules.values()))
     if _BindingCache.modules != modules:
         gc.unfreeze()  # objects frozen by a Leto node in this process would be invisible
         _BindingCache.replacements = {id(replacement.real): replacement for replacement in find()}
-        _BindingCache.bindings = [
-            binding
-            for binding in _find_bindings(_BindingCache.replacements)
-            if binding.owner is not excluded
-        ]
+        _BindingCache.bindings = list(_find_bindings(_BindingCache.replacements))
         _BindingCache.modules = modules
     replacements, bindings, loaded = (
         _BindingCache.replacements,
@@ -99,16 +90,18 @@ def _find_bindings(replacements: Mapping[int, Replacement]) -> Iterator[_Binding
     """Yield each reference to a real function. `replacements` is keyed by that function's id."""
     reals = [replacement.real for replacement in replacements.values()]
     holders = gc.get_referrers(*reals)
-    owners = gc.get_referrers(*holders)
-    classes = {
-        id(_type_dict(referrer)): referrer for referrer in owners if isinstance(referrer, type)
-    }
-    ignored_ids = {id(reals), *(id(vars(replacement)) for replacement in replacements.values())}
-    for function in owners:
-        if isinstance(function, FunctionType) and (defaults := function.__defaults__):
+    holder_ids = set(map(id, holders))
+    classes = {}
+    for owner in gc.get_objects():
+        if type(owner) is FunctionType and id(owner.__defaults__) in holder_ids:
+            defaults = owner.__defaults__ or ()
             changed = tuple(replacements.get(id(value), value) for value in defaults)
-            if changed != defaults:
-                yield _Binding(function, "__defaults__", defaults, changed)
+            yield _Binding(owner, "__defaults__", defaults, changed)
+        elif issubclass(type(owner), type):
+            classes[id(_type_dict(owner))] = owner
+    ignored_ids = {id(reals)}
+    for fake in replacements.values():
+        ignored_ids |= {id(fake), id(vars(fake))}
     for holder in holders:
         if id(holder) in ignored_ids or isinstance(holder, tuple):
             continue
@@ -134,18 +127,23 @@ def _type_dict(cls: type) -> dict[str, Any]:
 @contextmanager
 def patch_method(cls: type, name: str, method: object) -> Generator[None]:
     """Replace a method of a type for the duration of the block, even of a C type."""
-    names = _type_dict(cls)
-    real = names[name]
+    real = vars(cls).get(name)  # None if it is inherited
     try:
-        _set_method(cls, names, name, method)
+        _set_method(cls, name, method)
         yield
     finally:
-        _set_method(cls, names, name, real)
+        if real is None:
+            delattr(cls, name)
+        else:
+            _set_method(cls, name, real)
 
 
-def _set_method(cls: type, names: dict[str, Any], name: str, method: object) -> None:
-    names[name] = method
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # invalidate the method cache
+def _set_method(cls: type, name: str, method: object) -> None:
+    try:
+        setattr(cls, name, method)
+    except TypeError:  # a C type is immutable
+        _type_dict(cls)[name] = method
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # invalidate the method cache
 
 
 def bound_methods(cls: type, names: Collection[str]) -> Iterator[Callable[..., Any]]:

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import os
+import random
 import signal
 import socket
 import sys
@@ -13,7 +14,6 @@ from datetime import UTC, date, datetime
 import pytest
 import redis.asyncio
 
-from leto_sim.programs.fakes import OutsideTheWorld
 from leto_sim.programs.simulated_world import World
 
 
@@ -140,16 +140,27 @@ def test_a_program_that_signals_itself_ends_itself_alone():
     World(nodes=1).run(test)
 
 
-def test_what_would_end_the_test_is_refused():
+def test_os_exit_ends_only_the_program():
     async def program():
-        os._exit(0)
+        os._exit(3)
 
     async def test(world):
-        await world.start(program)
-        await world.quiet()
+        started = await world.start(program, restarts=False)
+        await asyncio.sleep(1)
+        return started.error.code
 
-    with pytest.raises(OutsideTheWorld, match="which would end the test"):
-        World(nodes=1).run(test)
+    assert 3 == World(nodes=1).run(test)
+
+
+def test_a_generator_without_a_seed_follows_the_seed_of_the_world():
+    async def test(_world):
+        random.seed()
+        return random.Random().random(), random.random()
+
+    first, again, other = (World(nodes=1, seed=seed).run(test) for seed in (1, 1, 2))
+
+    assert first == again != other
+    assert random.Random().random() != random.Random().random()
 
 
 def test_a_client_may_look_up_names_itself():

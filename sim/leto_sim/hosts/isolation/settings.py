@@ -8,11 +8,12 @@ from typing import Any, Final
 
 
 class Settings:
-    """A snapshot of the environment variables, `sys.path` and the logging configuration."""
+    """A snapshot of the environment, `sys.path`, `sys.argv` and the logging configuration."""
 
     def __init__(self) -> None:
         self.environment = dict(_raw_environment())
         self.path = sys.path[:]
+        self.arguments = sys.argv[:]
         self.disabled = logging.root.manager.disable
         self.loggers = {
             logger: (
@@ -42,7 +43,7 @@ class Settings:
             for name in os.environ.keys() - wanted.keys():
                 del os.environ[name]
             os.environ.update(wanted)
-        sys.path[:] = self.path
+        sys.path[:], sys.argv[:] = self.path, self.arguments
         logging.root.manager.disable = self.disabled
         if current.loggers != self.loggers:
             for logger in {**current.loggers, **self.loggers}:

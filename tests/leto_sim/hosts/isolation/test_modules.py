@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 import pytest
 import redis.asyncio
 
-from leto_sim.programs import module_isolation
+from leto_sim.hosts.isolation import modules
 from leto_sim.programs.simulated_world import World
 
 greeted = set()
@@ -110,7 +110,7 @@ def test_a_killed_program_remembers_nothing(greets):
 
 
 def test_lazy_objects_are_not_loaded():
-    module_isolation.record_original_variables()  # raises, if it asks for a class
+    modules.record_original_variables()  # raises, if it asks for a class
 
 
 def test_a_variable_around_the_program_is_forgotten_too():
@@ -186,7 +186,7 @@ def test_what_the_test_has_replaced_is_replaced_in_programs(monkeypatch):
         await world.quiet()
         return started.result
 
-    module_isolation.record_original_variables()
+    modules.record_original_variables()
     monkeypatch.setattr(sys.modules[__name__], "in_a_set", lambda: "replaced")
 
     assert ("replaced", [True]) == World(nodes=1).run(test)

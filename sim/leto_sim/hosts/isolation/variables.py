@@ -4,7 +4,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from copy import copy
 from typing import Any, Final, TypeAlias
 
-from leto_sim.programs.marshalling import SCALAR_TYPES, Packed, pack, unpack
+from leto_sim.hosts.isolation.marshalling import SCALAR_TYPES, Packed, pack, unpack
 
 Owner: TypeAlias = object  # a module, class, instance or cell that has variables as attributes
 

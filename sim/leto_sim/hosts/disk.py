@@ -1,0 +1,283 @@
+"""A host's disk: a real directory, and a copy of what each file in it held at its last sync.
+
+Writes go to the real files, so they also work from C. What differs from the copy is what a power
+loss may take. After a process has ended, every file is copied to a new inode. The dead process's
+file locks, buffers and memory maps then refer to files that nobody else can see.
+"""
+
+import errno
+import os
+import shutil
+import stat
+from collections.abc import Callable, Collection, Mapping, Sequence
+from enum import Enum
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from leto_sim.hosts.current import current_process, current_thread, outside
+from leto_sim.hosts.errors import Killed, os_error
+from leto_sim.hosts.power_loss import Loss, PowerLoss
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS, Scheduler
+
+_SYNC_LEAST_US: Final = 200
+_SYNC_TAIL_US: Final = MS
+
+
+class DiskState(Enum):
+    """The health of a disk."""
+
+    HEALTHY = "healthy"
+    FULL = "full"  # writes that make a file longer fail with ENOSPC
+    FAILING = "failing"  # writes and syncs fail with EIO
+
+
+@attrs.define(eq=False)
+class Inode:
+    """A file, directory or symbolic link, with the state that survives a power loss.
+
+    Attributes:
+        descriptor: An open descriptor, which keeps the inode's number from being reused. It is None
+            for a symbolic link, and for a file that has been deleted.
+        opener: Who last opened the file for writing, such as `at store.py:12`.
+    """
+
+    mode: int
+    descriptor: int | None = None
+    content: bytes = b""  # used in place of the descriptor; the target of a link
+    durable_content: bytearray = attrs.Factory(bytearray)
+    durable_names: Mapping[str, "Inode"] = attrs.Factory(dict)
+    syncs_in_progress: int = 0
+    opener: str = ""
+
+    def read(self) -> bytes:
+        if self.descriptor is None:
+            return self.content
+        return os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0)
+
+    def close(self) -> None:
+        if self.descriptor is not None:
+            os.close(self.descriptor)
+            self.descriptor = None
+
+
+class Disk:
+    """The directory of one host.
+
+    Attributes:
+        path: The real directory.
+        device: The real device that it is on.
+        state: Whether writes and syncs succeed.
+        on_next_sync: Called once, while the next sync is in progress.
+        openers: The `Inode.opener` of each path.
+    """
+
+    def __init__(self, path: Path, scheduler: Scheduler, seed: int) -> None:
+        path.mkdir()
+        self.path = path
+        self.device = path.stat().st_dev
+        self.state = DiskState.HEALTHY
+        self.on_next_sync: Callable[[], None] | None = None
+        self.openers: dict[str, str] = {}
+        self._scheduler = scheduler
+        self._rng = stream(seed, "disk", path.name)
+        self._inodes: dict[int, Inode] = {}  # by the number of the real inode
+        self._links: dict[tuple[str, bytes], Inode] = {}  # symbolic ones, by name and target
+        self._root = self._inode_at(str(path))
+        self._at_rest: dict[Inode, object] = {}  # the state of each when the last process ended
+        self._idle_at = 0  # when the last sync will be complete
+        self._power_losses = 0
+
+    # --- Operations of programs ---
+
+    def check_write(self, file: int | str, end: int | None = None) -> None:
+        """Raise the error of a faulty disk for a write that ends at offset `end`, or appends."""
+        if self.state is DiskState.HEALTHY:
+            return
+        with outside():
+            is_on_disk, size = self._find(file) is not None, os.stat(file).st_size  # noqa: PTH116
+        if is_on_disk and self.state is DiskState.FAILING:
+            raise _injected(errno.EIO)
+        if is_on_disk and (end is None or end > size):
+            raise _injected(errno.ENOSPC)
+
+    def sync(self, file: int | str, extent: range | None = None) -> None:
+        """Make a file, a range of its bytes, or a directory durable. That takes simulated time."""
+        thread = current_thread()
+        if thread is None or thread.process.has_ended:
+            raise Killed
+        with outside():
+            inode = self._find(file)
+            if inode is None:
+                return  # a temporary or a deleted file
+            commit = self._capture(inode, extent)
+        if self.state is DiskState.FAILING:
+            raise _injected(errno.EIO)
+        duration_us = _SYNC_LEAST_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
+        self._idle_at = max(self._idle_at, self._scheduler.now + duration_us)
+        inode.syncs_in_progress += 1
+        self._scheduler.at(self._idle_at, self._finish_sync, inode, commit, self._power_losses)
+        if self.on_next_sync is not None:
+            self._scheduler.after(0, self.on_next_sync)
+            self.on_next_sync = None
+        thread.block_until(self._idle_at)
+
+    def _capture(self, inode: Inode, extent: range | None) -> Callable[[], None]:
+        """Read the current state of an inode, and return a function that makes that durable."""
+        if stat.S_ISDIR(inode.mode):
+            names = self._list(inode)
+            self._release_deleted(inode.durable_names.values())
+            return lambda: setattr(inode, "durable_names", names)
+        if extent is None or inode.descriptor is None:
+            content = bytearray(inode.read())
+            return lambda: setattr(inode, "durable_content", content)
+        data = os.pread(inode.descriptor, len(extent), extent.start)
+
+        def commit() -> None:
+            inode.durable_content += bytes(max(0, extent.start - len(inode.durable_content)))
+            inode.durable_content[extent.start : extent.start + len(data)] = data
+
+        return commit
+
+    def _finish_sync(self, inode: Inode, commit: Callable[[], None], power_losses: int) -> None:
+        inode.syncs_in_progress -= 1
+        if power_losses == self._power_losses:
+            commit()
+
+    # --- Operations of the host ---
+
+    def sync_test_changes(self) -> None:
+        """Make durable what has changed since the last process ended, which was the test's work."""
+        for inode in self._walk(self._root):
+            if self._state_of(inode) != self._at_rest.get(inode):
+                self._capture(inode, None)()
+
+    def renew(self) -> None:
+        """Copy every file to a new inode, because the process has ended."""
+        self._rebuild(None)
+        self._at_rest = {inode: self._state_of(inode) for inode in self._walk(self._root)}
+
+    def cut_power(self, seed: int, spared: Collection[str]) -> Sequence[Loss]:
+        """Lose some of what was not synced, except at the `spared` paths; return what was lost."""
+        self._power_losses += 1
+        power_loss = PowerLoss(seed, spared)
+        self._rebuild(power_loss)
+        self._sync_all()
+        return power_loss.losses
+
+    def erase(self) -> None:
+        """Delete all files."""
+        self._power_losses += 1
+        self._replace_tree([(Path(), self._root, b"")])
+        self._sync_all()
+
+    def close(self) -> None:
+        for inode in self._inodes.values():
+            inode.close()
+        self._inodes.clear()
+
+    def _sync_all(self) -> None:
+        self._at_rest = {}
+        self.sync_test_changes()
+
+    def _state_of(self, inode: Inode) -> object:
+        return self._list(inode) if stat.S_ISDIR(inode.mode) else inode.read()
+
+    # --- Copying the tree ---
+
+    def _rebuild(self, power_loss: PowerLoss | None) -> None:
+        """Replace the tree by a copy of it, or of what `power_loss` leaves of it."""
+        tree: list[tuple[Path, Inode, bytes]] = []  # each directory comes before its entries
+        seen: set[Inode] = set()
+        pending = [(Path(), self._root)]
+        for path, inode in pending:
+            is_directory, content = stat.S_ISDIR(inode.mode), b""
+            if is_directory and inode in seen:
+                continue  # it was moved, and only one of its two parents was synced
+            if is_directory:
+                names = self._list(inode)
+                if power_loss is not None:
+                    names = power_loss.surviving_names(str(path), inode, names)
+                pending += [(path / name, entry) for name, entry in names.items()]
+            elif inode not in seen:
+                content = inode.read()
+                inode.opener = self.openers.get(str(self.path / path), inode.opener)
+                if power_loss is not None and stat.S_ISREG(inode.mode):
+                    content = power_loss.surviving_content(str(path), inode, content)
+            seen.add(inode)
+            tree.append((path, inode, content))
+        self._replace_tree(tree)
+
+    def _replace_tree(self, tree: Sequence[tuple[Path, Inode, bytes]]) -> None:
+        """Delete the real directory, and write `tree` in its place."""
+        shutil.rmtree(self.path)
+        self._release_deleted(list(self._inodes.values()))
+        first_paths: dict[Inode, Path] = {}
+        for relative_path, inode, content in tree:
+            path = self.path / relative_path
+            if stat.S_ISLNK(inode.mode):
+                path.symlink_to(os.fsdecode(content))
+            elif first_paths.setdefault(inode, path) != path:
+                path.hardlink_to(first_paths[inode])
+            else:
+                path.mkdir() if stat.S_ISDIR(inode.mode) else path.write_bytes(content)
+                inode.descriptor, inode.content = os.open(path, os.O_RDONLY), b""
+                os.fchmod(inode.descriptor, stat.S_IMODE(inode.mode))
+                self._inodes[os.fstat(inode.descriptor).st_ino] = inode
+
+    # --- Finding inodes ---
+
+    def note_renamed(self, source: str, target: str) -> None:
+        """Keep the opener of a file when the file gets another name."""
+        if source in self.openers:
+            self.openers[target] = self.openers.pop(source)
+
+    def _find(self, file: int | str) -> Inode | None:
+        """Return the inode of a descriptor or a path, or None if it is not on this disk."""
+        status = os.stat(file)  # noqa: PTH116 - also for a descriptor
+        if status.st_dev != self.device:
+            return None
+        if status.st_ino not in self._inodes:
+            self._walk(self._root)
+        return self._inodes.get(status.st_ino)
+
+    def _walk(self, directory: Inode) -> list[Inode]:
+        """Return a directory and all that is below it."""
+        inodes = [directory]
+        for inode in self._list(directory).values():
+            inodes += self._walk(inode) if stat.S_ISDIR(inode.mode) else [inode]
+        return inodes
+
+    def _list(self, directory: Inode) -> Mapping[str, Inode]:
+        descriptor = directory.descriptor
+        names = [] if descriptor is None else sorted(os.listdir(descriptor))  # noqa: PTH208
+        return {name: self._inode_at(name, descriptor) for name in names}
+
+    def _inode_at(self, name: str, directory: int | None = None) -> Inode:
+        status = os.stat(name, dir_fd=directory, follow_symlinks=False)
+        if stat.S_ISLNK(status.st_mode):
+            target = os.fsencode(os.readlink(name, dir_fd=directory))
+            return self._links.setdefault((name, target), Inode(status.st_mode, content=target))
+        if status.st_ino not in self._inodes:
+            descriptor = os.open(name, os.O_RDONLY | os.O_NONBLOCK, dir_fd=directory)
+            self._inodes[status.st_ino] = Inode(status.st_mode, descriptor)
+        inode = self._inodes[status.st_ino]
+        inode.mode = status.st_mode
+        return inode
+
+    def _release_deleted(self, inodes: Collection[Inode]) -> None:
+        """Close those of the inodes that have no name any more, and keep their last content."""
+        for inode in inodes:
+            if inode.descriptor is not None and not (status := os.fstat(inode.descriptor)).st_nlink:
+                inode.content = b"" if stat.S_ISDIR(inode.mode) else inode.read()
+                del self._inodes[status.st_ino]
+                inode.close()
+
+
+def _injected(number: int) -> OSError:
+    """Return the error of a faulty disk, and note that the calling process has seen one."""
+    if process := current_process():
+        process.has_seen_disk_error = True
+    return os_error(number)

@@ -1,0 +1,392 @@
+"""The kernel's side of sockets: buffers and connection states. Nothing here ever waits."""
+
+import errno
+from collections import deque
+from collections.abc import Sequence
+from itertools import count
+from socket import SOCK_DGRAM, SOCK_STREAM
+from typing import TYPE_CHECKING, Final
+
+from leto.server import world
+from leto_sim.hosts.current import current_thread
+from leto_sim.hosts.errors import os_error
+from leto_sim.hosts.network import ANY, LOCAL_NAMES, LOOPBACK, Address, Network
+from leto_sim.hosts.threads import WaitQueue, wake_all
+from leto_sim.server_level.network import ConnectionEnd, Sockets
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.process import Process
+
+BUFFER_BYTES: Final = 128 * 1024
+_DATAGRAM_BYTES_MAX: Final = 65_507
+_DATAGRAMS_QUEUED_MAX: Final = 1_000
+FIRST_DESCRIPTOR: Final = 1_000_000  # far above the real ones
+_FIRST_EPHEMERAL_PORT: Final = 32_768
+_LOOPBACK_SUFFIX: Final = "/lo"  # appended to a host's address, it names its loopback interface
+_FIN: Final = b"\0"
+_UNBOUND: Final = (ANY, 0)
+
+
+class SocketTable(Sockets):
+    """The sockets of one process, to which it passes the events of the stream network."""
+
+    def __init__(self, process: "Process", address: str) -> None:
+        super().__init__(address, self._on_fact)
+        self.process = process
+        self.endpoints: dict[int, Endpoint] = {}  # by descriptor
+        self.connections: dict[world.ConnectionId, StreamEndpoint] = {}
+        self.dials: dict[int, StreamEndpoint] = {}  # by descriptor
+        self.descriptors = count(FIRST_DESCRIPTOR)
+        self.ephemeral_ports = count(_FIRST_EPHEMERAL_PORT)
+
+    @property
+    def network(self) -> Network:
+        return self.process.kernel.network
+
+    def resolve(self, name: str, port: int) -> Sequence[Address]:
+        """Return the addresses of a name, and reject a name that the world does not know."""
+        if name in LOCAL_NAMES:
+            return [(LOCAL_NAMES[name], port)]
+        if name in {self.host, self.process.name}:
+            return [(self.host, port)]
+        return self.network.resolve(name, port) or self.process.reject(
+            f"a connection to {name}:{port}; run that service on a simulated host"
+        )
+
+    def close_all(self) -> None:
+        """Close all sockets in an orderly way, because the process has exited."""
+        self.is_closed = True
+        for endpoint in list(self.endpoints.values()):
+            endpoint.close()
+
+    def break_all(self, *, loses_power: bool) -> None:
+        """Break all connections, because the process was killed or has lost power."""
+        if loses_power:
+            self.network.streams.cut_power(self, self.host)
+        else:
+            self.network.streams.end_process(self, self.process.rng)
+        for endpoint in self.endpoints.values():
+            endpoint.unbind()
+
+    def forget_all(self) -> None:
+        for table in (self.endpoints, self.connections, self.dials, self.ends):
+            table.clear()
+
+    def _on_fact(self, fact: world.Fact) -> None:
+        process = self.process
+        if process.has_ended or not self.network.observer.on_fact(process, fact):
+            return
+        match fact:
+            case world.BytesReceived():
+                self.connections[fact.connection].on_data(fact.data)
+            case world.OutputBacklog():
+                wake_all(self.connections[fact.connection].waiters)
+            case world.ConnectionClosed():
+                self.connections.pop(fact.connection).on_closed(is_reset="reset" in fact.reason)
+            case world.ConnectionAccepted():
+                listener = self.network.bindings[SOCK_STREAM, self.host, _parse(fact.local)[1]]
+                assert isinstance(listener, StreamEndpoint), "it is bound as one"
+                listener.on_accepted(fact)
+            case world.ConnectionDialled():
+                self.dials.pop(fact.dial).on_connected(fact)
+            case world.DialFailed():
+                self.dials.pop(fact.dial).on_dial_failed(is_refused=fact.refused)
+            case _:
+                raise AssertionError(f"not an event of the network: {fact}")
+
+
+class Endpoint:
+    """The state of any socket.
+
+    Attributes:
+        waiters: The threads that wait until it is readable or writable.
+        error: The pending `errno` value, as `SO_ERROR` reports it.
+    """
+
+    kind = SOCK_STREAM
+
+    def __init__(self, table: SocketTable) -> None:
+        self.table = table
+        self.descriptor = next(table.descriptors)
+        self.local: Address = _UNBOUND
+        self.remote: Address | None = None
+        self.waiters: WaitQueue = []
+        self.error = 0
+        self.is_closed = False
+        table.endpoints[self.descriptor] = self
+
+    def is_readable(self) -> bool:
+        raise NotImplementedError
+
+    def is_writable(self) -> bool:
+        return True
+
+    def connect(self, name: str, port: int) -> None:
+        """Start to connect. The endpoint becomes writable when that has succeeded or failed."""
+        raise NotImplementedError
+
+    def send(self, data: bytes) -> int:
+        """Send the beginning of `data` from a writable endpoint, and return how much that was."""
+        raise NotImplementedError
+
+    def receive(self, size: int, *, peek: bool) -> tuple[bytes, Address | None]:
+        """Return at most `size` bytes from a readable endpoint, and a datagram's sender."""
+        raise NotImplementedError
+
+    def on_datagram(self, data: bytes, source: Address) -> None:
+        raise NotImplementedError
+
+    def take_error(self) -> int:
+        error, self.error = self.error, 0
+        return error
+
+    def bind(self, name: str, port: int) -> None:
+        """Bind to an address of the host. Port 0 selects a free port."""
+        table = self.table
+        host, bindings = table.resolve(name, port)[0][0], table.network.bindings
+        if host not in {ANY, LOOPBACK, table.host}:
+            raise os_error(errno.EADDRNOTAVAIL)
+        port = port or next(
+            free for free in table.ephemeral_ports if (self.kind, table.host, free) not in bindings
+        )
+        if bindings.setdefault((self.kind, table.host, port), self) is not self:
+            raise os_error(errno.EADDRINUSE)
+        self.local = host, port
+
+    def unbind(self) -> None:
+        key, bindings = (self.kind, self.table.host, self.local[1]), self.table.network.bindings
+        if bindings.get(key) is self:
+            del bindings[key]
+
+    def close(self) -> None:
+        self.is_closed = True
+        del self.table.endpoints[self.descriptor]
+        self.unbind()
+        wake_all(self.waiters)
+
+
+class DatagramEndpoint(Endpoint):
+    """A UDP socket."""
+
+    kind = SOCK_DGRAM
+
+    def __init__(self, table: SocketTable) -> None:
+        super().__init__(table)
+        self._queue: deque[tuple[bytes, Address]] = deque()
+
+    def is_readable(self) -> bool:
+        return bool(self._queue)
+
+    def connect(self, name: str, port: int) -> None:
+        self.remote = self._target(name, port)
+        if self.local == _UNBOUND:
+            self.bind(LOOPBACK if self.remote[0] == LOOPBACK else self.table.host, 0)
+
+    def send(self, data: bytes) -> int:
+        if self.remote is None:
+            raise os_error(errno.EDESTADDRREQ)
+        return self.send_to(data, *self.remote)
+
+    def send_to(self, data: bytes, name: str, port: int) -> int:
+        if len(data) > _DATAGRAM_BYTES_MAX:
+            raise os_error(errno.EMSGSIZE)
+        if self.local == _UNBOUND:
+            self.bind(ANY, 0)
+        self.table.network.send_datagram(self, self._target(name, port), data)
+        return len(data)
+
+    def receive(self, size: int, *, peek: bool) -> tuple[bytes, Address | None]:
+        data, source = self._queue[0] if peek else self._queue.popleft()
+        return data[:size], source
+
+    def on_datagram(self, data: bytes, source: Address) -> None:
+        if self.remote in {None, source} and len(self._queue) < _DATAGRAMS_QUEUED_MAX:
+            self._queue.append((data, source))
+            wake_all(self.waiters)
+
+    def _target(self, name: str, port: int) -> Address:
+        return (LOOPBACK, port) if name in LOCAL_NAMES else self.table.resolve(name, port)[0]
+
+
+class StreamEndpoint(Endpoint):
+    """A TCP socket, or one end of a socket pair.
+
+    Attributes:
+        backlog: The connections that wait for `accept`; None unless the socket listens.
+        twin: The other end of a socket pair.
+    """
+
+    def __init__(self, table: SocketTable) -> None:
+        super().__init__(table)
+        self.backlog: deque[StreamEndpoint] | None = None
+        self.twin: StreamEndpoint | None = None
+        self._end: ConnectionEnd | None = None
+        self._untried: deque[str] = deque()  # the addresses to dial if the current one fails
+        self._received = bytearray()
+        self._is_at_end = False  # nothing follows `_received`
+        self._can_send = False
+
+    @classmethod
+    def pair(cls, table: SocketTable) -> "tuple[StreamEndpoint, StreamEndpoint]":
+        """Return two endpoints that are connected to each other inside the process."""
+        first, second = cls(table), cls(table)
+        first.twin, second.twin = second, first
+        first.remote = second.remote = _UNBOUND
+        first._can_send = second._can_send = True
+        return first, second
+
+    def is_readable(self) -> bool:
+        return bool(self._received or self.backlog or self._is_at_end)
+
+    def is_writable(self) -> bool:
+        if self._end is None:
+            return self.descriptor not in self.table.dials
+        return self._end.is_gone or not self._end.outgoing.unsent
+
+    # --- Listening ---
+
+    def listen(self) -> None:
+        if self.local == _UNBOUND:
+            self.bind(ANY, 0)
+        self.backlog = self.backlog or deque()
+        self.table.network.streams.listen(self.table, world.Port.CLIENT, self._listen_address)
+
+    @property
+    def _listen_address(self) -> str:
+        suffix = _LOOPBACK_SUFFIX if self.local[0] == LOOPBACK else ""
+        return f"{self.table.host}{suffix}:{self.local[1]}"
+
+    def on_accepted(self, fact: world.ConnectionAccepted) -> None:
+        assert self.backlog is not None, "it listens"
+        accepted = StreamEndpoint(self.table)
+        accepted.on_connected(fact)
+        self.backlog.append(accepted)
+        wake_all(self.waiters)
+
+    # --- Connecting ---
+
+    def connect(self, name: str, port: int) -> None:
+        if self.remote is not None or self.descriptor in self.table.dials:
+            raise os_error(errno.EISCONN if self.remote else errno.EALREADY)
+        self._untried = deque(self._routes(name, port))
+        self._dial_next()
+
+    def _routes(self, name: str, port: int) -> Sequence[str]:
+        """Return the addresses of the stream network at which to try a connection."""
+        table = self.table
+        if name not in LOCAL_NAMES:
+            return [f"{host}:{number}" for host, number in table.resolve(name, port)]
+        listener = table.network.bindings.get((SOCK_STREAM, table.host, port))
+        if listener is not None and listener.local[0] == ANY:
+            return [f"{table.host}:{port}"]
+        # A world with Redis servers lets `localhost` lead to them.
+        servers = () if listener is not None else table.network.resolve(LOOPBACK, port)
+        routes = [f"{host}:{number}" for host, number in servers]
+        return routes or [f"{table.host}{_LOOPBACK_SUFFIX}:{port}"]
+
+    def _dial_next(self) -> None:
+        self.table.dials[self.descriptor] = self
+        dial = world.DialId(self.descriptor)
+        self.table.network.streams.dial(self.table, dial, self._untried.popleft())
+
+    def on_dial_failed(self, *, is_refused: bool) -> None:
+        if self._untried and not self.is_closed:
+            self._dial_next()
+        else:
+            self.error = errno.ECONNREFUSED if is_refused else errno.ETIMEDOUT
+            wake_all(self.waiters)
+
+    def on_connected(self, fact: world.ConnectionAccepted | world.ConnectionDialled) -> None:
+        self.unbind()
+        self.local, self.remote = _parse(fact.local), _parse(fact.remote)
+        if LOOPBACK in {self.local[0], self.remote[0]}:
+            self.local, self.remote = (LOOPBACK, self.local[1]), (LOOPBACK, self.remote[1])
+        self._end, self._can_send = self.table.ends[fact.connection], True
+        self.table.connections[fact.connection] = self
+        if self.is_closed:
+            self.table.network.streams.close(self.table, fact.connection, abort=True)
+        wake_all(self.waiters)
+
+    # --- Transferring data ---
+
+    def send(self, data: bytes) -> int:
+        if not self._can_send:
+            raise os_error(self.take_error() or (errno.EPIPE if self.remote else errno.ENOTCONN))
+        end, table, data = self._end, self.table, data[:BUFFER_BYTES]
+        if self.twin is not None:
+            self.twin.on_data(data)
+        elif end is None or end.is_gone:
+            self._can_send = False  # the peer has closed, and answers this write with a reset
+        elif data:
+            table.network.observer.on_send(table.process, end, data)
+            if thread := current_thread():
+                thread.stop_if_interrupted()  # by a fault that the observer has injected
+            table.network.streams.transmit(table, end.connection, data)
+        return len(data)
+
+    def receive(self, size: int, *, peek: bool) -> tuple[bytes, Address | None]:
+        if self.error and not self._received:
+            raise os_error(self.take_error())
+        data, end = bytes(self._received[:size]), self._end
+        if not peek:
+            del self._received[:size]
+        has_space = len(self._received) <= BUFFER_BYTES
+        if end is not None and end.is_paused and has_space and not end.outgoing.is_closing:
+            self.table.network.streams.resume(self.table, end.connection)
+        return data, None
+
+    def on_data(self, data: bytes) -> None:
+        self._received += data
+        end, network = self._end, self.table.network
+        if end is not None:
+            pipe = end.incoming
+            if pipe in network.half_closed and not pipe.in_flight and not pipe.unsent:
+                network.half_closed.remove(pipe)
+                del self._received[-len(_FIN) :]
+                self._is_at_end = True
+            elif len(self._received) > BUFFER_BYTES:
+                network.streams.pause(self.table, end.connection)
+        wake_all(self.waiters)
+
+    # --- Closing ---
+
+    def shut_down_reading(self) -> None:
+        self._is_at_end = True
+        wake_all(self.waiters)
+
+    def shut_down_writing(self) -> None:
+        """Send the end of the stream, after which the peer can still send."""
+        end, network = self._end, self.table.network
+        could_send, self._can_send = self._can_send, False
+        if self.twin is not None:
+            self.twin.shut_down_reading()
+        elif end is None or end.is_gone or not could_send:
+            return
+        elif isinstance(end.peer.sockets, SocketTable):
+            network.half_closed.add(end.outgoing)
+            network.streams.transmit(self.table, end.connection, _FIN)
+        else:  # a simulated Redis server would close the connection in response
+            network.streams.close(self.table, end.connection, abort=False)
+
+    def on_closed(self, *, is_reset: bool) -> None:
+        if is_reset:
+            self.error, self._can_send = errno.ECONNRESET, False
+        self.shut_down_reading()
+
+    def close(self) -> None:
+        super().close()
+        streams = self.table.network.streams
+        if self.backlog is not None:
+            streams.unlisten(self._listen_address)
+            for waiting in self.backlog:
+                if not waiting.is_closed:
+                    waiting.close()
+        elif self.twin is not None:
+            self.twin.shut_down_reading()
+        elif self._end is not None:
+            streams.close(self.table, self._end.connection, abort=False)
+
+
+def _parse(address: str) -> Address:
+    host, _, port = address.rpartition(":")
+    return LOOPBACK if host.endswith(_LOOPBACK_SUFFIX) else host, int(port)

@@ -1,0 +1,24 @@
+"""The errors with which a simulated world ends a run."""
+
+import os
+
+
+class OutsideTheWorld(Exception):
+    """A simulated program attempted an operation that the simulation cannot make deterministic."""
+
+
+class TookTooLong(AssertionError):
+    """The test did not end within its limit of simulated time."""
+
+
+class Stuck(AssertionError):
+    """A thread blocks on something that is not simulated, or computes without ever waiting."""
+
+
+class Killed(SystemExit):
+    """The exception that unwinds a thread after the run. asyncio never swallows a `SystemExit`."""
+
+
+def os_error(number: int) -> OSError:
+    """Return the exception that Python raises for an `errno` value."""
+    return OSError(number, os.strerror(number))

@@ -1,0 +1,65 @@
+"""Deterministic replacements for the system calls of simulated programs.
+
+Each fake first checks whether a simulated program is calling, and calls the real function
+otherwise. `clock`, `threads`, `sockets`, `files`, `sqlite` and `system` hold the fakes, and
+`unsupported` rejects what cannot be simulated. `patching` puts them in place.
+"""
+
+import gc
+import random
+import sys
+import tempfile
+import uuid
+from collections.abc import Generator, Sequence
+from contextlib import ExitStack, contextmanager
+
+from leto_sim.hosts.fakes import clock, files, sockets, system, threads, unsupported
+from leto_sim.hosts.fakes.fake import Fake
+from leto_sim.hosts.fakes.patching import patch_everywhere, patch_method
+
+_MODULES = (clock, files, sockets, system, threads, unsupported)
+
+
+class _Installed:
+    is_active = False
+    is_auditing = False
+
+
+def _all_fakes() -> Sequence[Fake]:
+    constant = [fake for module in _MODULES for fake in module.FAKES]
+    return [*constant, *clock.stored_method_fakes(), *unsupported.extension_fakes()]
+
+
+@contextmanager
+def install_fakes() -> Generator[None]:
+    """Replace the real functions with fakes in all loaded code, for the duration of the block."""
+    if not _Installed.is_auditing:  # an audit hook cannot be removed
+        _Installed.is_auditing = True
+        sys.addaudithook(unsupported.audit)
+    if _Installed.is_active:  # a nested call
+        yield
+        return
+    _Installed.is_active = True
+    try:
+        with patch_everywhere(_all_fakes), system.simulated_uuids(), ExitStack() as methods:
+            for module in _MODULES:
+                for cls, name, method in module.METHODS:
+                    methods.enter_context(patch_method(cls, name, method))
+            yield
+    finally:
+        _Installed.is_active = False
+
+
+@contextmanager
+def seeded_random(seed: int) -> Generator[None]:
+    """Give the standard library's global state the same start in each run, and restore it after."""
+    state, gc_callbacks = random.getstate(), gc.callbacks[:]
+    random.seed(seed)
+    vars(uuid).update(_last_timestamp=None, _last_timestamp_v6=None, _last_timestamp_v7=None)
+    vars(tempfile)["_name_sequence"] = None
+    try:
+        yield
+    finally:
+        random.setstate(state)
+        gc.callbacks[:] = gc_callbacks
+        vars(tempfile)["_name_sequence"] = None

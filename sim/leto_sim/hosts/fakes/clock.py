@@ -1,0 +1,92 @@
+"""Fakes for the clocks of `time` and `datetime`."""
+
+import datetime as dt
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from leto_sim.hosts.current import current_process, current_thread
+from leto_sim.hosts.fakes.fake import Fake, MethodPatch, call_real, fakes_of
+from leto_sim.hosts.fakes.patching import bound_methods
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.process import Process
+
+_MONOTONIC_CLOCKS: Final = ("monotonic", "perf_counter", "process_time", "thread_time")
+
+
+def _sleep(_process: "Process", seconds: float) -> None:
+    if seconds < 0:
+        raise ValueError("sleep length must be non-negative")
+    if thread := current_thread():
+        thread.sleep(seconds)
+
+
+def _clock_us(process: "Process", clock: int) -> int:
+    return process.unix_us if clock == time.CLOCK_REALTIME else process.now_us
+
+
+def _localtime(process: "Process", seconds: float | None = None) -> Any:
+    return call_real(time.localtime, process.unix_us / 1e6 if seconds is None else seconds)
+
+
+def _gmtime(process: "Process", seconds: float | None = None) -> Any:
+    return call_real(time.gmtime, process.unix_us / 1e6 if seconds is None else seconds)
+
+
+def _asctime(process: "Process", moment: time.struct_time | None = None) -> Any:
+    return call_real(time.asctime, moment or _localtime(process))
+
+
+def _strftime(process: "Process", form: str, moment: time.struct_time | None = None) -> Any:
+    return call_real(time.strftime, form, moment or _localtime(process))
+
+
+def _patch_datetime(name: str) -> MethodPatch:
+    """Return a patch for `datetime.now` or `datetime.utcnow` that uses simulated time."""
+    real = vars(dt.datetime)[name]
+
+    def now(cls: type[dt.datetime], *arguments: Any, **options: Any) -> object:
+        process = current_process()
+        if process is None:
+            return real.__get__(None, cls)(*arguments, **options)
+        if name == "utcnow":
+            return cls.fromtimestamp(process.unix_us / 1e6, dt.UTC).replace(tzinfo=None)
+        return cls.fromtimestamp(process.unix_us / 1e6, *arguments, **options)
+
+    return dt.datetime, name, classmethod(now)
+
+
+def stored_method_fakes() -> Iterator[Fake]:
+    """Yield fakes for methods that were looked up earlier, as in `default_factory=datetime.now`."""
+    for cls in (dt.datetime, dt.date):
+        for method in bound_methods(cls, {"now", "today", "utcnow"}):
+            look_up = partial(getattr, cls, method.__name__)
+            yield Fake(method, lambda _process, *zone, look_up=look_up: look_up()(*zone))
+
+
+FAKES: Final = list(
+    fakes_of(
+        time,
+        {
+            "time": lambda process: process.unix_us / 1e6,
+            "time_ns": lambda process: process.unix_us * 1000,
+            **dict.fromkeys(_MONOTONIC_CLOCKS, lambda process: process.now_us / 1e6),
+            **{f"{name}_ns": lambda process: process.now_us * 1000 for name in _MONOTONIC_CLOCKS},
+            "clock_gettime": lambda process, clock: _clock_us(process, clock) / 1e6,
+            "clock_gettime_ns": lambda process, clock: _clock_us(process, clock) * 1000,
+            "localtime": _localtime,
+            "gmtime": _gmtime,
+            "ctime": lambda process, seconds=None: _asctime(process, _localtime(process, seconds)),
+            "asctime": _asctime,
+            "strftime": _strftime,
+            "sleep": _sleep,
+        },
+    )
+)
+METHODS: Final = [
+    _patch_datetime("now"),
+    _patch_datetime("utcnow"),
+    (dt.date, "today", classmethod(lambda cls: cls.fromtimestamp(time.time()))),
+]

@@ -1,0 +1,199 @@
+"""SQLite on a simulated disk, through a copy of its default VFS in which some methods differ.
+
+SQLite calls the operating system from C, where no fake can intercept it. Its VFS is the table of
+those calls. The copy sends syncs, write errors, sleeps, the clock and randomness to the simulation,
+so `pragma synchronous` has its real consequences.
+"""
+
+import ctypes
+import errno
+import os
+import time
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from ctypes import CFUNCTYPE, POINTER, c_char_p, c_int, c_int64, c_void_p
+from functools import cache
+from importlib import import_module
+from typing import Any, Final
+
+import attrs
+
+from leto_sim.hosts.current import current_process
+from leto_sim.hosts.disk import Disk
+
+_OK: Final = 0
+_IOERR: Final = 10
+_FULL: Final = 13
+_OPEN_CREATE: Final = 0x4
+_OPEN_JOURNALS: Final = 0x800 | 0x4000 | 0x80000  # main journal, super-journal and WAL
+_UNIX_EPOCH_JULIAN_MS: Final = 210_866_760_000_000
+_IoMethods: Final = c_void_p * 19  # sqlite3_io_methods, version 3
+_WRITE_SLOT: Final = 3
+_SYNC_SLOT: Final = 5
+
+_Open: Final = CFUNCTYPE(c_int, c_void_p, c_void_p, c_void_p, c_int, c_void_p)
+_Delete: Final = CFUNCTYPE(c_int, c_void_p, c_char_p, c_int)
+_Randomness: Final = CFUNCTYPE(c_int, c_void_p, c_int, c_void_p)
+_Sleep: Final = CFUNCTYPE(c_int, c_void_p, c_int)
+_CurrentTime: Final = CFUNCTYPE(c_int, c_void_p, POINTER(c_int64))
+_Write: Final = CFUNCTYPE(c_int, c_void_p, c_void_p, c_int, c_int64)
+_Sync: Final = CFUNCTYPE(c_int, c_void_p, c_int)
+
+
+class _Vfs(ctypes.Structure):
+    """The structure `sqlite3_vfs`, version 3."""
+
+    _fields_ = (
+        *((name, c_int) for name in ("iVersion", "szOsFile", "mxPathname")),
+        ("pNext", c_void_p),
+        ("zName", c_char_p),
+        ("pAppData", c_void_p),
+        ("xOpen", _Open),
+        ("xDelete", _Delete),
+        ("xAccessToDlClose", c_void_p * 6),
+        ("xRandomness", _Randomness),
+        ("xSleep", _Sleep),
+        ("xCurrentTimeAndGetLastError", c_void_p * 2),
+        ("xCurrentTimeInt64", _CurrentTime),
+        ("xSystemCalls", c_void_p * 3),
+    )
+
+
+@attrs.define
+class _File:
+    """A database or journal that a program on a host has opened."""
+
+    path: str
+    needs_directory_sync: bool  # SQLite syncs the directory along with a new journal
+    real_write: Any
+
+
+def _on_disk(operation: Callable[[Disk], None]) -> int:
+    """Apply an operation to the calling program's disk, and return SQLite's result code."""
+    process = current_process()
+    try:
+        if process is not None and process.disk is not None:
+            operation(process.disk)
+    except BaseException as error:  # noqa: BLE001 - no exception can pass through C
+        return _FULL if isinstance(error, OSError) and error.errno == errno.ENOSPC else _IOERR
+    return _OK
+
+
+class _SimulatedVfs:
+    """The modified VFS. There is one for the life of the process, as open files refer to it."""
+
+    def __init__(self, library: ctypes.CDLL) -> None:
+        library.sqlite3_vfs_find.restype = POINTER(_Vfs)
+        self._library = library
+        self._real = library.sqlite3_vfs_find(None).contents
+        self._files: dict[int, _File] = {}  # by the address of their `sqlite3_file`
+        self._io_methods: dict[int, Any] = {}  # the copy of each real table, by its address
+        self._callbacks: dict[int, Any] = {
+            _WRITE_SLOT: _Write(self._write),
+            _SYNC_SLOT: _Sync(self._sync),
+        }
+        self._vfs = vfs = _Vfs.from_buffer_copy(self._real)
+        vfs.zName = b"leto-sim"
+        vfs.xOpen, vfs.xDelete = _Open(self._open), _Delete(self._delete)
+        vfs.xRandomness, vfs.xSleep = _Randomness(_fill_randomly), _Sleep(_sleep)
+        vfs.xCurrentTimeInt64 = _CurrentTime(_read_clock)
+
+    @contextmanager
+    def as_default(self) -> Generator[None]:
+        """Make this the default VFS, and reseed SQLite's random generator, within the block."""
+        self._library.sqlite3_vfs_register(ctypes.byref(self._vfs), 1)
+        self._library.sqlite3_randomness(0, None)
+        try:
+            yield
+        finally:
+            self._library.sqlite3_vfs_unregister(ctypes.byref(self._vfs))
+            self._library.sqlite3_vfs_register(ctypes.byref(self._real), 1)
+            self._library.sqlite3_randomness(0, None)
+
+    def _open(self, _vfs: int, name: int | None, file: int, flags: int, out: int | None) -> int:
+        code: int = self._real.xOpen(ctypes.addressof(self._real), name, file, flags, out)
+        process, table = current_process(), c_void_p.from_address(file)
+        if code == _OK and name and table.value and process is not None and process.disk:
+            real_methods = _IoMethods.from_address(table.value)
+            path = os.fsdecode(ctypes.string_at(name))
+            process.disk.openers[path] = "by SQLite (see pragma synchronous)"
+            self._files[file] = _File(
+                path,
+                bool(flags & _OPEN_JOURNALS and flags & _OPEN_CREATE),
+                _Write(real_methods[_WRITE_SLOT] or 0),
+            )
+            if table.value not in self._io_methods:
+                methods = self._io_methods[table.value] = _IoMethods.from_buffer_copy(real_methods)
+                for slot, callback in self._callbacks.items():
+                    methods[slot] = ctypes.cast(callback, c_void_p)
+            table.value = ctypes.addressof(self._io_methods[table.value])
+        return code
+
+    def _write(self, address: int, data: int, size: int, offset: int) -> int:
+        file = self._files[address]
+        code = _on_disk(lambda disk: disk.check_write(file.path, offset + size))
+        return code or int(file.real_write(address, data, size, offset))
+
+    def _sync(self, address: int, _flags: int) -> int:
+        file = self._files[address]
+        code = _on_disk(lambda disk: disk.sync(file.path))
+        if code == _OK and file.needs_directory_sync:
+            file.needs_directory_sync = False
+            return _sync_parent(file.path)
+        return code
+
+    def _delete(self, _vfs: int, name: bytes, syncs_directory: int) -> int:
+        process = current_process()
+        if process is not None and process.disk is not None and process.has_ended:
+            return _IOERR  # the name now belongs to the next process
+        code: int = self._real.xDelete(ctypes.addressof(self._real), name, 0)
+        return _sync_parent(os.fsdecode(name)) if code == _OK and syncs_directory & 1 else code
+
+
+def _sync_parent(path: str) -> int:
+    return _on_disk(lambda disk: disk.sync(os.path.dirname(path)))  # noqa: PTH120
+
+
+# These three call functions that have fakes.
+
+
+def _fill_randomly(_vfs: int, size: int, out: int) -> int:
+    ctypes.memmove(out, os.urandom(size), size)
+    return size
+
+
+def _sleep(_vfs: int, duration_us: int) -> int:
+    try:
+        time.sleep(duration_us / 1e6)
+    except BaseException:  # noqa: BLE001 - no exception can pass through C
+        return 0
+    return duration_us
+
+
+def _read_clock(_vfs: int, out: Any) -> int:
+    out[0] = _UNIX_EPOCH_JULIAN_MS + time.time_ns() // 1_000_000
+    return _OK
+
+
+@cache
+def _load_vfs() -> _SimulatedVfs | None:
+    """Return the VFS, or None if this Python has no SQLite or does not export its functions."""
+    try:
+        return _SimulatedVfs(ctypes.CDLL(getattr(import_module("_sqlite3"), "__file__", None)))
+    except (AttributeError, ImportError, OSError):
+        return None
+
+
+def is_sqlite_simulated() -> bool:
+    return _load_vfs() is not None
+
+
+@contextmanager
+def simulate_sqlite() -> Generator[None]:
+    """Send the I/O of SQLite databases that are opened in the block through the simulation."""
+    vfs = _load_vfs()
+    if vfs is None:
+        yield
+        return
+    with vfs.as_default():
+        yield

@@ -1,0 +1,111 @@
+"""Fakes for randomness, signals, and the calls that would affect the test's real process."""
+
+import faulthandler
+import gc
+import os
+import random
+import signal
+import sys
+import uuid
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from leto_sim.hosts.fakes.fake import Fake, Function, do_nothing, fake_method, fakes_of
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.process import Handler, Process
+
+_UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
+
+
+def _seed(
+    process: "Process", real: Function, rng: random.Random, a: object = None, version: int = 2
+) -> None:
+    """Seed a generator, from the world's seed if it would use the operating system's randomness."""
+    real(rng, process.rng.getrandbits(64) if a is None else a, version)
+
+
+def _kill(process: "Process", pid: int, number: int) -> None:
+    if pid != os.getpid():
+        if number == 0 and process.disk is not None:
+            raise ProcessLookupError(f"no process {pid}")  # as when checking a stale PID file
+        process.reject("a signal for another process")
+    if number:
+        process.raise_signal(number)
+
+
+def _get_handler(process: "Process", number: int) -> "Handler":
+    return process.signal_handlers.get(number, signal.SIG_DFL)
+
+
+def _set_handler(process: "Process", number: int, handler: "Handler") -> "Handler":
+    previous, process.signal_handlers[number] = _get_handler(process, number), handler
+    return previous
+
+
+def _set_wakeup_descriptor(process: "Process", descriptor: int, **_options: Any) -> int:
+    previous, process.wakeup_descriptor = process.wakeup_descriptor, descriptor
+    return previous
+
+
+@contextmanager
+def simulated_uuids() -> Generator[None]:
+    """Make `uuid.uuid1` use Python's clock and a fixed address, for the duration of the block."""
+    names = vars(uuid)
+    before = {name: names[name] for name in ("_node", "_generate_time_safe")}
+    names.update(_node=_UUID_NODE, _generate_time_safe=None)
+    try:
+        yield
+    finally:
+        names.update(before)
+
+
+FAKES: Final = [
+    Fake(
+        random.seed, lambda _process, *seed, **options: vars(random)["_inst"].seed(*seed, **options)
+    ),
+    *fakes_of(
+        os,
+        {
+            "_exit": lambda process, status: process.exit_now(SystemExit(status)),
+            "abort": lambda process: process.exit_now(SystemExit(-signal.SIGABRT)),
+            "getrandom": lambda process, size, _flags=0: process.rng.randbytes(size),
+            "kill": _kill,
+            "urandom": lambda process, size: process.rng.randbytes(size),
+        },
+    ),
+    *fakes_of(
+        signal,
+        {
+            "getsignal": _get_handler,
+            "raise_signal": lambda process, number: process.raise_signal(number),
+            "set_wakeup_fd": _set_wakeup_descriptor,
+            "siginterrupt": do_nothing,
+            "signal": _set_handler,
+        },
+    ),
+    *fakes_of(os, {"getpid": lambda process: process.pid}, needs_disk=True),
+    *fakes_of(sys, {"setswitchinterval": do_nothing}, needs_disk=True),
+    *fakes_of(
+        gc,
+        {"collect": lambda _process, generation=2: 0}  # noqa: ARG005 - the name is Python's
+        | dict.fromkeys(("enable", "freeze", "set_threshold", "unfreeze"), do_nothing),
+        needs_disk=True,
+    ),
+    *fakes_of(
+        faulthandler,
+        dict.fromkeys(
+            (
+                "cancel_dump_traceback_later",
+                "dump_traceback_later",
+                "enable",
+                "register",
+                "unregister",
+            ),
+            do_nothing,
+        ),
+        needs_disk=True,
+    ),
+]
+METHODS: Final = [fake_method(random.Random, "seed", _seed)]

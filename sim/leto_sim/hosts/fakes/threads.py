@@ -1,0 +1,94 @@
+"""Fakes for threads, locks and queues, and a deterministic order for sets of threads and tasks."""
+
+import _thread
+import asyncio
+import queue
+import threading
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from leto_sim.hosts.current import current_thread
+from leto_sim.hosts.fakes.fake import Fake, FakeClass, Function, fake_method
+from leto_sim.hosts.threads import Lock, SimulatedThread
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.process import Process
+
+_HASH: Final = "_leto_hash"  # the attribute that holds the hash of a program's thread
+
+
+def _init_thread(
+    process: "Process", real: Function, thread: threading.Thread, *arguments: Any, **options: Any
+) -> None:
+    vars(thread)[_HASH] = len(process.threads)
+    real(thread, *arguments, **options)
+
+
+def _hash_thread(thread: threading.Thread) -> int:
+    number: int = vars(thread).get(_HASH, object.__hash__(thread))
+    return number
+
+
+def _start_thread(process: "Process", _real: Function, thread: threading.Thread) -> None:
+    if thread.ident is not None:
+        raise RuntimeError("threads can only be started once")
+    SimulatedThread(process, thread)
+
+
+def _join_thread(
+    process: "Process", real: Function, thread: threading.Thread, timeout: float | None = None
+) -> None:
+    joined = next((other for other in reversed(process.threads) if other.carrier is thread), None)
+    joiner = current_thread()
+    if joined is None or joiner is None or joiner is joined:
+        real(thread, timeout)
+    else:
+        joiner.wait(lambda: joined.is_done, [joined.joiners], timeout)
+
+
+def _live_threads(process: "Process") -> list[threading.Thread]:
+    return [thread.carrier for thread in process.threads if not thread.is_done]
+
+
+class _Task(asyncio.Task[Any]):
+    """A task hashed by a sequence number, so that sets of tasks have a deterministic order."""
+
+    def __init__(self, number: int, *arguments: Any, **options: Any) -> None:
+        self._number = number
+        super().__init__(*arguments, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
+def _init_loop(process: "Process", real: Function, loop: asyncio.BaseEventLoop) -> None:
+    """Set up one of asyncio's own loops, which only gets numbered tasks."""
+    real(loop)
+    numbers = count(1)
+
+    def new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> _Task:
+        number = next(numbers)
+        options["name"] = options.get("name") or f"Task-{number}"
+        return _Task(number, coroutine, loop=loop, **options)
+
+    loop.set_task_factory(new_task)
+    process.loops.append(loop)
+
+
+FAKES: Final = [
+    Fake(_thread.allocate_lock, lambda _process: Lock()),
+    # `threading.Lock` is that function until Python 3.12, and a class since.
+    *([FakeClass(threading.Lock, Lock)] if isinstance(vars(threading)["Lock"], type) else []),
+    Fake(threading.RLock, lambda _process: vars(threading)["_PyRLock"]()),
+    FakeClass(queue.SimpleQueue, vars(queue)["_PySimpleQueue"]),
+    Fake(threading.main_thread, lambda process: process.threads[0].carrier),
+    Fake(threading.enumerate, _live_threads),
+    Fake(threading.active_count, lambda process: len(_live_threads(process))),
+]
+METHODS: Final = [
+    fake_method(threading.Thread, "__init__", _init_thread),
+    (threading.Thread, "__hash__", _hash_thread),
+    fake_method(threading.Thread, "start", _start_thread),
+    fake_method(threading.Thread, "join", _join_thread),
+    fake_method(asyncio.BaseEventLoop, "__init__", _init_loop),
+]

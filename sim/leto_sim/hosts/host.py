@@ -1,0 +1,217 @@
+"""A simulated machine, as a test sees it: it runs one program, and things can happen to it."""
+
+import signal
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from leto_sim.hosts.current import current_process, current_thread, outside
+from leto_sim.hosts.disk import Disk, DiskState
+from leto_sim.hosts.isolation.marshalling import Packed, pack_each
+from leto_sim.hosts.isolation.modules import IsolatedModules
+from leto_sim.hosts.process import Process
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import SECOND, Clock
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from leto_sim.hosts.world import HostWorld
+
+_CLOCK_DRIFT: Final = 0.001
+_RESTART_US: Final = SECOND
+
+
+class Host:
+    """A machine with a name, an address, a directory and a clock. Get one from `HostWorld.hosts`.
+
+    Attributes:
+        name: The name under which the test and other hosts reach it, such as `n1`.
+        address: Its IP address.
+        directory: The directory on its disk, in which its program starts. What the test changes
+            there while the program is not running is durable. It is deleted after the run.
+        result: The value that its main function returned when it last ended.
+        error: The exception with which its program last ended, if any.
+    """
+
+    def __init__(self, world: "HostWorld", name: str, address: str, directory: "Path") -> None:
+        self.name, self.address, self.directory = name, address, directory
+        self.result: object = None
+        self.error: BaseException | None = None
+        self._world = world
+        self._disk = Disk(directory, world.kernel.scheduler, world.seed)
+        self._clock = Clock.draw(stream(world.seed, "clock", name), _CLOCK_DRIFT)
+        self._power_rng = stream(world.seed, "power", name)
+        self._program: Packed | None = None
+        self._process: Process | None = None
+        self._restarts = False
+        self._is_wanted = False  # the program has neither been stopped nor finished its work
+
+    def __repr__(self) -> str:
+        return f"<host {self.name}>"
+
+    @property
+    def is_running(self) -> bool:
+        """True if the host's process exists, even if it is paused."""
+        return self._process is not None
+
+    @property
+    def is_paused(self) -> bool:
+        """True between `pause` and `resume`."""
+        return self._process is not None and self._process.is_paused
+
+    # --- The process ---
+
+    def start(
+        self, main: Callable[..., object] | None = None, *arguments: object, restarts: bool = False
+    ) -> None:
+        """Start `main(*arguments)` as the host's process, and return at once.
+
+        Args:
+            main: An ordinary or an async function. Without it, the previous program starts again,
+                unless it is still running.
+            *arguments: The arguments for `main`. Each incarnation gets a copy.
+            restarts: Whether an uncaught exception or a non-zero exit restarts the program after a
+                second. Otherwise it fails the test, unless the program has seen a disk error.
+
+        Raises:
+            OutsideTheWorld: `main` is given, and the host already has a process.
+            ValueError: `main` is not given, and the host has never had a program.
+        """
+        if main is not None and self._process is not None:
+            caller = current_process() or self._process
+            caller.reject(f"a second process on {self.name}; use a thread, or another host")
+        if main is None and self._program is None:
+            raise ValueError(f"{self.name} has no program yet; pass a function to start()")
+        if main is not None:
+            self._program, self._restarts = pack_each([main, *arguments]), restarts
+        self._is_wanted = True
+        self._restart()
+
+    def stop(self) -> None:
+        """Send SIGTERM, and return at once. A program without a handler for it is killed."""
+        self._is_wanted = False
+        if self._process is not None:
+            self._record("gets SIGTERM")
+            if not self._process.send_signal(signal.SIGTERM):
+                self.kill()
+
+    def kill(self) -> None:
+        """Kill the process. It loses its memory, but everything that it wrote to files stays."""
+        with self._interrupting():
+            if (process := self._process) is not None:
+                self._process = None
+                process.kill()
+                self._disk.renew()
+                self._record("is killed")
+
+    def cut_power(self) -> None:
+        """Switch the host off. What was not synced may be lost or torn, and no peer is notified."""
+        self._cut_power(self._power_rng.getrandbits(64))
+
+    def pause(self) -> None:
+        """Suspend the process, as SIGSTOP or a long garbage collection would."""
+        with self._interrupting():
+            if self._process is not None and not self._process.is_paused:
+                self._process.pause()
+                self._record("is paused")
+
+    def resume(self) -> None:
+        """Continue a paused process."""
+        if self._process is not None and self._process.is_paused:
+            self._process.resume()
+            self._record("resumes")
+
+    # --- The disk ---
+
+    def fill_disk(self) -> None:
+        """Make each write that extends a file fail with `ENOSPC`, until `repair_disk`."""
+        self._set_disk_state(DiskState.FULL)
+
+    def break_disk(self) -> None:
+        """Make each write and sync fail with `EIO`, until `repair_disk`."""
+        self._set_disk_state(DiskState.FAILING)
+
+    def repair_disk(self) -> None:
+        """Undo `fill_disk` and `break_disk`."""
+        self._set_disk_state(DiskState.HEALTHY)
+
+    def erase_disk(self) -> None:
+        """Kill the process and delete all files, as if the disk had been replaced."""
+        with self._interrupting():
+            self.kill()
+            self._disk.erase()
+            self._world.raft.on_disk_erased(self.name)
+            self._record("gets an empty disk")
+
+    # --- For the storm and the world ---
+
+    def _restart(self) -> None:
+        """Start the program again if it has crashed."""
+        if self._process is not None or self._program is None or not self._is_wanted:
+            return
+        with outside():
+            kernel, modules = self._world.kernel, IsolatedModules()
+            self._disk.sync_test_changes()
+            kernel.network.streams.restore_power(self.address)
+            self._process = Process(
+                kernel,
+                self.name,
+                self.address,
+                self._on_exit,
+                modules=modules,
+                disk=self._disk,
+                clock=self._clock,
+            )
+            self._process.start(partial(modules.call, self._program))
+            self._record("starts")
+
+    def _cut_power(self, seed: int) -> None:
+        with self._interrupting():
+            process, self._process = self._process, None
+            if process is not None:
+                process.kill(loses_power=True)
+            else:
+                self._world.kernel.network.streams.cut_power(None, self.address)
+                self._disk.sync_test_changes()
+            spared = {path for host, path in self._world.selection.spared if host == self.name}
+            losses = self._disk.cut_power(seed, spared)
+            self._world.journal.record(self.name, "loses power", losses)
+
+    # --- Helpers ---
+
+    def _on_exit(self, result: object, error: BaseException | None) -> None:
+        """Store the outcome of the program; restart it or fail the run if it has crashed."""
+        process, self._process = self._process, None
+        assert process is not None, "only a running process exits"
+        self.result, self.error = result, error
+        self._disk.renew()
+        self._record("exits" if error is None else f"exits with {type(error).__name__}: {error}")
+        kernel = self._world.kernel
+        if process.has_seen_disk_error or (error is not None and self._restarts):
+            kernel.scheduler.after(_RESTART_US, self._restart)
+        elif error is None or (isinstance(error, SystemExit) and not self._is_wanted):
+            self._is_wanted = False
+        elif isinstance(error, SystemExit):  # which would end pytest itself
+            failure = AssertionError(f"{self.name} exited with status {error.code}")
+            failure.__cause__ = error
+            kernel.dispatcher.fail(failure)
+        else:
+            kernel.dispatcher.fail(error)
+
+    def _set_disk_state(self, state: DiskState) -> None:
+        if state is not self._disk.state:
+            self._disk.state = state
+            self._record(f"has a {state.value} disk")
+
+    def _record(self, text: str) -> None:
+        self._world.journal.record(self.name, text)
+
+    @contextmanager
+    def _interrupting(self) -> Generator[None]:
+        """Run the block with the real files; then stop the caller if it is this host's program."""
+        with outside():
+            yield
+        if thread := current_thread():
+            thread.stop_if_interrupted()

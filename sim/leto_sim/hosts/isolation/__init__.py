@@ -1,0 +1,1 @@
+"""The private copy that each program has of the user's modules and of process-wide settings."""

@@ -1,0 +1,66 @@
+"""The record of what happened to the hosts in a run, and a digest of all their traffic."""
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from leto.raft.events import Event
+from leto.raft.types import Micros
+from leto.server.world import BytesReceived, Fact
+from leto_sim.hosts.network import TrafficObserver
+from leto_sim.hosts.power_loss import Loss
+from leto_sim.world.time import Scheduler
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.process import Process
+
+TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte on a TLS connection."""
+
+
+@attrs.frozen
+class Entry:
+    """A fault, or the start or end of a process."""
+
+    time_us: Micros
+    source: str  # the name of a host, or "network"
+    text: str
+    losses: Sequence[Loss] = ()  # of a power loss
+
+
+class Journal(TrafficObserver):
+    """The journal of a run. `page.RecordingJournal` extends it with every message."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.entries: list[Entry] = []
+        self._scheduler = scheduler
+        self._hash = blake2b(digest_size=8)
+        self._is_encrypted: dict[tuple[int, int], bool] = {}  # by process and connection
+
+    @property
+    def digest(self) -> str:
+        """A hash of all entries, and of all data that has arrived, with their times."""
+        return self._hash.hexdigest()
+
+    def record(self, source: str, text: str, losses: Sequence[Loss] = ()) -> None:
+        self.entries.append(Entry(self._scheduler.now, source, text, losses))
+        self._add_to_digest(source, b"")
+
+    def on_raft_event(self, host: str, event: Event) -> None:
+        """Observe an event that a Raft node has handled."""
+
+    def on_fact(self, process: "Process", fact: Fact) -> bool:
+        if type(fact) is BytesReceived:
+            # OpenSSL has a random generator of its own, so ciphertext differs between runs.
+            key, is_handshake = (process.pid, fact.connection), fact.data.startswith(TLS_HANDSHAKE)
+            is_encrypted = self._is_encrypted.setdefault(key, is_handshake)
+            self._add_to_digest(process.name, b"" if is_encrypted else fact.data)
+        return True
+
+    def on_datagram_arrived(self, number: int, process: "Process", data: bytes) -> None:  # noqa: ARG002
+        self._add_to_digest(process.name, data)
+
+    def _add_to_digest(self, source: str, data: bytes) -> None:
+        self._hash.update(b"%d %s %s" % (self._scheduler.now, source.encode(), data))

@@ -1,0 +1,133 @@
+"""What a power loss leaves of a directory tree, given its current and its durable state.
+
+The rules are those that POSIX guarantees, and no more. Each sector, file length and name that was
+not synced is kept or lost independently, except that a rename within a directory is atomic.
+"""
+
+from collections.abc import Collection, Mapping
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from leto_sim.server_level.disk import SECTOR_BYTES
+from leto_sim.world.randomness import stream
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.disk import Inode
+
+_NAMES_SHOWN_MAX: Final = 4
+
+
+@attrs.frozen(kw_only=True)
+class Loss:
+    """Something that a power loss took from one file or directory.
+
+    Attributes:
+        path: The path within the host's directory; `.` for that directory itself.
+        description: What was lost.
+        remedy: The sync that would have saved it.
+    """
+
+    path: str
+    description: str
+    remedy: str
+
+
+class PowerLoss:
+    """One power loss, which decides the fate of each file and directory that it is shown.
+
+    Its choices for a path depend only on `seed`, so sparing one path does not affect another.
+    Nothing is lost at the `spared` paths, which is how shrinking finds the losses that matter.
+    """
+
+    def __init__(self, seed: int, spared: Collection[str]) -> None:
+        self.losses: list[Loss] = []
+        self._seed, self._spared = seed, spared
+        rng = stream(seed)
+        self._probability = rng.choice((0.0, 0.5, rng.random(), 1.0, 1.0))
+
+    def surviving_content(self, path: str, file: "Inode", current: bytes) -> bytes:
+        """Return what is left of a file whose content is `current`."""
+        durable = bytes(file.durable_content)
+        if current == durable or path in self._spared:
+            return current
+        content = self._tear(durable, current, stream(self._seed, path))
+        if content != current:
+            opened = f", opened {file.opener}" if file.opener else ""
+            self._record(path, _describe_damage(current, content), file, f"the file{opened}")
+        return content
+
+    def surviving_names(
+        self, path: str, directory: "Inode", current: Mapping[str, "Inode"]
+    ) -> Mapping[str, "Inode"]:
+        """Return what is left of a directory whose entries are `current`."""
+        durable = directory.durable_names
+        if current == durable or path in self._spared:
+            return current
+        names = self._revert_names(durable, current, stream(self._seed, path))
+        changes = [
+            _describe_name(name, names, current)
+            for name in sorted({*names, *current})
+            if names.get(name) is not current.get(name)
+        ]
+        if changes:
+            more = ["…"] * (len(changes) > _NAMES_SHOWN_MAX)
+            description = ", ".join(changes[:_NAMES_SHOWN_MAX] + more)
+            self._record(path, description, directory, "the directory")
+        return names
+
+    def _record(self, path: str, description: str, inode: "Inode", subject: str) -> None:
+        remedy = (
+            f"the sync of {subject} had not returned yet"
+            if inode.syncs_in_progress
+            else f"missing: a sync of {subject}"
+        )
+        self.losses.append(Loss(path=path, description=description, remedy=remedy))
+
+    def _tear(self, durable: bytes, current: bytes, rng: Random) -> bytes:
+        """Mix the sectors of both versions. The length is that of either, or lies in between."""
+        if self._probability in {0.0, 1.0}:
+            return durable if self._probability else current
+        shortest, longest = sorted((len(durable), len(current)))
+        size = rng.choice((shortest, longest, rng.randint(shortest, longest)))
+        old = durable.ljust(longest, b"\0")
+        image = bytearray(current + old[len(current) :])
+        for start in range(0, size, SECTOR_BYTES):
+            sector = slice(start, start + SECTOR_BYTES)
+            if image[sector] != old[sector] and rng.random() < self._probability:
+                image[sector] = old[sector]
+        return bytes(image[:size])
+
+    def _revert_names(
+        self, durable: Mapping[str, "Inode"], current: Mapping[str, "Inode"], rng: Random
+    ) -> dict[str, "Inode"]:
+        """Undo some changes of names. One draw for each file makes its rename atomic."""
+        is_reverted: dict[Inode, bool] = {}
+        names = {}
+        for name in sorted({*durable, *current}):
+            subject = current.get(name) or durable[name]
+            reverts = is_reverted.setdefault(subject, rng.random() < self._probability)
+            if inode := (durable if reverts else current).get(name):
+                names[name] = inode
+        # A file was renamed, and another one took its old name: that implies the first rename.
+        old_files, kept_files = set(durable.values()), set(names.values())
+        dropped = old_files - kept_files
+        return names | {name: inode for name, inode in current.items() if inode in dropped}
+
+
+def _describe_damage(before: bytes, after: bytes) -> str:
+    if before.startswith(after):
+        extent = "all" if not after else f"the last {len(before) - len(after):,} of its"
+        return f"lost {extent} {len(before):,} bytes"
+    if after.startswith(before):
+        return f"is {len(after):,} bytes long again, after it was truncated to {len(before):,}"
+    pairs = enumerate(zip(before, after, strict=False))
+    first = next(offset for offset, (old, new) in pairs if old != new)
+    return f"lost writes, the first at offset {first:,} of {len(before):,} bytes"
+
+
+def _describe_name(name: str, after: Mapping[str, "Inode"], before: Mapping[str, "Inode"]) -> str:
+    if name not in after:
+        return f"{name} is gone"
+    return f"{name} is the old file again" if name in before else f"{name} is back"

@@ -1,0 +1,238 @@
+"""One incarnation of a program, with its threads, sockets, signals, clock and modules."""
+
+import asyncio
+import concurrent.futures.thread
+import inspect
+import os
+import signal
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextvars import copy_context
+from math import ceil
+from pathlib import Path
+from traceback import clear_frames
+from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
+
+from leto.raft.types import Micros
+from leto_sim.hosts.current import current_thread, outside
+from leto_sim.hosts.endpoints import SocketTable
+from leto_sim.hosts.errors import OutsideTheWorld
+from leto_sim.hosts.isolation.marshalling import copy_across, rebind_error_class
+from leto_sim.hosts.threads import SimulatedThread
+from leto_sim.server_level.process import FIRST_UNIX_MS
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import SECOND, Clock
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.disk import Disk
+    from leto_sim.hosts.isolation.modules import IsolatedModules
+    from leto_sim.hosts.kernel import Kernel
+
+TURN_US: Final = 10
+"""The least time between two turns of a thread, so that time passes even if it polls."""
+
+_EXIT_INTERRUPTED: Final = 130  # the shell's exit code for SIGINT
+_FIRST_PID: Final = 1_000
+
+Handler: TypeAlias = Callable[[int, None], object] | int | None  # as for `signal.signal`
+ExitListener: TypeAlias = Callable[[object, BaseException | None], None]
+"""A callback for the result of a main function, or the error with which it ended."""
+
+
+class Process:
+    """A simulated process.
+
+    Args:
+        kernel: The simulation that it is part of.
+        name: Its host's name.
+        address: Its host's IP address.
+        on_exit: Called when it ends by itself.
+        modules: Its own copy of the user's modules. The test has none.
+        disk: Its host's disk. Without one, it uses real files and is not restricted in that.
+        clock: Its host's clock. The default shows the time of the world.
+    """
+
+    def __init__(
+        self,
+        kernel: "Kernel",
+        name: str,
+        address: str,
+        on_exit: ExitListener,
+        *,
+        modules: "IsolatedModules | None" = None,
+        disk: "Disk | None" = None,
+        clock: Clock | None = None,
+    ) -> None:
+        self.kernel: Kernel = kernel
+        self.name: str = name
+        self.modules, self.disk = modules, disk
+        incarnation = 1 + sum(other.name == name for other in kernel.processes)
+        self.pid = _FIRST_PID + len(kernel.processes)
+        self.rng = stream(kernel.seed, name, incarnation)
+        self.sockets = SocketTable(self, address)
+        self.threads: list[SimulatedThread] = []  # the main thread comes first
+        self.loops: list[asyncio.BaseEventLoop] = []
+        self.open_files: dict[int, int] = {}  # the inode of each descriptor from `os.open`
+        self.turn_us: Micros = TURN_US
+        self.is_paused = self.has_ended = self.is_killed = self.is_unwinding = False
+        self.has_seen_disk_error = False
+        self.wakeup_descriptor = -1  # see `signal.set_wakeup_fd`
+        self.signal_handlers: dict[int, Handler] = {signal.SIGINT: signal.default_int_handler}
+        self._pending_signals: deque[int] = deque()
+        self._clock = clock or Clock(0)
+        self._jitter = stream(kernel.seed, name, incarnation, "threads")
+        self._directory = None if disk is None else disk.path
+        self._on_exit = on_exit
+        kernel.processes.append(self)
+
+    # --- Lifecycle ---
+
+    def start(self, main: Callable[[], object]) -> None:
+        """Run `main` in the main thread. If it returns a coroutine, run that with asyncio."""
+        carrier = threading.Thread(
+            target=copy_context().run, args=(self._run_main, main), name="MainThread", daemon=False
+        )
+        SimulatedThread(self, carrier)
+
+    def _run_main(self, main: Callable[[], object]) -> None:
+        try:
+            result = main()
+            if inspect.iscoroutine(result):
+                result = asyncio.run(result)
+            self._join_threads()
+        except KeyboardInterrupt:  # from a simulated SIGINT
+            self.exit(None, SystemExit(_EXIT_INTERRUPTED))
+        except BaseException as error:  # noqa: BLE001 - reported to `on_exit`
+            is_success = isinstance(error, SystemExit) and not error.code and self.modules
+            self.exit(None, None if is_success else error)
+        else:
+            self.exit(result, None)
+
+    def _join_threads(self) -> None:
+        """Wait for the threads that are neither daemons nor workers of an executor, like Python."""
+        workers = vars(concurrent.futures.thread)["_threads_queues"]
+        for thread in self.threads if self.modules else ():
+            carrier = thread.carrier
+            if thread is not self.threads[0] and not carrier.daemon and carrier not in workers:
+                carrier.join()
+
+    def exit(self, result: object, error: BaseException | None) -> None:
+        """End the process by its own decision, and report the outcome with the test's classes."""
+        if self.has_ended:
+            return
+        self.has_ended = True
+        with outside():
+            self.sockets.close_all()
+            self.kernel.dispatcher.enter(None)
+            if self.modules is not None:
+                result, error = copy_across(result), error and _detach(error)
+            self._on_exit(result, error)
+
+    def kill(self, *, loses_power: bool = False) -> None:
+        """End the process at once. Its threads stay parked, so no `finally` block runs."""
+        self.has_ended = self.is_killed = True
+        self.sockets.break_all(loses_power=loses_power)
+
+    def pause(self) -> None:
+        self.is_paused = True
+
+    def resume(self) -> None:
+        self.is_paused = False
+        for thread in self.threads:
+            if not thread.is_done:
+                thread.wake()
+
+    def on_thread_error(self, error: BaseException) -> None:
+        """Handle an exception that ended a thread other than the main one, by ending the process.
+
+        Python would only print it, and the test would fail later for a less obvious reason.
+        """
+        self.exit(None, error)
+
+    def reject(self, operation: str) -> NoReturn:
+        """Fail the run because `operation` is not simulated, even if the program catches that."""
+        error = OutsideTheWorld(f"{self.name} attempted what is not simulated: {operation}")
+        self.kernel.dispatcher.fail(error)
+        raise error
+
+    def swap_in(self) -> None:
+        """Put the process's modules, settings and working directory into effect."""
+        if self.modules is not None:
+            self.modules.__enter__()
+        if self._directory is not None:
+            os.chdir(self.kernel.scratch if self.has_ended else self._directory)
+
+    def swap_out(self) -> None:
+        """Undo `swap_in`."""
+        if self._directory is not None:
+            if not self.has_ended:
+                self._directory = Path.cwd()
+            os.chdir(self.kernel.test_directory)
+        if self.modules is not None:
+            self.modules.__exit__()
+
+    # --- Time ---
+
+    @property
+    def now_us(self) -> Micros:
+        """The reading of the host's monotonic clock."""
+        return self._clock.reading_at(self.kernel.scheduler.now)
+
+    @property
+    def unix_us(self) -> Micros:
+        """The reading of the host's wall clock."""
+        return FIRST_UNIX_MS * 1000 + self.now_us - self._clock.offset_us
+
+    def time_after(self, seconds: float) -> Micros:
+        """Return the time of the world at which `seconds` will have passed on the host's clock."""
+        if seconds <= 0:
+            return self.kernel.scheduler.now
+        duration_us = ceil(min(seconds, threading.TIMEOUT_MAX) * SECOND)
+        return self._clock.world_time_of(self.now_us + duration_us)
+
+    def draw_jitter_us(self) -> Micros:
+        return int(self._jitter.random() * self.kernel.jitter_us)
+
+    # --- Signals ---
+
+    def send_signal(self, number: int) -> bool:
+        """Queue a signal for the main thread; return False if the process has no handler for it."""
+        handler = self.signal_handlers.get(number, signal.SIG_DFL)
+        if callable(handler):
+            self._pending_signals.append(number)
+            self.threads[0].wake()
+            if wakeup := self.sockets.endpoints.get(self.wakeup_descriptor):
+                wakeup.send(bytes([number]))
+        return handler != signal.SIG_DFL
+
+    def raise_signal(self, number: int) -> None:
+        """Send a signal from the process to itself. Without a handler, the process ends."""
+        if not self.send_signal(number):
+            self.exit_now(SystemExit(-number))
+        elif thread := current_thread():
+            self.handle_signals(thread)
+
+    def handle_signals(self, thread: SimulatedThread) -> None:
+        """Run the handlers of the pending signals, if `thread` is the main thread."""
+        while self._pending_signals and thread is self.threads[0]:
+            number = self._pending_signals.popleft()
+            if callable(handler := self.signal_handlers.get(number)):
+                handler(number, None)
+
+    def exit_now(self, status: SystemExit) -> None:
+        """End the process from one of its threads, without unwinding any of them."""
+        self.exit(None, status if status.code else None)
+        if thread := current_thread():
+            thread.stop_if_interrupted()
+
+
+def _detach(error: BaseException) -> BaseException:
+    """Give a program's error the test's class, and free the local variables in its tracebacks."""
+    seen: list[BaseException] = []  # a chain of causes may be cyclic
+    link: BaseException | None = error
+    while link is not None and link not in seen:
+        clear_frames(link.__traceback__)
+        seen.append(link)
+        link = link.__cause__ or link.__context__
+    return rebind_error_class(error)

@@ -1,0 +1,163 @@
+"""Random faults for a period of time.
+
+A storm plans all its faults when it begins, and numbers them. Each fault ends by itself and has its
+own random numbers, so shrinking can leave one out without changing the others.
+"""
+
+# ruff: noqa: SLF001 - `Host` keeps the methods for storms out of the API for tests
+
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from leto.raft.types import Micros
+from leto_sim.hosts.host import Host
+from leto_sim.server_level.network import StreamConditions
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.world import HostWorld
+
+FAULTS: Final = (
+    "kill",
+    "power",
+    "power_in_sync",
+    "power_everywhere",
+    "pause",
+    "partition",
+    "packet_loss",
+    "full_disk",
+    "failing_disk",
+)
+"""The names of the faults that a storm can inject."""
+
+_DOWNTIME_MAX_US: Final = 1_500 * MS
+_DURATION_MAX_US: Final = 3_500 * MS
+_LOSS_MAX: Final = 0.25
+_DUPLICATION_MAX: Final = 0.1
+_ONE_WAY_PROBABILITY: Final = 0.25
+
+
+@attrs.frozen
+class Selection:
+    """The part of a seed's faults that a run injects.
+
+    Attributes:
+        faults: The numbers of the storms' faults to inject; None for all.
+        spared: The hosts and paths at which a power loss loses nothing.
+    """
+
+    faults: frozenset[int] | None = None
+    spared: frozenset[tuple[str, str]] = frozenset()
+
+
+class Storms:
+    """The storms of one run.
+
+    Attributes:
+        injected: The name of each fault that has been injected, by its number.
+        active_count: The number of storms that have not ended.
+    """
+
+    def __init__(self, world: "HostWorld") -> None:
+        self.injected: dict[int, str] = {}
+        self.active_count = 0
+        self._world = world
+        self._scheduler, self._network = world.kernel.scheduler, world.kernel.network
+        self._storm_count = self._planned_count = 0
+        self._epoch = 0  # `cancel` increments it, which voids all that is scheduled
+
+    @property
+    def counts(self) -> Counter[str]:
+        return Counter(self.injected.values())
+
+    def begin(
+        self, for_us: Micros, faults: Sequence[str], hosts: Sequence[Host], every_us: Micros
+    ) -> None:
+        """Schedule the selected faults of a new storm, and the healing at its end."""
+        self._storm_count += 1
+        self.active_count += 1
+        rng, selected = stream(self._world.seed, self._storm_count), self._world.selection.faults
+        delay_us = rng.randint(1, every_us)
+        while faults and hosts and delay_us < for_us:
+            self._planned_count += 1
+            inject = partial(self._inject, self._planned_count, rng.choice(faults), hosts)
+            if selected is None or self._planned_count in selected:
+                self._after(delay_us, inject)
+            delay_us += rng.randint(1, 2 * every_us)
+        self._after(for_us, self._end)
+
+    def cancel(self) -> None:
+        """Drop all faults that are planned, and the ends of those that have begun."""
+        self._epoch += 1
+        self.active_count = 0
+
+    def _end(self) -> None:
+        self.active_count -= 1
+        if not self.active_count:
+            self._world.heal()
+
+    def _after(self, delay_us: Micros, action: Callable[[], None]) -> None:
+        self._scheduler.after(delay_us, self._unless_cancelled, self._epoch, action)
+
+    def _unless_cancelled(self, epoch: int, action: Callable[[], None]) -> None:
+        if epoch == self._epoch:
+            action()
+
+    def _inject(self, number: int, fault: str, hosts: Sequence[Host]) -> None:
+        self.injected[number] = fault
+        rng = stream(self._world.seed, "fault", number)
+        host, duration_us = rng.choice(hosts), rng.randrange(_DURATION_MAX_US)
+        match fault:
+            case "kill":
+                host.kill()
+                self._after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
+            case "power":
+                self._cut_power([host], rng)
+            case "power_in_sync":
+                cut = partial(self._cut_power, [host], rng)
+                host._disk.on_next_sync = partial(self._unless_cancelled, self._epoch, cut)
+            case "power_everywhere":
+                self._cut_power(hosts, rng)
+            case "pause":
+                host.pause()
+                self._after(duration_us, host.resume)
+            case "partition":
+                self._after(duration_us, self._partition(hosts, rng))
+            case "packet_loss":
+                self._lose_packets(host, rng)
+                self._after(duration_us, self._stop_losing_packets)
+            case _:
+                host.fill_disk() if fault == "full_disk" else host.break_disk()
+                self._after(duration_us, host.repair_disk)
+
+    def _cut_power(self, hosts: Collection[Host], rng: Random) -> None:
+        for host in hosts:
+            host._cut_power(rng.getrandbits(64))
+            self._after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
+
+    def _partition(self, hosts: Sequence[Host], rng: Random) -> Callable[[], None]:
+        """Cut up to half of the hosts off from the others; return the function that undoes it."""
+        side = rng.sample(hosts, rng.randint(1, max(1, len(hosts) // 2)))
+        others = [host for host in self._world.hosts if host not in side]
+        if rng.random() >= _ONE_WAY_PROBABILITY:
+            return self._world.partition(side, others)
+        sources, targets = rng.sample([side, others], 2)
+        return self._world.partition(sources, targets, one_way=True)
+
+    def _lose_packets(self, host: Host, rng: Random) -> None:
+        """Make the whole network lossy, and reset the connections between two hosts."""
+        self._world.lose_packets(rng.uniform(0, _LOSS_MAX), rng.uniform(0, _DUPLICATION_MAX))
+        other = rng.choice(self._world.hosts)
+        if other is not host:
+            self._network.streams.reset(host.address, other.address)
+            self._world.journal.record(host.name, f"loses its connections to {other.name}")
+
+    def _stop_losing_packets(self) -> None:
+        if self._network.streams.conditions != StreamConditions():
+            self._world.lose_packets(0)

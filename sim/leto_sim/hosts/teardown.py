@@ -1,0 +1,139 @@
+"""The clean-up after a run, which frees the tasks, threads and files of its processes.
+
+Only now do the `finally` blocks of interrupted code run, so they cannot affect the run. They find a
+process that has ended: each attempt to wait raises `Killed`.
+"""
+
+import asyncio
+import ctypes
+import gc
+import logging
+import os
+import sys
+import warnings
+from collections.abc import Generator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from io import StringIO
+from typing import TYPE_CHECKING, Any, Final
+
+from leto_sim.hosts.current import set_current_thread
+from leto_sim.hosts.errors import Stuck
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.kernel import Kernel
+    from leto_sim.hosts.process import Process
+
+_CLOSE_ATTEMPTS_MAX: Final = 10
+
+
+def tear_down(kernel: "Kernel") -> None:
+    """End all processes of a run that has stopped, and free what they hold."""
+    kernel.dispatcher.is_stopped = True
+    for process in kernel.processes:
+        if process.has_ended and process.modules is not None:
+            process.modules.stop_mirroring()
+        process.has_ended = process.is_unwinding = True
+    with _silence():
+        for process in kernel.processes:
+            kernel.dispatcher.enter(process)
+            logging.disable()  # each process has its own logging settings
+            _unwind(process)
+        kernel.dispatcher.enter(None)
+        kernel.scheduler.queue.clear()
+        _collect_garbage(kernel)
+
+
+def _unwind(process: "Process") -> None:
+    """Close the tasks of a process, then unwind its threads, then close its event loops."""
+    # Without a disk its files are the real ones, which a killed program must never touch again.
+    leaks_tasks = process.is_killed and process.disk is None
+    with _run_as(process):
+        for loop in process.loops:
+            _close_tasks(loop, leak=leaks_tasks)
+    for thread in process.threads:
+        if not thread.is_done:
+            with suppress(Stuck):
+                process.kernel.dispatcher.run_thread(thread)
+    with _run_as(process):
+        for loop in process.loops:
+            _close_loop(loop)
+    if leaks_tasks and process.modules is not None:
+        process.modules.clear_modules()
+
+
+def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
+    """Close the coroutine of each task. Keep alive for ever those that stay open."""
+    asyncio._set_running_loop(loop)  # noqa: SLF001 - a `finally` block may try to await
+    try:
+        for task in sorted(asyncio.all_tasks(loop), key=hash):
+            coroutine: Any = task.get_coro()
+            task._log_destroy_pending = False  # type: ignore[attr-defined]  # noqa: SLF001
+            for _ in range(0 if leak else _CLOSE_ATTEMPTS_MAX):
+                with suppress(BaseException):
+                    coroutine.close()
+            if getattr(coroutine, "cr_suspended", False) or leak:
+                ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))
+    finally:
+        asyncio._set_running_loop(None)  # noqa: SLF001
+
+
+def _close_loop(loop: asyncio.BaseEventLoop) -> None:
+    """Close a loop and its transports, so that they do not warn when they are collected later."""
+    loop.set_exception_handler(lambda _loop, _context: None)
+    for transport in list(getattr(loop, "_transports", {}).values()):
+        vars(transport).update(_sock=None, _closing=True)
+    with suppress(RuntimeError):  # it still runs, in a thread that could not be unwound
+        asyncio.BaseEventLoop.close(loop)  # the subclass would use sockets that are gone
+
+
+def _collect_garbage(kernel: "Kernel") -> None:
+    """Drop what the processes refer to and finalize it, then close the files that remain open."""
+    open_files = [process.open_files for process in kernel.processes]
+    with _run_as(kernel.test):
+        for process in kernel.processes:
+            process.sockets.forget_all()
+            process.loops.clear()
+            process.signal_handlers.clear()
+            process.modules = None
+        os.chdir(kernel.scratch)
+        try:
+            gc.collect(0)  # the collector was off, so everything from the run is still young
+        finally:
+            os.chdir(kernel.test_directory)
+    for files in open_files:
+        for descriptor, inode in files.items():
+            with suppress(OSError):
+                if os.fstat(descriptor).st_ino == inode:
+                    os.close(descriptor)
+    for process in kernel.processes:
+        # A leaked task refers to its process, and must not keep the entire simulation alive.
+        process.threads.clear()
+        del process.kernel
+
+
+@contextmanager
+def _run_as(process: "Process") -> Generator[None]:
+    """Let the block's code find the fakes and an ended process, and not the real world."""
+    thread = process.threads[0]
+    was_done, thread.is_done = thread.is_done, True
+    set_current_thread(thread)
+    try:
+        yield
+    finally:
+        set_current_thread(None)
+        thread.is_done = was_done
+
+
+@contextmanager
+def _silence() -> Generator[None]:
+    """Discard the output, logging and warnings of code that is interrupted."""
+    hook, disabled = sys.unraisablehook, logging.root.manager.disable
+    sys.unraisablehook = lambda _unraisable: None
+    logging.disable()
+    try:
+        with warnings.catch_warnings(), redirect_stdout(StringIO()), redirect_stderr(StringIO()):
+            warnings.simplefilter("ignore")
+            yield
+    finally:
+        sys.unraisablehook = hook
+        logging.disable(disabled)

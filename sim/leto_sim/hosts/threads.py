@@ -1,0 +1,196 @@
+"""Simulated threads and locks.
+
+Each simulated thread is carried by a real one, so blocking code runs unchanged. Threads switch only
+where they wait: for a lock, a socket, a timer or a sync. Python's conditions, events, queues and
+executors are all built on `Lock`, and need nothing of their own.
+"""
+
+import threading
+from _thread import allocate_lock
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from leto.raft.types import Micros
+from leto_sim.hosts.current import current_thread, outside, set_current_thread
+from leto_sim.hosts.errors import Killed
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.process import Process
+
+WaitQueue: TypeAlias = list["SimulatedThread"]
+
+_KILL_ATTEMPTS_MAX: Final = 1_000
+
+
+class SimulatedThread:
+    """A thread of a simulated process, which runs `carrier.run` when the scheduler lets it.
+
+    Attributes:
+        carrier: The real thread, which is also the object that the program sees.
+        gate: The lock on which the carrier waits for the baton.
+        joiners: The threads that wait for this one to end.
+        has_timer: Whether its current wait has a timeout.
+        last_ran_at: When it last got the baton.
+    """
+
+    def __init__(self, process: "Process", carrier: threading.Thread) -> None:
+        self.process = process
+        self.carrier = carrier
+        self.joiners: WaitQueue = []
+        self.is_done = self.has_timer = False
+        self._scheduler, self._dispatcher = process.kernel.scheduler, process.kernel.dispatcher
+        self.last_ran_at: Micros = self._scheduler.now
+        self._turn = 0  # counts its turns, so that a wake-up for an earlier wait is ignored
+        self._is_woken = False
+        self._kill_attempts = 0
+        with outside():
+            self.gate = allocate_lock()
+            self.gate.acquire()
+            self._start_carrier()
+        process.threads.append(self)
+        self.wake()
+
+    def wake(self) -> None:
+        """End the thread's wait soon. The delay is random, so that threads overtake each other."""
+        if not self._is_woken:
+            self._is_woken = True
+            wake_at = max(self._scheduler.now, self.last_ran_at + self.process.turn_us)
+            self._scheduler.at(wake_at + self.process.draw_jitter_us(), self._resume, self._turn)
+
+    def wait(
+        self,
+        is_ready: Callable[[], object],
+        queues: Sequence[WaitQueue] = (),
+        timeout_s: float | None = None,
+    ) -> bool:
+        """Wait until `is_ready()`, which is asked again whenever one of `queues` is woken.
+
+        Return False if the timeout expires first. The main thread runs signal handlers meanwhile.
+        """
+        until = None if timeout_s is None else self.process.time_after(timeout_s)
+        while not is_ready():
+            if until is not None and self._scheduler.now >= until:
+                return False
+            for queue in queues:
+                queue.append(self)
+            try:
+                self._park(until)
+            finally:
+                for queue in queues:
+                    queue.remove(self)
+            self.process.handle_signals(self)
+        return True
+
+    def sleep(self, seconds: float) -> None:
+        """Let other threads run for at least one turn, and until `seconds` have passed."""
+        if seconds > 0:
+            self.wait(bool, timeout_s=seconds)
+        else:
+            self.wake()
+            self._park(None)
+            self.process.handle_signals(self)
+
+    def block_until(self, time_us: Micros) -> None:
+        """Wait for a time of the world, without handling signals, as a disk operation does."""
+        self._park(time_us)
+        while self._scheduler.now < time_us:
+            self._park(time_us)
+
+    def stop_if_interrupted(self) -> None:
+        """Stop here if the thread's own action has paused or ended its process, or the run."""
+        if self.process.is_paused or self.process.has_ended or self._dispatcher.is_stopped:
+            self.wake()
+            self._park(None)
+
+    def _park(self, until: Micros | None) -> None:
+        """Give up the baton until `wake` is called, or until that time of the world."""
+        if not self.process.is_unwinding and not self.is_done:
+            self.has_timer = until is not None
+            if until is not None:
+                wake_at = max(until, self.last_ran_at + self.process.turn_us)
+                jitter_us = self.process.draw_jitter_us()
+                self._scheduler.at(wake_at + jitter_us, self._resume, self._turn)
+            self._dispatcher.switch_from(self)
+        if self.process.is_unwinding or self.is_done:
+            self._kill_attempts += 1
+            if self._kill_attempts > _KILL_ATTEMPTS_MAX and not self.is_done:
+                self._dispatcher.return_baton(self)  # it catches everything, so leave it parked
+                self.gate.acquire()
+            raise Killed
+
+    def _resume(self, turn: int) -> None:
+        if turn != self._turn or self.is_done or self.process.has_ended:
+            return
+        if self.process.is_paused:
+            self._is_woken = False  # `Process.resume` wakes it again
+            return
+        self._turn += 1
+        self._is_woken, self.last_ran_at = False, self._scheduler.now
+        self._dispatcher.choose(self)
+
+    def _start_carrier(self) -> None:
+        """Start the real thread, as a daemon, so that a stuck one cannot keep Python alive."""
+        attributes, run = vars(self.carrier), self.carrier.run
+        is_daemon = self.carrier.daemon
+        attributes.update(run=lambda: self._run(run), _daemonic=True)
+        threading.Thread.start(self.carrier)  # a subclass has already run its own `start`
+        attributes["_daemonic"] = is_daemon
+
+    def _run(self, run: Callable[[], None]) -> None:
+        self.gate.acquire()
+        set_current_thread(self)
+        del vars(self.carrier)["run"]
+        try:
+            if not self.process.is_unwinding:
+                run()
+        except SystemExit:
+            pass
+        except BaseException as error:  # noqa: BLE001 - the process decides what it means
+            self.process.on_thread_error(error)
+        finally:
+            self.is_done = True
+            wake_all(self.joiners)
+            self._dispatcher.return_baton(self)
+
+
+def wake_all(queue: WaitQueue) -> None:
+    for thread in queue:
+        thread.wake()
+
+
+class Lock:
+    """A `threading.Lock` that waits in simulated time.
+
+    It also works after the run, because a package that a program has imported may keep it.
+    """
+
+    def __init__(self) -> None:
+        with outside():
+            self._real = allocate_lock()
+        self._waiters: WaitQueue = []
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:  # noqa: FBT001, FBT002
+        if self._real.acquire(blocking=False):
+            return True
+        thread = current_thread()
+        if thread is None or not blocking:
+            return self._real.acquire(blocking, timeout)
+        timeout_s = None if timeout < 0 else timeout
+        return thread.wait(lambda: self._real.acquire(blocking=False), [self._waiters], timeout_s)
+
+    def release(self) -> None:
+        self._real.release()
+        wake_all(self._waiters)
+
+    def locked(self) -> bool:
+        return self._real.locked()
+
+    def __enter__(self) -> bool:
+        return self.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def _at_fork_reinit(self) -> None:
+        """Unlock it in a forked child, as `threading` expects of every lock."""
+        self._real = allocate_lock()

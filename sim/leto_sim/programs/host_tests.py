@@ -1,0 +1,112 @@
+"""The runs of a test with `hosts=`: one for each seed, then the shrinking of a failure."""
+
+import shlex
+from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from leto_sim.hosts import HostWorld, OutsideTheWorld, Stuck
+from leto_sim.hosts.fakes import install_fakes
+from leto_sim.hosts.page import RecordingJournal
+from leto_sim.hosts.report import Totals, describe_run
+from leto_sim.hosts.search import Outcome, Shrinker
+from leto_sim.hosts.storm import Selection
+from leto_sim.programs.report import NOT_REPEATABLE, suppress_output
+from leto_sim.reports.artifacts import FOLDER, file_name, write_artifact
+from leto_sim.reports.text import pluralize
+
+if TYPE_CHECKING:
+    import pytest
+
+SEEDS: Final = 20
+_ATTEMPTS_MAX: Final = 100
+
+
+@attrs.frozen
+class HostTest:
+    """A test function with its arguments bound, except for the world.
+
+    Attributes:
+        new_world: `HostWorld`, with the decorator's arguments bound.
+        request: pytest's request, or None if the test was called directly.
+    """
+
+    main: Callable[[HostWorld], object]
+    new_world: Callable[..., HostWorld]
+    request: "pytest.FixtureRequest | None"
+
+    def run(self, seed_count: int) -> None:
+        """Run the test for each seed, and raise the error of the first that fails."""
+        seeds, totals = self._option("--leto-seeds", range(seed_count)), Totals()
+        selection = Selection(self._option("--leto-faults", None))
+        with install_fakes():
+            for seed in seeds:
+                outcome = self._attempt(seed, selection)
+                if outcome.error is not None:
+                    raise self._explain(outcome)
+                totals.add(outcome.world)
+        if self.request is not None:  # shown by `pytest -rP`
+            self.request.node.add_report_section("call", "leto", str(totals))
+
+    def _attempt(self, seed: int, selection: Selection, *, recorded: bool = False) -> Outcome:
+        """Run the test once. Only a recorded run shows the programs' output."""
+        world = self.new_world(seed=seed, selection=selection, recorded=recorded)
+        shows_output = recorded or self._option("--capture", "") == "no"
+        try:
+            with nullcontext() if shows_output else suppress_output():
+                world.run(self.main)
+        except BaseException as error:
+            is_pytest_fail = type(error).__name__ == "Failed" and "Timeout" not in str(error)
+            if not isinstance(error, Exception) and not is_pytest_fail:
+                raise
+            return Outcome(world, error)
+        return Outcome(world, None)
+
+    def _explain(self, failed: Outcome) -> BaseException:
+        """Shrink a failed run and record it; return its error with the report attached."""
+        seed, fault_count = failed.world.seed, len(failed.world.storms.injected)
+        assert failed.error is not None, "it has failed"
+        if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
+            failed.error.add_note(f"again       {self._command(failed.world)}")
+            return failed.error
+        shrinker = Shrinker(
+            failed,
+            partial(self._attempt, seed),
+            self._option("--leto-attempts", _ATTEMPTS_MAX),
+            self._option("--leto-shrink", inf),
+        )
+        shrinker.shrink()
+        best = shrinker.best
+        rerun = self._attempt(seed, best.world.selection, recorded=True)
+        assert best.error is not None, "shrinking keeps the failure"
+        headline = f"seed {seed}"
+        if fault_count:
+            needed = len(best.world.storms.injected)
+            headline += f": fails with {needed} of the storm's {pluralize(fault_count, 'fault')}"
+            headline += "" if shrinker.is_complete else "; shrinking reached its limit"
+        command = self._command(best.world)
+        lines = [headline, "", *describe_run(best.world), f"again       {command}"]
+        if (rerun.signature, rerun.world.now_us) != (best.signature, best.world.now_us):
+            lines.append(NOT_REPEATABLE)
+        elif self.request is not None and isinstance(rerun.world.journal, RecordingJournal):
+            path = self.request.config.rootpath / FOLDER / file_name(self.request.node.nodeid)
+            page = rerun.world.journal.render(best.error, command)
+            lines.append(f"view        {write_artifact(path.with_name(f'{path.name}.html'), page)}")
+        best.error.add_note("\n".join(lines))
+        return best.error
+
+    def _command(self, world: HostWorld) -> str:
+        """Return the command that repeats a run."""
+        test_id = "" if self.request is None else f" {shlex.quote(self.request.node.nodeid)}"
+        command = f"pytest{test_id} --leto-seeds {world.seed}..{world.seed}"
+        if world.selection.faults is None:
+            return command
+        return f"{command} --leto-faults {','.join(map(str, world.storms.injected)) or 'none'}"
+
+    def _option(self, flag: str, default: Any) -> Any:  # noqa: ANN401 - as pytest has parsed it
+        value = None if self.request is None else self.request.config.getoption(flag, None)
+        return default if value is None else value

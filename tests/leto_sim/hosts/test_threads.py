@@ -1,0 +1,165 @@
+"""Threads, locks, signals and the end of a process on a simulated host."""
+
+import os
+import queue
+import signal
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from leto_sim.hosts import HostWorld, Stuck, TookTooLong, dispatcher
+
+
+def result_of(main, *arguments, seed=0):
+    def test(w):
+        w.hosts[0].start(main, *arguments)
+        time.sleep(100)
+        return w.hosts[0].result
+
+    return HostWorld(1, seed=seed).run(test)
+
+
+def race():
+    order = queue.SimpleQueue[int]()
+    with ThreadPoolExecutor(5) as pool:
+        for number in range(5):
+            pool.submit(lambda number=number: (time.sleep(1), order.put(number)))
+    return [order.get() for _ in range(5)]
+
+
+def test_the_seed_decides_the_order_of_threads():
+    orders = [result_of(race, seed=seed) for seed in (1, 1, 2, 3)]
+
+    assert orders[0] == orders[1]
+    assert len(set(map(tuple, orders))) > 1
+
+
+def test_timeouts_of_locks_events_and_joins_take_simulated_time():
+    def main():
+        began, lock = time.monotonic(), threading.Lock()
+        sleeper = threading.Thread(target=time.sleep, args=[50])
+        sleeper.start()
+        with lock:
+            outcomes = [lock.acquire(timeout=10), threading.Event().wait(10), sleeper.join(10)]
+        outcomes.append(sleeper.is_alive())
+        sleeper.join()
+        return outcomes, sleeper.is_alive(), round(time.monotonic() - began)
+
+    assert ([False, False, None, True], False, 50) == result_of(main)
+
+
+def test_a_process_lives_until_its_last_thread_that_is_no_daemon_ends():
+    def main():
+        threading.Thread(target=time.sleep, args=[5]).start()
+        threading.Thread(target=time.sleep, args=[50], daemon=True).start()
+
+    def test(w):
+        w.hosts[0].start(main)
+        return [time.sleep(4) or w.hosts[0].is_running for _ in range(2)]
+
+    assert [True, False] == HostWorld(1).run(test)
+
+
+def test_a_killed_process_runs_no_finally_block_and_leaves_no_thread():
+    steps, threads_before = [], threading.active_count()
+
+    def main():
+        try:
+            steps.append("started")
+            time.sleep(10)
+        finally:
+            steps.append("finally")
+
+    def test(w):
+        w.hosts[0].start(main)
+        time.sleep(1)
+        w.hosts[0].kill()
+        time.sleep(20)
+
+    HostWorld(1).run(test)
+
+    assert (["started"], threads_before) == (steps, threading.active_count())
+
+
+def test_a_paused_process_does_nothing_until_it_resumes():
+    ticks = []
+
+    def main():
+        while True:
+            time.sleep(1)
+            ticks.append(1)
+
+    def test(w):
+        w.hosts[0].start(main)
+        counts = []
+        for change in (w.hosts[0].resume, w.hosts[0].pause, w.hosts[0].resume):
+            change()
+            time.sleep(2.5)
+            counts.append(len(ticks))
+        return counts
+
+    assert [2, 2, 5] == HostWorld(1).run(test)
+
+
+def test_sigterm_interrupts_a_blocking_call_of_the_main_thread():
+    def main():
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        threading.Event().wait()
+
+    def test(w):
+        w.hosts[0].start(main)
+        time.sleep(1)
+        w.hosts[0].stop()
+        time.sleep(1)
+        return w.journal.entries[-1].text
+
+    assert "exits" == HostWorld(1).run(test)
+
+
+@pytest.mark.parametrize(
+    "main, error",
+    [
+        (lambda: 1 / 0, ZeroDivisionError),
+        (lambda: threading.Thread(target=lambda: 1 / 0).start(), ZeroDivisionError),
+        (lambda: sys.exit(2), AssertionError),
+        (lambda: os._exit(2), AssertionError),
+    ],
+)
+def test_a_program_that_crashes_fails_the_test(main, error):
+    with pytest.raises(error):
+        result_of(main)
+
+
+def test_a_program_that_restarts_may_crash():
+    def test(w):
+        w.hosts[0].start(lambda: 1 / 0, restarts=True)
+        time.sleep(2.5)
+        return [entry.text for entry in w.journal.entries].count("starts")
+
+    assert 3 == HostWorld(1).run(test)
+
+
+def test_a_test_that_never_ends_reaches_the_time_limit():
+    with pytest.raises(TookTooLong, match="after 5 s of simulated time"):
+        HostWorld(1, time_limit_s=5).run(lambda _: threading.Event().wait())
+
+
+def test_a_thread_that_blocks_on_a_real_lock_is_named(monkeypatch):
+    monkeypatch.setattr(dispatcher, "BLOCKED_LIMIT_S", 0.5)
+    monkeypatch.setattr(dispatcher, "BUSY_LIMIT_S", 5)  # in case other threads use the processor
+    made_before_the_run = threading.Lock()
+
+    def hold():
+        with made_before_the_run:
+            time.sleep(1)
+
+    def test(_):
+        threading.Thread(target=hold).start()
+        time.sleep(0.5)
+        hold()
+
+    with pytest.raises(Stuck, match="with made_before_the_run"):
+        HostWorld(1).run(test)

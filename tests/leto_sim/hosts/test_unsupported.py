@@ -1,0 +1,98 @@
+"""What cannot be simulated is rejected by name, and wrong arguments where they are passed."""
+
+import contextlib
+import importlib
+import mmap
+import os
+import select
+import socket
+import ssl
+import subprocess
+import tempfile
+import time
+
+import pytest
+
+from leto_sim.hosts import HostWorld, OutsideTheWorld
+from leto_sim.programs import world
+
+
+def run(main, *arguments):
+    def test(w):
+        w.hosts[0].start(main, *arguments)
+        time.sleep(1)
+        return w.hosts[0].result
+
+    return HostWorld(1).run(test)
+
+
+def wrap_in_tls():
+    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(socket.socket(), server_hostname="n1")
+
+
+@pytest.mark.parametrize(
+    "operation, message",
+    [
+        (lambda: subprocess.run(["true"], check=True), "another process; run each"),
+        (lambda: socket.create_connection(("db.invalid", 1)), "a connection to db.invalid:1"),
+        (lambda: socket.socket(socket.AF_UNIX), "a Unix or raw socket; use TCP"),
+        (wrap_in_tls, "TLS on a blocking socket; use asyncio"),
+        (lambda: select.select([0], [], []), "waiting for a pipe"),
+        (lambda: (getattr(select, "epoll", None) or select.kqueue)(), "as Trio uses it"),  # noqa: PLW0108
+        (lambda: os.open("log", os.O_CREAT | os.O_SYNC), "O_SYNC or O_DSYNC; call os.fsync"),
+        (lambda: os.sync(), "os.sync; call os.fsync"),  # noqa: PLW0108 - looked up in the run
+        (lambda: mmap.mmap(-1, 1).flush(), "mmap.flush; call os.fsync"),
+        (lambda: os.open("../stray", os.O_CREAT), "a change to .*stray; keep files in the host's"),
+    ],
+)
+def test_an_unsupported_operation_fails_the_test_even_if_the_program_catches_it(operation, message):
+    def main():
+        with contextlib.suppress(Exception):
+            operation()
+
+    with pytest.raises(OutsideTheWorld, match=message):
+        run(main)
+
+
+@pytest.mark.parametrize("package", ["uvloop", "psycopg", "grpc"])
+def test_a_package_with_io_in_c_cannot_be_imported(package):
+    with pytest.raises(OutsideTheWorld, match=f"{package} is not simulated") as caught:
+        run(importlib.import_module, package)
+
+    assert isinstance(caught.value, ImportError), "so that an optional one is left out"
+
+
+def test_a_host_has_one_process():
+    with pytest.raises(OutsideTheWorld, match="a second process on n1"):
+        HostWorld(1).run(lambda w: [w.hosts[0].start(print) for _ in range(2)])
+
+
+def test_temporary_files_are_allowed():
+    def main():
+        with tempfile.NamedTemporaryFile() as file:
+            os.fsync(file)
+            return file.write(b"abc")
+
+    assert 3 == run(main)
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {"hosts": 0},
+        {"hosts": "a"},
+        {"hosts": ["a", "a"]},
+        {"hosts": ["test"]},
+        {"hosts": ["../a"]},
+        {"hosts": 3, "kill": "program"},
+        {"check_raft": False},
+    ],
+)
+def test_the_decorator_rejects_wrong_arguments(arguments):
+    with pytest.raises(ValueError, match=r"host"):
+        world.test(**arguments)
+
+
+def test_a_storm_rejects_an_unknown_fault():
+    with pytest.raises(ValueError, match="unknown fault 'fire'; the faults are kill, "):
+        HostWorld(1).run(lambda w: w.storm(1, faults=["fire"]))
