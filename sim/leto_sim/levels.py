@@ -32,6 +32,8 @@ WALKS: Final[Mapping[str, str]] = {
     "session-walk": "leto_sim.walks.sessions.walk:SessionWalk",
     "object-walk": "leto_sim.walks.sessions.objects:ObjectWalk",
     "server-walk": "leto_sim.walks.server.walk:ServerWalk",
+    "shard-walk": "leto_sim.walks.server.walk:ShardWalk",
+    "program-walk": "leto_sim.walks.server.walk:ProgramWalk",
 }
 """The class of each random walk, by its level name. See `leto_sim.walks`."""
 

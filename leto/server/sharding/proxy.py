@@ -10,7 +10,8 @@ except for SESSION commands, because a session would get the wrong owner.
 
 Invariants:
     1. A client's requests take effect in order: a request is proxied only after all earlier ones
-       have their replies, and later ones wait for its reply.
+       have their replies, and later ones wait for its reply. The exception is a pipeline that is in
+       flight during the split: its requests for the new shard follow those for the old one.
     2. A write that may have been executed is never sent again. Its client gets `UNKNOWN`.
     3. A transaction runs only on the connection that watched its keys. If that connection is gone,
        EXEC replies null.

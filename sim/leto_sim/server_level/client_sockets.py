@@ -132,6 +132,11 @@ class ClientConnectionChecker:
                 self._is_enabled
             ):
                 self._clients[connection] = _Client()
+            case world.InputEnded(connection=connection):
+                if client := self._clients.get(connection):
+                    client.has_quit = True
+                    # As in Redis, a client that is blocked by then counts as gone.
+                    client.may_be_closed |= any(map(blocking_timeout_us, client.pending))
             case world.ConnectionClosed(connection=connection):
                 self._clients.pop(connection, None)
             case _:

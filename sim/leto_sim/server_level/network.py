@@ -93,6 +93,7 @@ class Pipe:
     is_source_dead: bool = False  # the sender lost power, so nothing is retransmitted
     is_broken: bool = False  # a chunk was lost, so no later one arrives
     is_closing: bool = False  # no new data is accepted; `unsent` is still sent
+    is_half_closed: bool = False  # the sender is closing, but still reads
 
 
 @attrs.define(eq=False)
@@ -196,6 +197,13 @@ class StreamNetwork(Links[str]):
             self._scheduler.after(0, self._close_and_notify, end, "aborted here")
         elif not end.outgoing.is_closing:
             end.outgoing.is_closing = True
+            self._pump(end.outgoing)
+
+    def half_close(self, sockets: Sockets, connection: world.ConnectionId) -> None:
+        """End a client's output after its buffered data is sent. The client keeps reading."""
+        end = sockets.ends.get(connection)
+        if end is not None and not end.outgoing.is_closing:
+            end.outgoing.is_closing = end.outgoing.is_half_closed = True
             self._pump(end.outgoing)
 
     # --- Process and host faults ---
@@ -379,7 +387,8 @@ class StreamNetwork(Links[str]):
             self._send(pipe, chunk)
         if pipe.is_closing and not pipe.unsent:
             self._send(pipe, END_OF_STREAM)
-            self._scheduler.after(0, self._close_locally, pipe.source)
+            if not pipe.is_half_closed:
+                self._scheduler.after(0, self._close_locally, pipe.source)
 
     def _send(self, pipe: Pipe, chunk: bytes) -> None:
         """Schedule a chunk's arrival after a random delay, but not before earlier chunks."""
@@ -415,7 +424,10 @@ class StreamNetwork(Links[str]):
         while end.unread and not (end.is_paused or end.is_gone or end.sockets.is_frozen):
             data = end.unread.popleft()
             if data == END_OF_STREAM:
-                self._close_and_notify(end, "closed by the other side")
+                if end.incoming.is_half_closed:
+                    end.sockets.deliver(world.InputEnded(end.connection))
+                else:
+                    self._close_and_notify(end, "closed by the other side")
                 return
             if end.unread:  # join all chunks up to the end of the stream into one read
                 chunks = [data]

@@ -14,7 +14,9 @@ SEEDS_IN_CI = {
     "kv-walk": 100,
     "session-walk": 150,
     "object-walk": 80,
-    "server-walk": 30,
+    "server-walk": 25,
+    "shard-walk": 8,
+    "program-walk": 10,
 }
 """How many seeds each walk runs: up to three seconds of processor time."""
 

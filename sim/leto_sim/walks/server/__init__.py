@@ -1,6 +1,8 @@
-"""The walk over whole servers, in the world and with the checkers of the server level.
+"""The walks over whole servers, in the world and with the checkers of the server level.
 
-- `walk`, `limits`: the actions, and the limits that a seed may choose.
+- `walk`: the three walks, with the actions of the clients.
+- `faults`: their base class, with the faults and the actions of the operator.
+- `limits`: the limits and options that a seed may choose.
 - `cluster`: the simulated servers, and how they must recover in the end.
 - `operator`: the operator who changes the membership at any time.
 - `connection`: a client's connection, and the rules for any reply.

@@ -4,19 +4,21 @@ Invariants:
     1. The reply to a write is the twin's reply at the write's position.
     2. The reply to a read is the twin's reply in some state that is no older than what was
        committed when the read was sent.
-    3. A connection's operations take effect in the order in which they were sent.
+    3. A connection's operations take effect in the order in which they were sent. Those that
+       a split overtakes keep their order only within their hash slot.
     4. A transaction is executed only if the key that it watches still has the value that was read.
     5. The guest user is served only if it had access while its operation was under way.
     6. A subscriber receives the channel's messages in order, without gaps.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from enum import Enum
 from functools import partial
 from typing import Final
 
 import attrs
 
+from leto.kv.sharding.shard_map import ShardMap
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.redis_client import request_outcome_of
@@ -36,6 +38,7 @@ READS_ARE_CURRENT: Final = "a read sees all that was committed before it was sen
 WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
 ACCESS_CONTROLLED: Final = "a user is served only while its rules allow it"
 MESSAGES_IN_ORDER: Final = "a subscriber receives every message once, in order"
+_PENDING_MAX: Final = 12  # unanswered calls
 # Errors that a correct server may give, although the cluster is healthy. They have no effect.
 _REFUSALS: Final = (
     "NOSCRIPT",
@@ -73,6 +76,7 @@ class _Attempt:
     is_watched: bool = False
     committed_position: int = 0
     node_position: int = 0  # what the client's node had applied
+    shard_map: ShardMap | None = None  # of the client's node
 
 
 class Client:
@@ -89,10 +93,10 @@ class Client:
         self.connection = Connection(cluster, machine, self._on_push)
         self.db_index = db_index
         self.features = features
-        self.is_ready = False  # its features are enabled, so it may send operations
         self.result_count = 0
         self._twin = twin
         self._position = 0  # the oldest state that it can have seen last
+        self._position_by_key: dict[bytes, int] = {}  # of operations that a split overtook
         self._last_read: tuple[Request, Reply] | None = None  # since WATCH
         self._cache: dict[Request, Reply] = {}
         self._next_message: int | None = None  # an index into the twin's messages
@@ -101,10 +105,16 @@ class Client:
         setup = [*([Feature.RESP3] if needs_pushes else []), *features]
         requests = [words(f"SELECT {db_index}")] if db_index else []
         requests += [words(feature.value) for feature in setup]
-        self.is_ready = not requests
+        self.is_ready = not requests  # its features are enabled, so it may send operations
         if requests:
             self.connection.queue(Call(requests, self._on_set_up))
             self.connection.flush()
+
+    @property
+    def can_send_more(self) -> bool:
+        connection = self.connection
+        has_space = connection.pending_count < _PENDING_MAX
+        return connection.is_open and not connection.is_leaving and has_space
 
     def _on_set_up(self, replies: Sequence[Reply]) -> None:
         if any(isinstance(reply, ErrorReply) for reply in replies):
@@ -123,15 +133,10 @@ class Client:
         *,
         is_retry: bool = False,
         is_watched: bool = False,
-        may_fail: Callable[[Reply], bool] = lambda _: False,
     ) -> None:
-        """Queue the requests of an operation. `may_fail` accepts further errors as rejections."""
+        """Queue the requests of an operation. The order of a retry is not checked."""
         attempt = _Attempt(operation, is_retry, is_watched)
-
-        def on_replies(replies: Sequence[Reply]) -> None:
-            if not may_fail(replies[-1]):
-                self._on_replies(attempt, replies)
-
+        on_replies = partial(self._on_replies, attempt)
         self.connection.queue(Call(requests, on_replies, partial(self._on_sent, attempt)))
 
     def queue_watch(self, read: Operation) -> None:
@@ -148,6 +153,23 @@ class Client:
         applied = incarnation.status.last_applied if incarnation and incarnation.has_started else 0
         attempt.committed_position = self._twin.position
         attempt.node_position = self._twin.position_at(applied)
+        attempt.shard_map = self._shard_map
+
+    @property
+    def _shard_map(self) -> ShardMap | None:
+        incarnation = self.connection.machine.incarnation
+        store = incarnation and incarnation.server.status.store
+        return store.shard_map if store else None
+
+    def _last_seen(self, operation: Operation) -> int:
+        return max(self._position, self._position_by_key.get(operation.keys[0], 0))
+
+    def _advance(self, attempt: _Attempt, position: int) -> None:
+        position = max(position, self._last_seen(attempt.operation))
+        if attempt.shard_map == self._shard_map:
+            self._position = position
+        else:
+            self._position_by_key[attempt.operation.keys[0]] = position
 
     # --- Judging replies ---
 
@@ -182,10 +204,10 @@ class Client:
             # PUBLISH counts the subscribers of one node.
             if got != expected and not (command[0] == b"PUBLISH" and type(got) is int):
                 raise self._violation(REPLY_MATCHES_TWIN, operation, f"{got!r}, not {expected!r}")
-        if position <= self._position and not attempt.is_retry:
+        if position <= self._last_seen(operation) and not attempt.is_retry:
             explanation = f"{results}, which precedes what the connection has sent before"
             raise self._violation(IN_CLIENT_ORDER, operation, explanation)
-        self._position = max(self._position, position)
+        self._advance(attempt, position)
         return position - 1
 
     def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
@@ -198,9 +220,10 @@ class Client:
             return all(replies[operation.db_index, read] == got for read, got in pairs)
 
         floor = 0 if Feature.STALE_READS in self.features else attempt.committed_position
-        position = next(filter(fits, range(max(floor, self._position), len(states))), None)
+        first = max(floor, self._last_seen(operation))
+        position = next(filter(fits, range(first, len(states))), None)
         if position is not None:
-            self._position = position
+            self._advance(attempt, position)
             return position
         newest = next(filter(fits, reversed(range(len(states)))), None)
         if newest is None:
@@ -264,4 +287,4 @@ class Client:
         if self._subscribed_at is not None:
             unseen = self._twin.messages[self._next_message or self._subscribed_at :]
             missing += [f"a subscriber at {name} lacks {message!r}" for message in unseen[:1]]
-        return missing if self.connection.is_open else ()
+        return missing if self.connection.is_open and not self.connection.is_leaving else ()

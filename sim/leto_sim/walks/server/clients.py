@@ -6,6 +6,7 @@ from typing import Final
 
 import attrs
 
+from leto.raft.entries import Entry
 from leto.raft.types import Index
 from leto.resp import Reply
 from leto.server import WriteMode
@@ -20,7 +21,6 @@ from leto_sim.walks.server.twin import LogReplay, Twin
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
-_PENDING_MAX: Final = 12  # a client with more unanswered calls is not used for new ones
 _RETRY_US: Final = 50 * MS
 
 
@@ -36,14 +36,16 @@ class Clients:
     def __init__(self, run: WalkedServers) -> None:
         self._run, self._cluster = run, run.cluster
         self._rng = rng = stream(run.scenario.seed, "clients")
-        self._workload = Workload(rng, is_sharded=False)
+        self._is_sharded = bool(run.cluster.scenario.divisions)
+        self._workload = Workload(rng, is_sharded=self._is_sharded)
         self._operations: dict[bytes, Operation] = {}  # by token
         self._all: list[Client] = []
         self._active: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
-        self._features = [feature for feature in Feature if not rng.randrange(4)]
+        features = [Feature.RESP3] if self._is_sharded else [*Feature]  # the others stay local
+        self._features = [feature for feature in features if not rng.randrange(4)]
         if self._workload.has_expiry and Feature.STALE_READS in self._features:
             self._features.remove(Feature.STALE_READS)  # they hide keys before the log expires them
-        self._start_history(LogReplay())
+        self._start_history(())
         self._cluster.checker_set.on_change = self._follow_log
         self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
         run.server_operator.on_forced = self._on_forced_recovery
@@ -54,16 +56,22 @@ class Clients:
 
     # --- Following the log ---
 
-    def _start_history(self, kept: LogReplay) -> None:
-        """Start with a new twin, which has executed only the entries of `kept`."""
+    def _start_history(self, entries: Sequence[Entry]) -> None:
+        """Start with a new twin, which has executed only these entries."""
         self._twin = Twin(self._workload, self._operations.get)
-        self._log, self._queue = LogReplay(), queue.Queue()
+        self._logs = [LogReplay()]  # one for each shard, in the order of their creation
+        self._queue = queue.Queue()
         self._session: _Session | None = None
-        for entry in kept.entries:
-            self._twin.apply(entry, self._log)
+        for entry in entries:
+            self._twin.apply(entry, self._logs[0])
 
     def _follow_log(self) -> None:
-        self._catch_up(self._cluster.checker_set, self._log)
+        shards = self._run.shards
+        for shard in shards[len(self._logs) :]:
+            parent, index = [*shard.inherited.items()][-1]
+            self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:index]))
+        for shard, log in zip(shards, self._logs, strict=True):
+            self._catch_up(shard.checker_set, log)
 
     def _catch_up(self, checkers: Checkers, log: LogReplay) -> None:
         """Pass the newly committed entries of one shard to the twin."""
@@ -86,8 +94,7 @@ class Clients:
             client.connection.close(abort=True)
         for operation in self._operations.values():
             operation.position = None
-        del self._log.entries[last_kept_index:]
-        self._start_history(self._log)
+        self._start_history(self._logs[0].entries[:last_kept_index])
 
     # --- Requests ---
 
@@ -98,9 +105,7 @@ class Clients:
         """
         slot = rng.randrange(len(self._active))
         client = self._active[slot]
-        if not (
-            client and client.connection.is_open and client.connection.pending_count < _PENDING_MAX
-        ):
+        if client is None or not client.can_send_more:
             features = [feature for feature in self._features if rng.randrange(3)]
             if Feature.CACHE in features and Feature.BROADCAST_CACHE in features:
                 features.remove(Feature.BROADCAST_CACHE)
@@ -130,6 +135,8 @@ class Clients:
     def queue_watched_transaction(self, rng: Random, client: Client) -> None:
         read = self._draw(rng, client, Wrapping.PLAIN, writes=False)
         transaction = self._draw(rng, client, Wrapping.TRANSACTION)
+        while self._is_sharded and read.keys[0] != transaction.keys[0]:
+            read = self._draw(rng, client, Wrapping.PLAIN, writes=False)
         client.queue_watch(read)
         client.queue(transaction, transaction.requests(rng), is_watched=True)
 
@@ -139,7 +146,8 @@ class Clients:
         if Feature.GUEST in client.features:
             return  # a session belongs to one user
         if session is None:
-            client.connection.queue(Call([(b"SESSION", b"REGISTER")], self._on_registered))
+            slot = (b"FOR", self._workload.keys[0]) if self._is_sharded else ()
+            client.connection.queue(Call([(b"SESSION", b"REGISTER", *slot)], self._on_registered))
             return
         recent = [each for each in session.operations[-3:] if each.db_index == client.db_index]
         is_retry = bool(recent) and bool(rng.randrange(2))
@@ -221,7 +229,7 @@ class Clients:
         )
 
     def _remaining_jobs(self) -> Sequence[bytes]:
-        return queue.remaining_in(self._log.machine)
+        return [job for log in self._logs for job in queue.remaining_in(log.machine)]
 
     def demand_service(self) -> None:
         """Check that every node serves reads, and writes too if nodes forward them."""
@@ -239,6 +247,6 @@ class Clients:
 
         self._run.run_until(lambda: not missing(), "; ".join(missing()[:1]))
         if not self._cluster.reply_checker.has_forced_recovery:
-            self._queue.check(self._remaining_jobs(), had_faults=had_faults)
+            self._queue.check(self._remaining_jobs(), had_faults=had_faults or self._is_sharded)
         for client in self._all:
             client.connection.close()

@@ -1,15 +1,22 @@
 """The servers of a walk: a server-level run whose fault phase is replaced by the walk's steps."""
 
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
 from leto.server import world
 from leto_sim.reports.trace import Journal
 from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.server_level.objects import ReferenceObject
 from leto_sim.server_level.process import Process
+from leto_sim.server_level.program_runs import MachineRun, ObjectRun
 from leto_sim.server_level.run import ServerLevelRun
+from leto_sim.server_level.sharding.ownership import Shard
+from leto_sim.server_level.sharding.run import SplitRun
 from leto_sim.server_level.trace import EventRecorder
 from leto_sim.walks.server.operator import RecklessOperator
+from leto_sim.workloads import HistoryEntry
+from leto_sim.workloads.client import Client
+from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
 NO_ERROR_LOGGED: Final = "a server logs an error only for a fault that was injected"
@@ -42,14 +49,12 @@ class TurnRecorder(EventRecorder):
         super().after_turn(process)
 
 
-class WalkedServers(ServerLevelRun):
-    """Key-value servers without clients of their own."""
+class WalkedCluster(ServerLevelRun):
+    """The parts of a run that all walks over servers need."""
 
     server_operator: RecklessOperator
     _operator_kind = RecklessOperator
-
-    def _start_clients(self) -> None:
-        """Start none: the walk's steps send the requests."""
+    _quorum_only_probability = 0.5
 
     def leaders(self) -> Sequence[ServerMachine]:
         """Return the machines that believe that they lead."""
@@ -58,17 +63,41 @@ class WalkedServers(ServerLevelRun):
     def form(self) -> None:
         self.run_until(lambda: self.operator.is_idle, "no cluster is formed")
 
-    def recover(self, demand_write: Callable[[Sequence[ServerMachine]], None]) -> None:
-        """Heal the cluster. `demand_write` must get a write through one of the given machines."""
+    def heal_only_quorum(self) -> Sequence[ServerMachine]:
+        """Sometimes heal a bare quorum, and break the others. Return the machines that are healed.
+
+        No node may join or leave from now on.
+        """
+        rng = stream(self.scenario.seed, "ending")
+        self.operator.lose_quorum(())
+        self.cluster.upgrade()
+        if names := self._choose_quorum(rng):
+            self.nemesis.heal_quorum(names, rng)
+        return [self.nemesis.machine(name) for name in names]
+
+    def heal(self) -> None:
         self.operator.lose_quorum(())
         self.cluster.upgrade()
         self.nemesis.heal_all()
         self.run_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
-        demand_write(self.cluster.machines)
 
     def settle(self) -> None:
         """Wait until all machines are members that have applied the whole log."""
         self._await_agreement()
+
+    def _check_memory(self, number: int) -> None:
+        """Check nothing: a walk is too short to fill a node, and the check is slow."""
+
+
+class WalkedServers(WalkedCluster):
+    """Key-value servers without clients of their own."""
+
+    def _start_clients(self) -> None:
+        """Start none: the walk's steps send the requests."""
+
+    @property
+    def shards(self) -> Sequence[Shard]:
+        return [Shard("the only shard", self.cluster.checker_set)]
 
     def _run_final_checks(self) -> None:
         """Compare each node's data with the reference machine."""
@@ -84,3 +113,61 @@ class WalkedServers(ServerLevelRun):
         self._run_final_checks()
         if waits_for_memory:
             self._check_idle_memory()
+
+
+class WalkedShards(WalkedServers, SplitRun):
+    """Key-value servers of which some will be split off."""
+
+    _has_begun_splitting = False
+
+    @property
+    def shards(self) -> Sequence[Shard]:
+        return self.cluster.shards
+
+    def form(self) -> None:
+        self.run_until(self._have_all_joined, "the nodes do not join")
+
+    def begin_splitting(self) -> None:
+        """Request the scenario's splits, each until it succeeds."""
+        if not self._has_begun_splitting:
+            self._has_begun_splitting = True
+            self.nemesis.start_plan()
+
+    def heal(self) -> None:
+        super().heal()
+        self.begin_splitting()
+        self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT is not answered OK")
+
+
+class WalkedPrograms(WalkedCluster):
+    """Servers that are embedded in programs, which make requests all the time."""
+
+    history: list[HistoryEntry]
+    _clients: Sequence[Client[Any, Any]]
+
+    def _start_clients(self) -> None:
+        """Start none yet: with tiny limits, a node may be unable to join under load."""
+        self.history, self._clients = [], ()
+
+    def start_programs(self) -> None:
+        super()._start_clients()  # type: ignore[safe-super]  # a subclass's other base has it
+
+    def finish(self) -> None:
+        """Heal the cluster. Then it must make progress, answer all requests, and converge."""
+        self.heal()
+        self._await_progress()
+        self._stop_clients()
+        self.run_until(self._are_clients_answered, "requests are not answered")
+        self._run_final_checks()
+
+
+class WalkedMachines(WalkedPrograms, MachineRun):
+    """Programs that replicate a state machine."""
+
+
+class WalkedObjects(WalkedPrograms, ObjectRun):
+    """Programs that replicate an object."""
+
+    def _start_clients(self) -> None:
+        super()._start_clients()
+        self.cluster.checker_set.safety.set_reference(ReferenceObject)

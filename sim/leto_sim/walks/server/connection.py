@@ -48,6 +48,7 @@ class Connection:
         self._sockets = Sockets(_HOST, self._on_fact)
         self._end: ConnectionEnd | None = None  # None while dialling
         self._is_closed = False
+        self.is_leaving = False  # it will send nothing more
         self._parser = ReplyParser()
         self._unsent: deque[Call] = deque()
         self._unanswered: deque[Call] = deque()  # includes the unsent calls
@@ -84,6 +85,15 @@ class Connection:
         if self._end is not None:
             self._network.pause(self._sockets, self._end.connection)
             self._scheduler.after(for_us, self._network.resume, self._sockets, self._end.connection)
+
+    def leave(self, *, quits: bool) -> None:
+        """Send the queued requests and then QUIT or a half-close, and wait for the replies."""
+        self.is_leaving = True
+        if quits or self._end is None:
+            self.queue(Call([words("QUIT")]))
+        self.flush()
+        if not quits and self._end is not None:
+            self._network.half_close(self._sockets, self._end.connection)
 
     def close(self, *, abort: bool = False) -> None:
         """Hang up, without waiting for replies."""

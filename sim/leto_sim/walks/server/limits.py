@@ -1,14 +1,21 @@
 """The limits and options of the walk over servers, and the server-level scenario that has them."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
+import attrs
+
+from leto.kv.sharding.slots import SLOT_COUNT
+from leto.levels import COMMAND_LEVEL
 from leto.raft import Config
 from leto.server import Limits, ReadMode, WriteMode
 from leto_sim.server_level.disk import DiskTiming
 from leto_sim.server_level.network import StreamConditions
 from leto_sim.server_level.process import HostClock
+from leto_sim.server_level.redis_client import ClientBehaviour
 from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.server_level.sharding.splits import PlannedSplit
+from leto_sim.server_level.workloads import Workload
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
@@ -21,20 +28,17 @@ _CONFIG: Final = Config(
 )
 _WRITE_MODES: Final = (WriteMode.FORWARD, WriteMode.REFUSE, WriteMode.MOVED, WriteMode.READONLY)
 
-LIMIT_CHOICES: Final[Mapping[str, Sequence[int | None]]] = {
+_NODES_WITH_OLDER_MIN: Final = 3
+_Choices: TypeAlias = Mapping[str, Sequence[int | None]]
+
+_COMMON_LIMITS: Final[_Choices] = {
     # What kind of walk it is.
     "is_calm": (*[None] * 7, 1),  # no faults, so that stronger rules hold
-    "loses_data": (None, None, 1),  # disks are destroyed, and the operator is careful otherwise
-    "starts_unformed": (*[None] * 7, 1),
-    "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
     "lease_us": (None, None, 2 * HEARTBEAT_US),
-    "joins_all": (None, None, 1),
     "has_secret": (*[None] * 7, 1),
     "names_hosts": (None, 1, 1),
     "round_us": (None, 100, MS, 3 * MS),
     "entry_us": (None, None, 200),
-    "restarts_in_the_end": (*[None] * 7, 1),
-    "waits_for_memory": (*[None] * 15, 1),
     # The world.
     "network.delay_tail_us": (None, MS, 5 * MS),
     "network.window_bytes": (None, None, 200),
@@ -96,6 +100,40 @@ LIMIT_CHOICES: Final[Mapping[str, Sequence[int | None]]] = {
     "SNAPSHOT_REQUEST_INTERVAL_US": (None, 4 * HEARTBEAT_US),
     "APPEND_TIMEOUT_MS": (None, 500),
 }
+_MEMBERSHIP_LIMITS: Final[_Choices] = {
+    "loses_data": (None, None, 1),  # disks are destroyed, so the operator is careful
+    "starts_unformed": (None, None, None, 1),
+    "joins_all": (None, None, 1),
+}
+_ENDING_LIMITS: Final[_Choices] = {
+    "restarts_in_the_end": (*[None] * 7, 1),
+    "waits_for_memory": (*[None] * 15, 1),
+}
+SERVER_LIMITS: Final[_Choices] = {
+    **_COMMON_LIMITS,
+    **_MEMBERSHIP_LIMITS,
+    **_ENDING_LIMITS,
+    "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
+    "older_level": (*[None] * 30, *range(1, COMMAND_LEVEL)),
+}
+SHARD_LIMITS: Final[_Choices] = {
+    **_COMMON_LIMITS,
+    **_ENDING_LIMITS,
+    "splitting_nodes": (1, 1, 2, 3),
+    "first_slot": (4_000, 8_000, 12_000),  # between the slots of the clients' keys
+    "splits_again": (None, None, None, 1),
+    "_KEYS_PER_SWEEP": (None, 1),
+    "_GOSSIP_INTERVAL_US": (None, 4 * HEARTBEAT_US),
+    "_POLL_INTERVAL_US": (None, 4 * HEARTBEAT_US),
+    "_LEADER_CHECK_INTERVAL_US": (None, 4 * HEARTBEAT_US),
+}
+PROGRAM_LIMITS: Final[_Choices] = {
+    **_COMMON_LIMITS,
+    **_MEMBERSHIP_LIMITS,
+    "replicates_object": (None, 1),
+    "REQUESTS_PER_STEP": (None, 1),
+    "COMMANDS_MIN": (None, 2),
+}
 
 
 def server_scenario(walk: WalkScenario) -> ServerScenario:
@@ -111,6 +149,10 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
     )
     network = StreamConditions(cut_chance=0.2 * walk.option("splits_packets"))
     rng = stream(walk.seed, "clocks")
+    # The older node never leads, so the others must be a quorum. Its release had no secrets.
+    older_level = walk.option("older_level") if walk.nodes >= _NODES_WITH_OLDER_MIN else 0
+    # A node that a reckless operator has removed could find the list of all nodes outdated.
+    may_join_all = walk.option("loses_data") and walk.nodes > 1 and not older_level
     return ServerScenario(
         seed=walk.seed,
         nodes=walk.nodes,
@@ -119,12 +161,26 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
         reads=ReadMode.LEASE if walk.option("lease_us") else ReadMode.LINEARIZABLE,
         writes=_WRITE_MODES[walk.option("write_mode")],
         names_hosts=bool(walk.option("names_hosts")),
-        # A node that a reckless operator has removed could find the list of all nodes outdated.
-        joins_all=bool(walk.option("joins_all") and walk.option("loses_data") and walk.nodes > 1),
+        joins_all=bool(walk.option("joins_all") and may_join_all),
         weather=walk.settings("network", network),
         disk=walk.settings("disk", DiskTiming()),
         round_us=walk.option("round_us"),
         entry_us=walk.option("entry_us"),
         clocks=tuple(HostClock(zero=rng.randrange(10**12)) for _ in range(walk.nodes)),
-        secret="secret" if walk.option("has_secret") else "",
+        secret="secret" if walk.option("has_secret") and not older_level else "",
+        older_level=older_level,
+        # Only the clients of a program use these two.
+        workload=Workload(clients=2, keys=2),
+        manners=ClientBehaviour(think_us=20 * MS),
     )
+
+
+def sharded_scenario(walk: WalkScenario) -> ServerScenario:
+    """Return the scenario with its splits. A second split divides the first shard again."""
+    count = walk.option("splitting_nodes", 1)
+    first_slot = walk.option("first_slot", SLOT_COUNT // 2)
+    splits = (
+        PlannedSplit(first_slot=first_slot, nodes=tuple(range(count))),
+        PlannedSplit(first_slot=first_slot // 2, nodes=(count,)),
+    )
+    return attrs.evolve(server_scenario(walk), divisions=splits[: 1 + walk.option("splits_again")])

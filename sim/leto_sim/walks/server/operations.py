@@ -124,7 +124,7 @@ class Workload:
         may_publish = wrapping is not Wrapping.SESSION
         keys = [rng.choice([*self._types] if kind and may_publish else self.keys) for kind in kinds]
         if self._is_sharded:
-            keys = keys[:1] * size
+            keys = (self.keys if wrapping is Wrapping.SESSION else keys)[:1] * size
         commands = [
             self._fill(rng.choice(_COMMANDS[self._types[key]][kind]), key, token)
             for key, kind in zip(keys, kinds, strict=True)

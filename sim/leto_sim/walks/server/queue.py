@@ -33,7 +33,8 @@ class Queue:
     def __init__(self) -> None:
         self.pops: list[Call] = []  # those without a certain outcome
         self._pushes: dict[bytes, RequestOutcome] = {}
-        self._delivered = Counter[bytes]()
+        self._transmitted: set[bytes] = set()  # by a server
+        self._received = Counter[bytes]()  # by a client
 
     def push(self) -> Call:
         job = b"%b%d" % (_PREFIX, len(self._pushes))
@@ -55,19 +56,20 @@ class Queue:
             has_result = outcome is RequestOutcome.ACKNOWLEDGED and reply not in (None, NULL_ARRAY)
             if has_result and len(_jobs_in(reply)) != 1:
                 raise PropertyViolated(REPLY_MATCHES_TWIN, f"{request} is answered with {reply!r}")
+            self._received.update(_jobs_in(reply))
 
         call = Call([request], on_replies)
         self.pops.append(call)
         return call
 
     def on_server_reply(self, reply: Reply) -> None:
-        """Count the elements in a reply when it leaves a server, even if it never arrives."""
+        """Record the elements in a reply when it leaves a server, even if it never arrives."""
         if type(reply) is tuple and reply[:1] == (KEY,):
-            self._delivered.update(_jobs_in(reply))
+            self._transmitted.update(_jobs_in(reply))
 
     def check(self, remaining: Sequence[bytes], *, had_faults: bool) -> None:
         """Check the invariants, given the elements that are still in the list."""
-        counts = self._delivered + Counter(remaining)
+        counts = self._received + Counter(remaining)
         for job, count in counts.items():
             if count > (self._pushes.get(job) is not RequestOutcome.REJECTED):
                 explanation = (
@@ -77,7 +79,7 @@ class Queue:
         lost = [
             job
             for job, outcome in self._pushes.items()
-            if outcome is RequestOutcome.ACKNOWLEDGED and job not in counts
+            if outcome is RequestOutcome.ACKNOWLEDGED and job not in {*counts, *self._transmitted}
         ]
         if len(lost) > (len(self.pops) if had_faults else 0):
             raise PropertyViolated(POPPED_ONCE, f"{lost} were neither delivered nor kept")

@@ -1,37 +1,35 @@
-"""The actions of the walk over whole servers.
+"""The walks over key-value servers, over shards, and over servers that programs embed."""
 
-Each step sends a few requests, gives an operator's command or injects one fault, and then lets the
-cluster run. It most likely stops after a turn of a kind that this walk has seldom seen, and the
-next fault most likely hits the server that took that turn.
-"""
-
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random
 from typing import Final
 
-import attrs
-
-from leto.raft.types import Micros
 from leto_sim import faults
-from leto_sim.reports.view.recording import Recording
-from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.server_level.cluster import ServerMachine
-from leto_sim.walks.scenario import Step, WalkScenario
+from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
+from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.server.client import Client
 from leto_sim.walks.server.clients import Clients
-from leto_sim.walks.server.cluster import TurnRecorder, WalkedServers
+from leto_sim.walks.server.cluster import (
+    WalkedMachines,
+    WalkedObjects,
+    WalkedPrograms,
+    WalkedServers,
+    WalkedShards,
+)
 from leto_sim.walks.server.connection import Call, words
-from leto_sim.walks.server.limits import HEARTBEAT_US, LIMIT_CHOICES, server_scenario
+from leto_sim.walks.server.faults import ClusterWalk, draw_duration_us
+from leto_sim.walks.server.limits import (
+    PROGRAM_LIMITS,
+    SERVER_LIMITS,
+    SHARD_LIMITS,
+    server_scenario,
+    sharded_scenario,
+)
 from leto_sim.walks.server.operations import Wrapping
 from leto_sim.walks.server.twin import GRANT
-from leto_sim.walks.walk import Walk, action
-from leto_sim.world.result import PropertyViolated, RunResult
-from leto_sim.world.time import MS
+from leto_sim.walks.walk import action
 
-_EVENTS_PER_STEP_MAX: Final = 30
-_MACHINES_MAX: Final = 5
 # Commands whose replies only the general rules judge: there is one, and it comes in time.
 _OTHER_COMMANDS: Final = (
     *("INFO", "CLIENT LIST", "DBSIZE", "SCAN 0", "KEYS *", "ROLE", "PING", "TIME", "WAIT 1 10"),
@@ -40,88 +38,49 @@ _OTHER_COMMANDS: Final = (
 )
 
 
-class ServerWalk(Walk):
-    """A walk over a few servers with simulated clients, connections, disks and clocks."""
+class ServerWalk(ClusterWalk):
+    """A walk over a few key-value servers, whose steps also send the clients' requests."""
 
     level = "server-walk"
-    node_counts = (1, 2, *[3] * 9, 4)
-    step_counts = (30, 60, 100)
-    limit_choices = LIMIT_CHOICES
+    limit_choices = SERVER_LIMITS
+    _run: WalkedServers
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        super().__init__(scenario, system, traced=traced)
-        self._run = WalkedServers(server_scenario(scenario), traced=traced)
-        self._cluster, self._nemesis = self._run.cluster, self._run.nemesis
-        self._operator = self._run.server_operator
-        self.scheduler, self.journal = self._run.scheduler, self._run.journal
-        self._turns = self._cluster.event_recorder = TurnRecorder(self.journal)
+        super().__init__(scenario, system, self._create_run(scenario, traced=traced))
         self._clients = Clients(self._run)
-        self._seen = Counter[frozenset[object]]()  # how often each kind of turn has happened
-        self._is_calm = bool(scenario.option("is_calm"))
-        self._loses_data = bool(scenario.option("loses_data"))
         self._has_limited_memory = False
 
+    def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+        return WalkedServers(server_scenario(scenario), traced=traced)
+
     def start(self) -> None:
-        if not self.scenario.option("starts_unformed") or self._is_calm:
-            self._run.form()
-        for leader in self._run.leaders():
-            if lease_us := self.scenario.option("lease_us"):
-                self._operator.send(leader, f"RAFT LEASE {lease_us // MS}")
-            if self._clients.has_guests:
-                rules = f"on >password +@all allchannels {GRANT.decode()}"
-                self._operator.send(leader, f"ACL SETUSER guest {rules}")
-
-    def take(self, step: Step, rng: Random) -> None:
-        """Perform the step's action, and let the cluster run until something rare happens."""
-        super().take(step, rng)
-        curiosity = rng.choice((0, 0.2, 0.5, 1, 1))
-        for _ in range(_EVENTS_PER_STEP_MAX if curiosity else 0):
-            self._next_turn()
-            self._seen[self._turns.last_kind] += 1
-            if rng.random() < curiosity * (0.1 + 0.5 / self._seen[self._turns.last_kind]):
-                return
-
-    def _next_turn(self) -> None:
-        events = self.journal.events
-        for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
-            self.scheduler.step()
-            if self.journal.events != events:
-                return
+        super().start()
+        for leader in self._run.leaders() if self._clients.has_guests else ():
+            rules = f"on >password +@all allchannels {GRANT.decode()}"
+            self._operator.send(leader, f"ACL SETUSER guest {rules}")
 
     def finish(self) -> None:
         """Heal everything. Then all requests must be answered, and every node must serve."""
         run, clients = self._run, self._clients
-        run.recover(self._demand_write)
+        if self._loses_data and not self._has_limited_memory and (quorum := run.heal_only_quorum()):
+            clients.demand(quorum)
+        run.heal()
+        if self._has_limited_memory:
+            run.run_until(
+                lambda: self._operator.has_no_pending_change, "the operator is not answered"
+            )
+            run.execute(words("CONFIG SET maxmemory 0"))
+        clients.demand(self._cluster.machines)
         clients.await_replies()
         run.settle()
         if self.scenario.option("restarts_in_the_end"):  # some damage shows only at a start
             self._cut_all_power(1)
-            self._demand_write(self._cluster.machines)
+            clients.demand(self._cluster.machines)
         clients.demand_service()
         run.settle()
         clients.check_settled(had_faults=not self._is_calm)
         run.settle()
         run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
-
-    def _demand_write(self, machines: Sequence[ServerMachine]) -> None:
-        if self._has_limited_memory:
-            self._run.run_until(lambda: self._operator.has_no_pending_change, "commands hang")
-            self._run.execute(words("CONFIG SET maxmemory 0"))
-        self._clients.demand(machines)
-
-    # --- Choosing machines ---
-
-    def _victim(self, rng: Random) -> ServerMachine:
-        """Choose the machine that was active last, a leader, or any machine."""
-        machines = self._cluster.machines
-        recent = [machine for machine in machines if machine.name == self._turns.last_process]
-        return rng.choice(rng.choice((recent, recent, self._run.leaders(), machines)) or machines)
-
-    def _server(self, rng: Random) -> ServerMachine:
-        """Choose a machine for a request: a leader, or any that runs."""
-        machines = self._cluster.machines
-        running = [machine for machine in machines if machine.process is not None]
-        return rng.choice(rng.choice((self._run.leaders(), running, running)) or machines)
 
     # --- Clients ---
 
@@ -172,28 +131,15 @@ class ServerWalk(Walk):
     @action(share=0.2)
     def stop_reading(self, rng: Random) -> None:
         if client := self._clients.choose(rng, self._server(rng)):
-            client.connection.stop_reading(_duration_us(rng))
+            client.connection.stop_reading(draw_duration_us(rng))
 
-    @action(share=0.6, weight=2)
-    def wait(self, rng: Random) -> None:
-        until = self.scheduler.now + _duration_us(rng)
-        for _ in range(2 * _EVENTS_PER_STEP_MAX):
-            if self.scheduler.now < until:
-                self._next_turn()
+    @action(share=0.3)
+    def leave(self, rng: Random) -> None:
+        client = self._clients.choose(rng, self._server(rng))
+        if client is not None:
+            client.connection.leave(quits=bool(rng.randrange(2)))
 
     # --- The operator ---
-
-    def _administer(self, rng: Random, command: str) -> None:
-        if not self._is_calm:
-            self._operator.send(self._server(rng), command)
-
-    @action(share=0.3)
-    def snapshot(self, rng: Random) -> None:
-        self._operator.send(self._victim(rng), "SNAPSHOT")
-
-    @action(share=0.3)
-    def transfer(self, rng: Random) -> None:
-        self._administer(rng, f"RAFT TRANSFER {rng.choice((self._victim(rng).name, ''))}")
 
     @action(share=0.05)
     def compare(self, rng: Random) -> None:
@@ -207,146 +153,69 @@ class ServerWalk(Walk):
 
     @action(share=0.1)
     def limit_memory(self, rng: Random) -> None:
-        self._has_limited_memory = True
-        self._operator.send(self._server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}")
+        if not self._cluster.scenario.divisions:  # each shard has its own limit
+            self._has_limited_memory = True
+            self._operator.send(
+                self._server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
+            )
 
-    @action(share=0.2)
-    def change_role(self, rng: Random) -> None:
-        name, priority = self._victim(rng).name, rng.randrange(3)
-        changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
-        if not self._loses_data:
-            self._administer(rng, f"RAFT {rng.choice(changes)}")
+    @action(share=0.6, weight=0.5)
+    def upgrade(self, rng: Random) -> None:
+        """Restart the node of an older release with the current one, or allow the new commands."""
+        if self._cluster.scenario.older_level:
+            if rng.randrange(2):
+                self._cluster.upgrade()
+            self._operator.send(self._server(rng), "RAFT UPGRADE")
 
-    @action(share=0.25, weight=0.5)
-    def remove_node(self, rng: Random) -> None:
-        if self._loses_data:
-            self._inject(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
-        elif not self._is_calm:
-            self._operator.remove(self._victim(rng), self._server(rng))
 
-    @action(share=0.15, weight=0.5)
-    def add_node(self, rng: Random) -> None:
-        if self._loses_data:
-            self._inject_fault(faults.AddNode())
-        elif len(self._cluster.machines) < _MACHINES_MAX and not self._is_calm:
-            addresses = self._cluster.addresses
-            self._cluster.add_machine(",".join(rng.sample(addresses, len(addresses))))
+class ShardWalk(ServerWalk):
+    """A walk in which the cluster splits. The clients reach all shards through any node."""
 
-    @action(share=0.2, weight=0.5)
-    def move_node(self, rng: Random) -> None:
-        if self._loses_data:
-            self._inject(rng, faults.MoveServer, _downtime_us(rng))
+    level = "shard-walk"
+    node_counts = (1, 1, 2, 3)  # of the first shard
+    limit_choices = SHARD_LIMITS
+    _run: WalkedShards
 
-    @action(share=0.3, weight=0.5)
-    def lose_quorum(self, rng: Random) -> None:
-        """Destroy a quorum for good. The operator then sends RAFT RECOVER."""
-        count = len(self._cluster.machines)
-        if self._loses_data:
-            victims = tuple(rng.sample(range(count), count))
-            self._inject_fault(faults.LoseQuorum(victims, best_first=bool(rng.randrange(2))))
+    def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+        return WalkedShards(sharded_scenario(scenario), traced=traced)
 
-    @action(share=0.1, weight=0.5)
-    def recover_needlessly(self, rng: Random) -> None:
-        if self._loses_data:
-            self._inject(rng, faults.AttemptNeedlessRecovery)
-
-    # --- Faults ---
-
-    def _inject(
-        self, rng: Random, fault: Callable[..., faults.ServerFault], *fields: object
-    ) -> None:
-        """Inject one of the server level's faults. Its first field is the victim."""
-        self._inject_fault(fault(self._cluster.machines.index(self._victim(rng)), *fields))
-
-    def _inject_fault(self, fault: faults.ServerFault) -> None:
-        if not self._is_calm:
-            self._nemesis.log_and_inject(fault)
-
-    def _draw_links(self, rng: Random) -> tuple[int, int]:
-        """Return the bit masks of one machine, and of all or some of the others."""
-        machines = self._cluster.machines
-        everyone, one = (1 << len(machines)) - 1, 1 << machines.index(self._victim(rng))
-        masks = one, everyone & ~one & rng.choice((everyone, rng.getrandbits(len(machines))))
-        return masks if rng.randrange(2) else masks[::-1]
-
-    @action(share=0.55, weight=1.5)
-    def cut_links(self, rng: Random) -> None:
-        is_one_way = not rng.randrange(3)
-        self._inject_fault(faults.CutLinks(*self._draw_links(rng), is_one_way, _duration_us(rng)))
+    @action(share=1, weight=4)
+    def split(self, _rng: Random) -> None:
+        self._run.begin_splitting()
 
     @action(share=0.3)
-    def stall_links(self, rng: Random) -> None:
-        self._inject_fault(faults.ClogLinks(*self._draw_links(rng), _duration_us(rng)))
-
-    @action(share=0.3)
-    def reset_connections(self, rng: Random) -> None:
-        self._inject(rng, faults.ResetConnections)
-
-    @action(share=0.4, weight=0.7)
-    def crash(self, rng: Random) -> None:
-        self._inject(rng, rng.choice((faults.Crash, faults.CutPower)), _downtime_us(rng))
-
-    @action(share=0.1, weight=0.3)
-    def cut_all_power(self, rng: Random) -> None:
-        if not self._is_calm:
-            self._cut_all_power(_downtime_us(rng))
-
-    def _cut_all_power(self, down_us: Micros) -> None:
-        for victim in range(len(self._cluster.machines)):
-            self._nemesis.log_and_inject(faults.CutPower(victim, down_us))
-
-    @action(share=0.15, weight=0.7)
-    def shut_down(self, rng: Random) -> None:
-        self._inject(rng, faults.StopServer, 0)
-
-    @action(share=0.2)
-    def pause(self, rng: Random) -> None:
-        self._inject(rng, faults.Pause, _duration_us(rng))
-
-    @action(share=0.15)
-    def slow_down(self, rng: Random) -> None:
-        self._inject(rng, faults.SlowDown, rng.choice((MS, 10 * MS)), _duration_us(rng))
-
-    @action(share=0.4)
-    def stall_disk(self, rng: Random) -> None:
-        self._inject(rng, faults.StallDisk, _duration_us(rng))
-
-    @action(share=0.2)
-    def fill_disk(self, rng: Random) -> None:
-        self._inject(rng, faults.FillDisk, _duration_us(rng), bool(rng.randrange(2)))
-
-    @action(share=0.1, weight=0.5)
-    def fail_disk(self, rng: Random) -> None:
-        self._inject(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
-
-    @action(share=0.4, weight=0.5)
-    def damage_disk(self, rng: Random) -> None:
-        if self._loses_data:
-            damage = rng.choice([*faults.DiskDamage])
-            self._inject(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
-
-    @action(share=0.15)
-    def set_clock(self, rng: Random) -> None:
-        self._inject(rng, faults.JumpClock, rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000)))
-
-    # --- Inspection ---
-
-    def result(self, error: PropertyViolated | None = None) -> RunResult:
-        if error is not None:
-            self._turns.flush_partial_event()
-        return attrs.evolve(self._run.result(error), level=self.level)
-
-    def describe_nodes(self) -> Mapping[str, Sequence[str]]:
-        return self._run.describe_nodes()
-
-    def record(self) -> Recording:
-        return self._run.record()
+    def change_splitting_node(self, rng: Random) -> None:
+        name = rng.choice(self._run.cluster.extra_machines).name
+        command = rng.choice((("RAFT", "ROLE", name, "VOTER"), ("LEAVE", name)))
+        self._inject_fault(faults.SendCommand(command))
 
 
-def _duration_us(rng: Random) -> Micros:
-    """Draw the duration of a fault: from a few messages to a few elections."""
-    return 1 + rng.randrange(rng.choice((1, 5, 15, 30)) * HEARTBEAT_US)
+class ProgramWalk(ClusterWalk):
+    """A walk over servers that replicate the state machine or the object of their programs."""
 
+    level = "program-walk"
+    step_counts = (20, 40, 60)
+    limit_choices = PROGRAM_LIMITS
+    _run: WalkedPrograms
 
-def _downtime_us(rng: Random) -> Micros:
-    return rng.choice((1, _duration_us(rng)))
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        settings = server_scenario(scenario)
+        run: WalkedPrograms
+        if scenario.option("replicates_object") and not system.has_user_machine:
+            run = WalkedObjects(settings, REPLICATED_OBJECT, traced=traced)
+        else:
+            run = WalkedMachines(settings, system, traced=traced)
+        super().__init__(scenario, system, run)
+
+    def start(self) -> None:
+        super().start()
+        self._run.start_programs()
+
+    def finish(self) -> None:
+        self._run.finish()
+
+    def history_lines(self) -> Iterator[str]:
+        return self._run.history_lines()
+
+    def describe_machines(self) -> Iterator[str]:
+        return self._run.describe_machines()

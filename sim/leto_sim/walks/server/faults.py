@@ -1,0 +1,251 @@
+"""What all walks over servers have in common: the pace, the operator's actions and the faults.
+
+Each step sends a few requests, gives an operator's command or injects one fault, and then lets the
+cluster run. It most likely stops after a turn of a kind that this walk has seldom seen, and the
+next fault most likely hits the server that took that turn.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.raft.types import Micros
+from leto_sim import faults
+from leto_sim.reports.view.recording import Recording
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.walks.scenario import Step, WalkScenario
+from leto_sim.walks.server.cluster import TurnRecorder, WalkedCluster
+from leto_sim.walks.server.limits import HEARTBEAT_US
+from leto_sim.walks.walk import Walk, action
+from leto_sim.world.result import PropertyViolated, RunResult
+from leto_sim.world.time import MS
+
+_EVENTS_PER_STEP_MAX: Final = 30
+_MACHINES_MAX: Final = 5
+
+
+class ClusterWalk(Walk):
+    """The base class of the walks over servers, with the operator's actions and the faults."""
+
+    node_counts = (1, 2, *[3] * 9, 4)
+    step_counts = (30, 60, 100)
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, run: WalkedCluster) -> None:
+        super().__init__(scenario, system, traced=run.journal.is_traced)
+        self._run = run
+        self._cluster, self._nemesis, self._operator = run.cluster, run.nemesis, run.server_operator
+        self.scheduler, self.journal = run.scheduler, run.journal
+        self._turns = self._cluster.event_recorder = TurnRecorder(self.journal)
+        self._seen = Counter[frozenset[object]]()  # how often each kind of turn has happened
+        self._is_calm = bool(scenario.option("is_calm"))
+        self._loses_data = bool(scenario.option("loses_data"))
+        # A node of an older release and a new shard need a membership that the simulator controls.
+        is_special = run.cluster.scenario.older_level or run.cluster.scenario.divisions
+        self._is_reckless = not (self._is_calm or self._loses_data or is_special)
+
+    def start(self) -> None:
+        """In most walks, let all nodes join first."""
+        if not (self.scenario.option("starts_unformed") and self._is_reckless):
+            self._run.form()
+        if lease_us := self.scenario.option("lease_us"):
+            for leader in self._run.leaders():
+                self._operator.send(leader, f"RAFT LEASE {lease_us // MS}")
+
+    def take(self, step: Step, rng: Random) -> None:
+        """Perform the step's action, and let the cluster run until something rare happens."""
+        super().take(step, rng)
+        curiosity = rng.choice((0, 0.2, 0.5, 1, 1))
+        for _ in range(_EVENTS_PER_STEP_MAX if curiosity else 0):
+            self._next_turn()
+            self._seen[self._turns.last_kind] += 1
+            if rng.random() < curiosity * (0.1 + 0.5 / self._seen[self._turns.last_kind]):
+                return
+
+    def _next_turn(self) -> None:
+        events = self.journal.events
+        for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
+            self.scheduler.step()
+            if self.journal.events != events:
+                return
+
+    # --- Choosing machines ---
+
+    def _victim(self, rng: Random) -> ServerMachine:
+        """Choose the machine that was active last, a leader, or any machine."""
+        machines = self._cluster.machines
+        recent = [machine for machine in machines if machine.name == self._turns.last_process]
+        return rng.choice(rng.choice((recent, recent, self._run.leaders(), machines)) or machines)
+
+    def _server(self, rng: Random) -> ServerMachine:
+        """Choose a machine for a request: a leader, or any that runs."""
+        machines = self._cluster.machines
+        running = [machine for machine in machines if machine.process is not None]
+        return rng.choice(rng.choice((self._run.leaders(), running, running)) or machines)
+
+    @action(share=0.6, weight=2)
+    def wait(self, rng: Random) -> None:
+        until = self.scheduler.now + draw_duration_us(rng)
+        for _ in range(2 * _EVENTS_PER_STEP_MAX):
+            if self.scheduler.now < until:
+                self._next_turn()
+
+    # --- The operator ---
+
+    def _administer(self, rng: Random, command: str) -> None:
+        if not self._is_calm:
+            self._operator.send(self._server(rng), command)
+
+    @action(share=0.3)
+    def snapshot(self, rng: Random) -> None:
+        self._operator.send(self._victim(rng), "SNAPSHOT")
+
+    @action(share=0.3)
+    def transfer(self, rng: Random) -> None:
+        self._administer(rng, f"RAFT TRANSFER {rng.choice((self._victim(rng).name, ''))}")
+
+    @action(share=0.2)
+    def change_role(self, rng: Random) -> None:
+        name, priority = self._victim(rng).name, rng.randrange(3)
+        changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
+        if self._is_reckless:
+            self._administer(rng, f"RAFT {rng.choice(changes)}")
+
+    @action(share=0.25, weight=0.5)
+    def remove_node(self, rng: Random) -> None:
+        if self._loses_data:
+            self._inject(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
+        elif self._is_reckless:
+            self._operator.remove(self._victim(rng), self._server(rng))
+
+    @action(share=0.15, weight=0.5)
+    def add_node(self, rng: Random) -> None:
+        if self._loses_data:
+            self._inject_fault(faults.AddNode())
+        elif len(self._cluster.machines) < _MACHINES_MAX and self._is_reckless:
+            addresses = self._cluster.addresses
+            self._cluster.add_machine(",".join(rng.sample(addresses, len(addresses))))
+
+    @action(share=0.2, weight=0.5)
+    def move_node(self, rng: Random) -> None:
+        if self._loses_data:
+            self._inject(rng, faults.MoveServer, _downtime_us(rng))
+
+    @action(share=0.3, weight=0.5)
+    def lose_quorum(self, rng: Random) -> None:
+        """Destroy a quorum for good. The operator then sends RAFT RECOVER."""
+        count = len(self._cluster.machines)
+        if self._loses_data:
+            victims = tuple(rng.sample(range(count), count))
+            self._inject_fault(faults.LoseQuorum(victims, best_first=bool(rng.randrange(2))))
+
+    @action(share=0.1, weight=0.5)
+    def recover_needlessly(self, rng: Random) -> None:
+        if self._loses_data:
+            self._inject(rng, faults.AttemptNeedlessRecovery)
+
+    # --- Faults ---
+
+    def _inject(
+        self, rng: Random, fault: Callable[..., faults.ServerFault], *fields: object
+    ) -> None:
+        """Inject one of the server level's faults. Its first field is the victim."""
+        self._inject_fault(fault(self._cluster.machines.index(self._victim(rng)), *fields))
+
+    def _inject_fault(self, fault: faults.ServerFault) -> None:
+        if not self._is_calm:
+            self._nemesis.log_and_inject(fault)
+
+    def _draw_links(self, rng: Random) -> tuple[int, int]:
+        """Return the bit masks of one machine, and of all or some of the others."""
+        machines = self._cluster.machines
+        everyone, one = (1 << len(machines)) - 1, 1 << machines.index(self._victim(rng))
+        masks = one, everyone & ~one & rng.choice((everyone, rng.getrandbits(len(machines))))
+        return masks if rng.randrange(2) else masks[::-1]
+
+    @action(share=0.55, weight=1.5)
+    def cut_links(self, rng: Random) -> None:
+        is_one_way = not rng.randrange(3)
+        self._inject_fault(
+            faults.CutLinks(*self._draw_links(rng), is_one_way, draw_duration_us(rng))
+        )
+
+    @action(share=0.3)
+    def stall_links(self, rng: Random) -> None:
+        self._inject_fault(faults.ClogLinks(*self._draw_links(rng), draw_duration_us(rng)))
+
+    @action(share=0.3)
+    def reset_connections(self, rng: Random) -> None:
+        self._inject(rng, faults.ResetConnections)
+
+    @action(share=0.4, weight=0.7)
+    def crash(self, rng: Random) -> None:
+        self._inject(rng, rng.choice((faults.Crash, faults.CutPower)), _downtime_us(rng))
+
+    @action(share=0.1, weight=0.3)
+    def cut_all_power(self, rng: Random) -> None:
+        if not self._is_calm:
+            self._cut_all_power(_downtime_us(rng))
+
+    def _cut_all_power(self, down_us: Micros) -> None:
+        for victim in range(len(self._cluster.machines)):
+            self._nemesis.log_and_inject(faults.CutPower(victim, down_us))
+
+    @action(share=0.15, weight=0.7)
+    def shut_down(self, rng: Random) -> None:
+        self._inject(rng, faults.StopServer, 0)
+
+    @action(share=0.2)
+    def pause(self, rng: Random) -> None:
+        self._inject(rng, faults.Pause, draw_duration_us(rng))
+
+    @action(share=0.15)
+    def slow_down(self, rng: Random) -> None:
+        self._inject(rng, faults.SlowDown, rng.choice((MS, 10 * MS)), draw_duration_us(rng))
+
+    @action(share=0.4)
+    def stall_disk(self, rng: Random) -> None:
+        self._inject(rng, faults.StallDisk, draw_duration_us(rng))
+
+    @action(share=0.2)
+    def fill_disk(self, rng: Random) -> None:
+        self._inject(rng, faults.FillDisk, draw_duration_us(rng), bool(rng.randrange(2)))
+
+    @action(share=0.1, weight=0.5)
+    def fail_disk(self, rng: Random) -> None:
+        self._inject(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
+
+    @action(share=0.4, weight=0.5)
+    def damage_disk(self, rng: Random) -> None:
+        if self._loses_data:
+            damage = rng.choice([*faults.DiskDamage])
+            self._inject(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
+
+    @action(share=0.15)
+    def set_clock(self, rng: Random) -> None:
+        self._inject(rng, faults.JumpClock, rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000)))
+
+    # --- Inspection ---
+
+    def result(self, error: PropertyViolated | None = None) -> RunResult:
+        if error is not None:
+            self._turns.flush_partial_event()
+        return attrs.evolve(self._run.result(error), level=self.level)
+
+    def describe_nodes(self) -> Mapping[str, Sequence[str]]:
+        return self._run.describe_nodes()
+
+    def record(self) -> Recording:
+        return self._run.record()
+
+
+def draw_duration_us(rng: Random) -> Micros:
+    """Draw the duration of a fault: from a few messages to a few elections."""
+    return 1 + rng.randrange(rng.choice((1, 5, 15, 30)) * HEARTBEAT_US)
+
+
+def _downtime_us(rng: Random) -> Micros:
+    return rng.choice((1, draw_duration_us(rng)))
