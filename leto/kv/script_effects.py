@@ -31,7 +31,7 @@ from leto.control_commands import DATABASE, control_command
 from leto.kv import errors
 from leto.kv.commands.table import command_for
 from leto.kv.lua import TOO_MANY_COLLISIONS
-from leto.kv.lua.sandbox import STEPS_PER_TURN
+from leto.kv.lua.limits import STEPS_PER_TURN
 from leto.kv.requests.classify import runs_script
 from leto.kv.requests.envelope import (
     CHANGE_USERS,

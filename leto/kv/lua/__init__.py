@@ -8,6 +8,8 @@ Modules, in reading order:
 - `script_cache`: replicated storage for the source code of scripts and libraries.
 - `sandbox`: compiles scripts, and creates or reuses the interpreter that runs them.
 - `interpreter`: runs a script within limits on memory, steps and time.
+- `compiler`: compiles source code within limits, and caches the bytecode.
+- `limits`: the limits on steps, time and memory.
 - `engines`: Lua 5.1 and LuaJIT, and the modes in which scripts run.
 - `legacy`: the engine for scripts in old logs.
 - `conversion`: converts between Redis replies and Lua values.
@@ -19,10 +21,12 @@ Lua code:
 
 - `prelude.lua`: sets up the environment of a script.
 - `guards.lua` and `patterns.lua`: limits for the Lua built-ins that are written in C.
+- `compile.lua`: compiles a long source in pieces.
 - `luajit.lua`: makes LuaJIT deterministic.
 """
 
-from leto.kv.lua.interpreter import TOO_MANY_COLLISIONS, LimitExceeded, ScriptResult
+from leto.kv.lua.interpreter import ScriptResult
+from leto.kv.lua.limits import TOO_MANY_COLLISIONS, LimitExceeded
 from leto.kv.lua.registration import SCRIPT_FLAGS, FunctionInfo, check_name
 from leto.kv.lua.sandbox import Sandbox, compile_script, register_functions
 

@@ -16,10 +16,9 @@ from typing import Final
 import attrs
 
 from leto.kv.lua.libraries import LIBRARIES, Library, LuaContext
+from leto.kv.lua.limits import MEMORY_BYTES_MAX
 from leto.kv.lua.lupa_loader import LUA51_MODULE, LUAJIT_MODULE
 from leto.resp import Reply
-
-MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024  # for one script
 
 
 class ScriptMode(Enum):

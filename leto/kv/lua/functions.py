@@ -5,7 +5,7 @@ code, which gives the same result everywhere. The code runs again for every FCAL
 variables last for only one call.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -14,12 +14,19 @@ from leto.kv.commands.table import Command, help_or_error
 from leto.kv.errors import CommandError
 from leto.kv.generic.dumps import decode_library_dump, dump_libraries
 from leto.kv.generic.glob import filter_by_glob
-from leto.kv.lua import FunctionInfo, Sandbox, check_name, compile_script, register_functions
+from leto.kv.lua import FunctionInfo, Sandbox, check_name
 from leto.kv.lua.engines import ScriptMode
 from leto.kv.lua.interpreter import Interpreter
-from leto.kv.lua.sandbox import LIBRARY_CHUNK_NAME
+from leto.kv.lua.sandbox import LIBRARY_CHUNK_NAME, Functions, strip_shebang
 from leto.kv.lua.script_cache import SourceCache
-from leto.kv.lua.scripts import Execute, ScriptContext, apply_flags, read_key_count, script_mode
+from leto.kv.lua.scripts import (
+    Execute,
+    ScriptContext,
+    account_for_work,
+    apply_flags,
+    read_key_count,
+    script_mode,
+)
 from leto.kv.storage.databases import LIBRARIES_DB, Databases
 from leto.resp import OK, ErrorReply, MapReply, Reply, Request, SetReply, Simple
 from leto.resp.inline import split_inline
@@ -67,20 +74,33 @@ class Libraries:
         `execute` runs the commands that the function calls. `is_legacy_script` means that the log
         contains the FCALL itself instead of its effects, so every node runs it.
         """
-        if command.name == "function":
-            return self._run_function_subcommand(arguments)
-        requested_name = arguments[1].lower()
-        matches = [
-            candidate
-            for candidate in _iter_functions(self._sources.get_all())
-            if candidate[0].lower() == requested_name
-        ]
-        if not matches:
+        mode = script_mode(self._databases, is_legacy_script=is_legacy_script)
+        reply: Reply | Incremental[Reply]
+        try:
+            if command.name == "function":
+                reply = self._run_function_subcommand(arguments, mode)
+            else:
+                reply = self._call(db_index, command, arguments, stamp_ms, execute, mode)
+        except CommandError as error:
+            reply = error.reply
+        return account_for_work(self._databases, self._sandbox, mode, reply)
+
+    def _call(
+        self,
+        db_index: int,
+        command: Command,
+        arguments: Request,
+        stamp_ms: int,
+        execute: Execute,
+        mode: ScriptMode,
+    ) -> Reply | Incremental[Reply]:
+        """Execute FCALL or FCALL_RO."""
+        found = self._find_function(arguments[1])
+        if found is None:
             return _NO_FUNCTION
         key_count = read_key_count(arguments, _BAD_KEY_COUNT)
-        ((name, function, source),) = matches
+        name, function, source = found
         may_write = b"no-writes" not in function.flags
-        mode = script_mode(self._databases, is_legacy_script=is_legacy_script)
         if may_write and (command.name == "fcall_ro" or mode is ScriptMode.READ):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
         execute = apply_flags(self._databases, execute, function.flags)
@@ -88,8 +108,10 @@ class Libraries:
         context = ScriptContext(
             self._databases, db_index, stamp_ms, execute, mode, may_write=may_write
         )
-        compiled = compile_script(_strip_shebang(source), LIBRARY_CHUNK_NAME)
-        assert not isinstance(compiled, ErrorReply), "a library that fails is not kept"
+        compiled = self._sandbox.compile(
+            strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False
+        )
+        assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
         run_function = partial(
             self._sandbox.run,
             Interpreter.run_function,
@@ -100,26 +122,30 @@ class Libraries:
 
     def is_read_only(self, arguments: Request) -> bool:
         """Return whether the function that an FCALL request names has the `no-writes` flag."""
-        requested_name = arguments[1].lower()
-        matches = [
-            function
-            for name, function, _ in _iter_functions(self._sources.get_all())
-            if name.lower() == requested_name
-        ]
-        return bool(matches) and b"no-writes" in matches[0].flags
+        found = self._find_function(arguments[1])
+        return found is not None and b"no-writes" in found[1].flags
+
+    def _find_function(self, requested_name: bytes) -> tuple[bytes, FunctionInfo, bytes] | None:
+        """Look up a function, ignoring case; return its name, metadata and library source."""
+        sources, lower_name = self._sources.get_all(), requested_name.lower()
+        for library_name, functions in self._sandbox.functions_by_library(sources).items():
+            for name, function in functions.items():
+                if name.lower() == lower_name:
+                    return name, function, sources[library_name]
+        return None
 
     def counts(self) -> dict[str, int]:
         """Return the numbers of functions and libraries, keyed by their INFO field names."""
         sources = self._sources.get_all()
-        function_count = len(list(_iter_functions(sources)))
+        function_count = sum(map(len, self._sandbox.functions_by_library(sources).values()))
         return {"number_of_functions": function_count, "number_of_libraries": len(sources)}
 
-    def _run_function_subcommand(self, arguments: Request) -> Reply:
+    def _run_function_subcommand(self, arguments: Request, mode: ScriptMode) -> Reply:
         """Dispatch a FUNCTION request to its subcommand."""
         subcommand, args = arguments[1].upper(), arguments[2:]
         match subcommand, args:
             case b"LOAD", (*options, source):
-                return self._load(options, source)
+                return self._load(options, source, mode)
             case b"DELETE", (name,):
                 return OK if self._sources.remove(name) else _NO_LIBRARY
             case b"LIST", _:
@@ -138,12 +164,12 @@ class Libraries:
                     self._sources.get_all().values(), self._databases.command_level
                 )
             case b"RESTORE", (payload, *policy) if len(policy) <= 1:
-                return self._restore(payload, policy[0].upper() if policy else b"APPEND")
+                return self._restore(payload, policy[0].upper() if policy else b"APPEND", mode)
             case ((b"RESTORE" | b"FLUSH"), (_, *_)):
                 return errors.wrong_subcommand("function", arguments[1])
         return help_or_error(arguments)
 
-    def _load(self, options: list[bytes], source: bytes) -> Reply:
+    def _load(self, options: list[bytes], source: bytes, mode: ScriptMode) -> Reply:
         """Execute FUNCTION LOAD [REPLACE]: validate and store a library, and return its name."""
         for option in options:
             if option.upper() != b"REPLACE":
@@ -152,11 +178,11 @@ class Libraries:
         name = _parse_library_name(source)
         if name in sources and not options:
             return ErrorReply(f"ERR Library '{_format_arg(name)}' already exists")
-        self._validate_libraries({name: source}, sources)
+        self._validate_libraries({name: source}, sources, mode)
         self._sources.store(name, source)
         return name
 
-    def _restore(self, payload: bytes, policy: bytes) -> Reply:
+    def _restore(self, payload: bytes, policy: bytes, mode: ScriptMode) -> Reply:
         """Execute FUNCTION RESTORE: store the libraries of a FUNCTION DUMP payload.
 
         `policy` is FLUSH, APPEND or REPLACE. Nothing changes unless all the libraries are valid.
@@ -175,26 +201,25 @@ class Libraries:
             if name in added or (name in sources and policy == b"APPEND"):
                 return ErrorReply(f"ERR Library {_format_arg(name)} already exists")
             added[name] = source
-        self._validate_libraries(added, sources)
+        self._validate_libraries(added, sources, mode)
         if policy == b"FLUSH":
             self._sources.clear()
         for name, source in added.items():
             self._sources.store(name, source)
         return OK
 
-    def _validate_libraries(self, added: _SourcesByName, sources: _SourcesByName) -> None:
-        """Raise `CommandError` unless the `added` libraries load and their function names are
-        unique.
+    def _validate_libraries(
+        self, added: _SourcesByName, sources: _SourcesByName, mode: ScriptMode
+    ) -> None:
+        """Raise `CommandError` unless the `added` libraries load and have unique function names.
 
-        An added library replaces the library of the same name in `sources`. Only the leader also
-        checks that loading stays within the time limit.
+        `sources` are the stored libraries that stay, unless an added one has the same name.
         """
-        kept_sources = {name: source for name, source in sources.items() if name not in added}
-        used_names = {name.lower() for name, _, _ in _iter_functions(kept_sources)}
-        is_leader = self._databases.script_record is not None
-        for code in map(_strip_shebang, added.values()):
-            rejection = self._sandbox.check_library(code) if is_leader else None
-            functions = rejection or register_functions(code)
+        stored = self._sandbox.functions_by_library(self._sources.get_all())
+        kept = [stored[library_name] for library_name in sources if library_name not in added]
+        used_names = {name.lower() for functions in kept for name in functions}
+        for code in map(strip_shebang, added.values()):
+            functions = self._sandbox.load_library(code, is_limited=mode is not ScriptMode.LEGACY)
             if isinstance(functions, ErrorReply):
                 raise CommandError(functions)
             for name in functions:
@@ -219,8 +244,12 @@ class Libraries:
                 return ErrorReply(f"ERR Unknown argument {_format_arg(arg)}")
         sources = self._sources.get_all()
         names = filter_by_glob(pattern, sources) if pattern is not None else sources
+        functions = self._sandbox.functions_by_library(sources)
         return tuple(
-            [_describe_library(name, sources[name], with_code=with_code) for name in names]
+            [
+                _describe_library(name, sources[name], functions[name], with_code=with_code)
+                for name in names
+            ]
         )
 
     def _stats(self) -> Reply:
@@ -232,15 +261,6 @@ class Libraries:
         }
         engines = MapReply.of({_ENGINE: MapReply.of(counts)})
         return MapReply.of({b"running_script": None, b"engines": engines})
-
-
-def _iter_functions(sources: _SourcesByName) -> Iterator[tuple[bytes, FunctionInfo, bytes]]:
-    """Yield the name, metadata and library source of each function in the stored libraries."""
-    for source in sources.values():
-        functions = register_functions(_strip_shebang(source))
-        assert not isinstance(functions, ErrorReply), "a library that fails is not kept"
-        for name, function in functions.items():
-            yield name, function, source
 
 
 def _parse_library_name(source: bytes) -> bytes:
@@ -273,14 +293,11 @@ def _parse_library_name(source: bytes) -> bytes:
     return name
 
 
-def _strip_shebang(source: bytes) -> bytes:
-    """Remove the `#!lua` line but keep its newline, so that errors report correct line numbers."""
-    return source[source.index(b"\n") :]
-
-
-def _describe_library(name: bytes, source: bytes, *, with_code: bool) -> Reply:
+def _describe_library(
+    name: bytes, source: bytes, functions: Functions, *, with_code: bool
+) -> Reply:
     """Build one library's entry in the reply to FUNCTION LIST."""
-    functions = [
+    descriptions = [
         MapReply.of(
             {
                 b"name": function_name,
@@ -288,12 +305,12 @@ def _describe_library(name: bytes, source: bytes, *, with_code: bool) -> Reply:
                 b"flags": SetReply(tuple([Simple(flag.decode()) for flag in function.flags])),
             }
         )
-        for function_name, function, _ in _iter_functions({name: source})
+        for function_name, function in functions.items()
     ]
     fields: dict[bytes, Reply] = {
         b"library_name": name,
         b"engine": _ENGINE,
-        b"functions": tuple(functions),
+        b"functions": tuple(descriptions),
     }
     return MapReply.of({**fields, b"library_code": source} if with_code else fields)
 

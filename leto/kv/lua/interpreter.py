@@ -17,12 +17,11 @@ process aborts. These invariants ensure that Lua never raises an error inside lu
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha1
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
-
-import attrs
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 from leto.kv.commands.table import REDIS_VERSION
 from leto.kv.lua import lupa_loader
+from leto.kv.lua.compiler import PIECE_BYTES, CompileError, compile_to_bytecode
 from leto.kv.lua.conversion import (
     DEPTH_MAX,
     SAMPLED_BYTES,
@@ -38,34 +37,35 @@ from leto.kv.lua.conversion import (
 )
 from leto.kv.lua.engines import LUA51, Engine
 from leto.kv.lua.libraries import Function, Library, LibraryError, LuaTable, Value
+from leto.kv.lua.limits import (
+    SLOW_STEPS_PER_US,
+    STEPS_MAX,
+    TIME_MAX_US,
+    TOO_MANY_COLLISIONS,
+    TOO_MANY_STEPS,
+    TOO_MUCH_MEMORY,
+    TOO_MUCH_TIME,
+    VALUE_STEPS,
+    Clock,
+    LimitExceeded,
+    MemoryAllowance,
+)
+from leto.kv.lua.lupa_loader import DIRECT_VALUES_MAX, new_lua_runtime
 from leto.kv.lua.registration import Registration
 from leto.kv.storage.databases import request_size_bytes
 from leto.resp import OK, RESP3, ErrorReply, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, run_steps
 
-if TYPE_CHECKING:
-    from lupa.lua51 import LuaRuntime
-
 _REPLY_BYTES_MAX: Final = 64 * 1024 * 1024  # for the reply to a command that a script calls
-# Limit on the strings that Python copies out of Lua for one command, library call or result. Lua's
-# memory limit is not enough, because a table can refer to the same string many times.
-_COPIED_BYTES_MAX: Final = 256 * 1024 * 1024
 _RESERVE_BYTES: Final = 1024 * 1024
 # A reply of this size always fits in the memory reserve.
 _SMALL_REPLY_BYTES_MAX: Final = _RESERVE_BYTES // 16
 _REUSE_BYTES_MAX: Final = 4 * 1024 * 1024  # an interpreter that retains more memory is not reused
 _CACHED_SCRIPTS_MAX: Final = 500
 
-STEPS_MAX: Final = 20_000_000  # Lua instructions without a pause: about 0.2 s
 _TOTAL_STEPS_MAX: Final = 50 * STEPS_MAX
 _STEPS_BETWEEN_PAUSES: Final = STEPS_MAX // 20
 _TICK_STEPS: Final = 10_000
-# Limit on the duration of the node's turn. Only scripts with slow individual instructions reach it,
-# such as the concatenation of huge strings.
-TIME_MAX_US: Final = 4_000_000
-# Converts elapsed time to steps, which decide when the leader serves other clients.
-_SLOW_STEPS_PER_US: Final = 10
-_VALUE_STEPS: Final = 100  # steps charged for each value that a library such as cjson processes
 _BYTES_PER_STEP: Final = 8
 # Limit on the string comparisons that hash collisions may cause in one script: about 0.5 s. Beyond
 # it, see `engines`. Chains of up to `_FREE_COLLISIONS` strings are not counted, because the
@@ -74,7 +74,6 @@ _COLLISIONS_MAX: Final = 50_000_000
 _FREE_COLLISIONS: Final = 1_000
 
 _VALUE_OVERHEAD_BYTES: Final = 40  # Lua's overhead for a short string and its table slot
-_DIRECT_VALUES_MAX: Final = 100  # lupa's call time is quadratic in the number of arguments
 
 # Status codes that the prelude returns when a script ends or pauses. The result follows the code.
 _DONE: Final = 1
@@ -131,53 +130,9 @@ class _NoScriptHost:
 _NO_SCRIPT_HOST: Final = _NoScriptHost()
 
 
-@attrs.frozen
-class LimitExceeded:
-    """The result of a script that exceeded a resource limit. Its changes must be rolled back."""
-
-    reason: str
-
-
-_TOO_MANY_STEPS: Final = LimitExceeded("too many steps")
-_TOO_MUCH_MEMORY: Final = LimitExceeded("too much memory")
-TOO_MUCH_TIME: Final = LimitExceeded("too much time")
-TOO_MANY_COLLISIONS: Final = LimitExceeded(
-    "too much time for long strings that differ in only a few characters"
-)
-
 Result = TypeVar("Result")
 
 ScriptResult: TypeAlias = Reply | LimitExceeded
-
-Clock: TypeAlias = Callable[[], int]
-"""A function that returns the microseconds since the node's current turn began.
-
-The node has served no other clients for that long.
-"""
-
-
-def _reject_attribute_access(_owner: object, _name: object, _is_setting: bool) -> str:  # noqa: FBT001 - lupa's
-    """Deny all access to attributes of Python objects from Lua (lupa's `attribute_filter`)."""
-    raise AttributeError("a script sees nothing of Python's objects")
-
-
-def new_lua_runtime(module: str, memory_bytes_max: int) -> "LuaRuntime":
-    """Create a bare Lua runtime with a memory limit and no access to Python."""
-    lua = lupa_loader.load_lupa(module).LuaRuntime(
-        encoding=None,
-        register_eval=False,
-        register_builtins=False,
-        unpack_returned_tuples=True,
-        attribute_filter=_reject_attribute_access,
-        max_memory=memory_bytes_max,
-    )
-    # lupa keeps a registry slot for each Lua value that Python refers to. Allocate and free some
-    # slots now, so that later references need no memory.
-    registry_slots = [lua.table() for _ in range(2 * _DIRECT_VALUES_MAX)]
-    del registry_slots
-    lua.eval(b"function() end")(object())
-    lua.gccollect()  # frees the slot for a Python object that Lua refers to
-    return lua
 
 
 class Interpreter:
@@ -211,6 +166,7 @@ class Interpreter:
         self.json_settings: dict[bytes, Value] = {}  # cjson settings that the script has changed
         self.registration = Registration(self)
         self._bytes_max = engine.memory_bytes_max
+        self._copied_bytes_max = MemoryAllowance().copied_bytes
         self._lua = new_lua_runtime(engine.module, self._bytes_max + _RESERVE_BYTES)
         self._used_bytes: Callable[[], int] = self._lua.get_memory_used
         self._functions: dict[bytes, Value] = {}  # loaded chunks, keyed by their bytecode
@@ -257,6 +213,23 @@ class Interpreter:
             add_guards = lua.compile(read("guards.lua"), name=b"=guards")
         bindings = self.make_table(self._prelude_bindings())
         return tuple(run_prelude(bindings, ordered_next, patterns, add_guards))
+
+    @property
+    def memory_bytes(self) -> int:
+        """The memory that Lua is using."""
+        return self._used_bytes()
+
+    @property
+    def steps(self) -> int:
+        """The steps that the current or last script has taken."""
+        return self._steps_before_pause + self._lua_steps + self._other_steps
+
+    def limit_memory(self, allowance: MemoryAllowance) -> None:
+        """Set the memory limits for the following scripts."""
+        self._copied_bytes_max = allowance.copied_bytes
+        if allowance.lua_bytes != self._bytes_max:
+            self._bytes_max = allowance.lua_bytes
+            self._lua.set_max_memory(self._bytes_max + _RESERVE_BYTES)
 
     def close(self) -> None:
         """Free Lua's memory now, without waiting for Python's garbage collector."""
@@ -313,7 +286,10 @@ class Interpreter:
         """Run a library's top-level code, which adds its functions to `self.registration`."""
         self._reset_for_run("", "@user_function", 0, _NO_SCRIPT_HOST)
         self.registration = Registration(self)
-        return self._call_lua(self._run_library, (self._load_function(code, is_library=True),))
+        function = self._load_function(code, is_library=True)
+        if not self._has_memory_for(0, 1):
+            return TOO_MUCH_MEMORY
+        return self._call_lua(self._run_library, (function,))
 
     # Running a script.
 
@@ -333,7 +309,8 @@ class Interpreter:
         if function is None:
             if len(self._functions) >= _CACHED_SCRIPTS_MAX:
                 del self._functions[next(iter(self._functions))]
-            function = self._functions[code] = self._prepare(code, is_library)
+            function = self._call_without_memory_limit(self._prepare, code, is_library)
+            self._functions[code] = function
         return function
 
     def _run_with_args(
@@ -350,8 +327,8 @@ class Interpreter:
         """
         values = keys + arguments
         if not self._has_memory_for(request_size_bytes(values), len(values) or 1):
-            return _TOO_MUCH_MEMORY
-        if len(values) > _DIRECT_VALUES_MAX:
+            return TOO_MUCH_MEMORY
+        if len(values) > DIRECT_VALUES_MAX:
             table = self._call_without_memory_limit(self.make_table, values)
             return self._exceeded_limit or self._call_lua(
                 entry_point, (*leading_args, len(keys), table)
@@ -374,7 +351,7 @@ class Interpreter:
                 return Incremental(self._resume_in_steps())
             result = self._exceeded_limit or self._decode_result(lua_result)
         except (self._lupa.LuaMemoryError, LibraryError):  # `items` raises LibraryError
-            result = _TOO_MUCH_MEMORY
+            result = TOO_MUCH_MEMORY
         except self._lupa.LuaError as error:
             result = ErrorReply(f"ERR {error}")
         self._host = _NO_SCRIPT_HOST  # do not keep the script's view of the data alive
@@ -417,7 +394,7 @@ class Interpreter:
             )
         _, text, line = lua_result
         if text == b"ERR not enough memory":
-            return _TOO_MUCH_MEMORY
+            return TOO_MUCH_MEMORY
         location = f" script: {self._name}, on {self._source_name}:{line}."
         return ErrorReply(to_text(text) + (location if self._name else ""))
 
@@ -448,7 +425,8 @@ class Interpreter:
             b"null": self.null,
             b"hook_interval": _TICK_STEPS,
             b"memory_bytes_max": self._bytes_max,
-            b"direct_values_max": _DIRECT_VALUES_MAX,
+            b"direct_values_max": DIRECT_VALUES_MAX,
+            b"compile_piece_bytes": PIECE_BYTES,
             b"depth_max": DEPTH_MAX,
             b"version": REDIS_VERSION.encode(),
             b"version_number": _version_number(REDIS_VERSION),
@@ -471,9 +449,9 @@ class Interpreter:
         or abort.
         """
         if self._used_bytes() > self._bytes_max:
-            return self._abort_script(_TOO_MUCH_MEMORY)
+            return self._abort_script(TOO_MUCH_MEMORY)
         if self._other_steps >= STEPS_MAX:  # the script was unable to pause
-            return self._abort_script(_TOO_MANY_STEPS)
+            return self._abort_script(TOO_MANY_STEPS)
         request = to_request(arguments)
         try:
             reply = request if isinstance(request, ErrorReply) else self._host.call(request)
@@ -502,7 +480,7 @@ class Interpreter:
             value = reply
         elif reply is OK:
             value = _OK
-        elif isinstance(reply, tuple) and len(reply) < _DIRECT_VALUES_MAX:
+        elif isinstance(reply, tuple) and len(reply) < DIRECT_VALUES_MAX:
             if not 0 <= flat_array_bytes(reply) <= _SMALL_REPLY_BYTES_MAX:
                 return self._return_reply(reply)
             self._count_collisions(reply)
@@ -527,7 +505,7 @@ class Interpreter:
     def _abort_with_exception(self, exception: BaseException) -> Value:
         """Abort the script, and save a command's exception for `_call_lua` to raise."""
         self._host_exception = exception
-        return self._abort_script(_TOO_MANY_STEPS)
+        return self._abort_script(TOO_MANY_STEPS)
 
     def _return_reply(self, reply: Reply) -> Value:
         """Charge the steps of a finished command, and convert its reply for Lua.
@@ -537,10 +515,10 @@ class Interpreter:
         """
         self._other_steps += self._host.call_steps
         if self._other_steps >= STEPS_MAX and not self._host.may_pause:
-            return self._abort_script(_TOO_MANY_STEPS)
+            return self._abort_script(TOO_MANY_STEPS)
         if type(reply) is tuple and len(reply) > ELEMENTS_AT_ONCE and self._is_guarded:
             if not self._has_memory_for_reply(reply):
-                return self._abort_script(_TOO_MUCH_MEMORY)
+                return self._abort_script(TOO_MUCH_MEMORY)
             starts = range(0, len(reply), ELEMENTS_PER_STEP)
             self._reply_chunks = iter(
                 [reply[start : start + ELEMENTS_PER_STEP] for start in starts]
@@ -571,7 +549,7 @@ class Interpreter:
         if isinstance(reply, int):
             return reply
         if not self._has_memory_for_reply(reply):
-            self._exceeded_limit = _TOO_MUCH_MEMORY
+            self._exceeded_limit = TOO_MUCH_MEMORY
             return None
         if isinstance(reply, bytes):
             if len(reply) >= SAMPLED_BYTES:
@@ -581,7 +559,7 @@ class Interpreter:
             return to_lua(self, reply, is_resp3=self._is_resp3)  # needs no memory
         value = self._call_without_memory_limit(self._to_lua, reply)
         if not self._has_memory_for_reply(b""):
-            self._exceeded_limit = _TOO_MUCH_MEMORY
+            self._exceeded_limit = TOO_MUCH_MEMORY
         return value
 
     def _to_lua(self, reply: Reply) -> Value:
@@ -620,12 +598,12 @@ class Interpreter:
         The prelude uses this when there are too many arguments to pass through lupa directly.
         """
         if not self._has_memory_for_reply(b""):
-            return self._abort_script(_TOO_MUCH_MEMORY)
+            return self._abort_script(TOO_MUCH_MEMORY)
         self._copied_bytes = 0
         try:
             members = dict(self._call_without_memory_limit(self.items, table))
         except LibraryError:
-            return self._abort_script(_TOO_MUCH_MEMORY)
+            return self._abort_script(TOO_MUCH_MEMORY)
         return callback(*[members.get(index) for index in range(1, count + 1)])
 
     def _call_library_function(self, function: Function, *arguments: Value) -> Value:
@@ -634,13 +612,13 @@ class Interpreter:
         Like Lua's `pcall`, return a success flag followed by the results or the error.
         """
         if not self._has_memory_for_reply(b""):
-            return self._abort_script(_TOO_MUCH_MEMORY)
+            return self._abort_script(TOO_MUCH_MEMORY)
         self._copied_bytes = 0
         results = self._call_without_memory_limit(self._protected_call, function, arguments)
         strings = _filter_strings(results)
         self._count_collisions(strings)
         if self._exceeded_limit is None and not self._has_memory_for_reply(strings):
-            self._exceeded_limit = _TOO_MUCH_MEMORY
+            self._exceeded_limit = TOO_MUCH_MEMORY
         return results if not self._poll_limits() else (False, None, _ABORT)
 
     def _protected_call(
@@ -659,9 +637,8 @@ class Interpreter:
         """Count executed Lua instructions, and return whether the script has exceeded a limit."""
         self._host.count_steps(int(new_steps))
         self._lua_steps += int(new_steps)
-        total_steps = self._steps_before_pause + self._lua_steps + self._other_steps
-        if self._lua_steps >= STEPS_MAX or total_steps >= _TOTAL_STEPS_MAX:
-            self._exceeded_limit = _TOO_MANY_STEPS
+        if self._lua_steps >= STEPS_MAX or self.steps >= _TOTAL_STEPS_MAX:
+            self._exceeded_limit = TOO_MANY_STEPS
         return self._poll_limits()
 
     def _poll_limits(self) -> bool:
@@ -671,7 +648,7 @@ class Interpreter:
         """
         if self._clock is not None and self._exceeded_limit is None:
             now_us = self._clock()
-            self._host.count_steps((now_us - self._last_clock_us) * _SLOW_STEPS_PER_US)
+            self._host.count_steps((now_us - self._last_clock_us) * SLOW_STEPS_PER_US)
             self._last_clock_us = now_us
             if now_us > TIME_MAX_US:
                 self._exceeded_limit = TOO_MUCH_TIME
@@ -702,14 +679,13 @@ class Interpreter:
         return self._host.allows(request)
 
     def _check_syntax(self, text: Value, name: Value) -> bytes | None:
-        """Compile `text` with Lua 5.1, and return the error message, or None if it is valid."""
+        """Compile `text` with Lua 5.1 within the limits; return the error message, or None."""
         assert isinstance(text, bytes), "the prelude has checked it"
         self.charge_steps(len(text))
-        try:
-            new_lua_runtime(LUA51.module, self._bytes_max).compile(text, name=name, mode="t")
-        except lupa_loader.load_lupa().LuaError as error:
-            return _encode_text(to_text(error.args[0])) if error.args else b"not enough memory"
-        return None
+        assert isinstance(name, bytes), "the prelude has converted it"
+        free_bytes = max(self._bytes_max - self._used_bytes(), _RESERVE_BYTES)
+        code = compile_to_bytecode(text, name, LUA51.module, free_bytes, self._clock)
+        return code.message if isinstance(code, CompileError) else None
 
     def _register_function(self, *arguments: Value) -> Value:
         """Implement `redis.register_function`."""
@@ -730,15 +706,15 @@ class Interpreter:
         """Return a table's key-value pairs in the order in which a script iterates over them.
 
         Raises:
-            LibraryError: The strings copied out of Lua exceed `_COPIED_BYTES_MAX`.
+            LibraryError: The strings copied out of Lua exceed the memory allowance.
         """
         pairs: list[tuple[Value, Value]] = []
         for pair in table.items():  # type: ignore[union-attr]  # the caller has checked `is_table`
             pairs.append(pair)
             if isinstance(pair[1], bytes):
                 self._copied_bytes += len(pair[1])
-                if self._copied_bytes > _COPIED_BYTES_MAX and self._is_guarded:
-                    self._exceeded_limit = _TOO_MUCH_MEMORY
+                if self._copied_bytes > self._copied_bytes_max and self._is_guarded:
+                    self._exceeded_limit = TOO_MUCH_MEMORY
                     raise LibraryError("ERR too much memory")
         return pairs if self.engine.setup_file is None else sorted(pairs, key=_jit_key_order)
 
@@ -790,9 +766,9 @@ class Interpreter:
         Raises:
             LibraryError: The script has exceeded the step limit.
         """
-        self._other_steps += _VALUE_STEPS + size_bytes // _BYTES_PER_STEP
+        self._other_steps += VALUE_STEPS + size_bytes // _BYTES_PER_STEP
         if self._other_steps >= STEPS_MAX:
-            self._exceeded_limit = _TOO_MANY_STEPS
+            self._exceeded_limit = TOO_MANY_STEPS
             raise LibraryError("ERR too many steps")
 
 

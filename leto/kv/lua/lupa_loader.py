@@ -9,15 +9,20 @@ from importlib import import_module
 from importlib.resources import files
 from importlib.util import find_spec
 from types import ModuleType
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from leto.resp import ErrorReply
+
+if TYPE_CHECKING:
+    from lupa.lua51 import LuaRuntime
 
 HAS_LUA: Final = find_spec("lupa") is not None
 NO_LUA: Final = ErrorReply("ERR this node cannot run scripts, because lupa is not installed")
 
 LUA51_MODULE: Final = "lupa.lua51"
 LUAJIT_MODULE: Final = "lupa.luajit21"
+
+DIRECT_VALUES_MAX: Final = 100  # lupa's call time is quadratic in the number of arguments
 
 
 def load_lupa(module: str = LUA51_MODULE) -> ModuleType:
@@ -26,6 +31,30 @@ def load_lupa(module: str = LUA51_MODULE) -> ModuleType:
     Each module has its own `LuaRuntime`, `lua_type` and exception classes.
     """
     return import_module(module)
+
+
+def _reject_attribute_access(_owner: object, _name: object, _is_setting: bool) -> str:  # noqa: FBT001 - lupa's
+    """Deny all access to attributes of Python objects from Lua (lupa's `attribute_filter`)."""
+    raise AttributeError("scripts cannot access the attributes of Python objects")
+
+
+def new_lua_runtime(module: str, memory_bytes_max: int) -> "LuaRuntime":
+    """Create a bare Lua runtime with a memory limit and no access to Python."""
+    lua: LuaRuntime = load_lupa(module).LuaRuntime(
+        encoding=None,
+        register_eval=False,
+        register_builtins=False,
+        unpack_returned_tuples=True,
+        attribute_filter=_reject_attribute_access,
+        max_memory=memory_bytes_max,
+    )
+    # lupa keeps a registry slot for each Lua value that Python refers to. Allocate and free some
+    # slots now, so that later references need no memory.
+    registry_slots = [lua.table() for _ in range(2 * DIRECT_VALUES_MAX)]
+    del registry_slots
+    lua.eval(b"function() end")(object())
+    lua.gccollect()  # frees the slot for a Python object that Lua refers to
+    return lua
 
 
 @cache

@@ -577,6 +577,7 @@ end
 
 -- Scripts load only the source text of Lua 5.1, because neither Lua verifies bytecode. LuaJIT's own
 -- `loadstring` also takes a reader function, and literals such as 1LL that create FFI objects.
+-- A long text is first compiled under a time limit, because `loadstring` cannot be interrupted.
 if add_guards then
   local load_text, check_syntax = globals.loadstring, wrap_callback(python.check_syntax)
 
@@ -585,7 +586,8 @@ if add_guards then
     if type(text) ~= 'string' then
       error("bad argument #1 to 'loadstring' (string expected, got " .. type(text) .. ')', 2)
     end
-    if is_jit and text:byte() ~= 27 then  -- `load_text` rejects bytecode
+    local needs_check = is_jit or #text > python.compile_piece_bytes
+    if needs_check and text:byte() ~= 27 then  -- `load_text` rejects bytecode
       local message = check_syntax(text, name == nil and text or tostring(name))
       if message then return nil, message end
     end

@@ -6,35 +6,36 @@ usual engine, Lua 5.1, are reused.
 """
 
 from collections.abc import Callable, Mapping
-from functools import lru_cache
-from typing import Final, TypeVarTuple
-
-import attrs
+from typing import Final, TypeAlias, TypeVarTuple
 
 from leto.kv.lua import lupa_loader
+from leto.kv.lua.compiler import BytecodeCache, CompiledScript, CompileError, compile_to_bytecode
 from leto.kv.lua.conversion import to_text
 from leto.kv.lua.engines import LUA51, LUAJIT, Engine
-from leto.kv.lua.interpreter import (
+from leto.kv.lua.interpreter import Interpreter, ScriptResult
+from leto.kv.lua.limits import (
+    MEMORY_BYTES_MAX,
+    SLOW_STEPS_PER_US,
+    STEPS_PER_TURN,
     TIME_MAX_US,
     TOO_MANY_COLLISIONS,
     TOO_MUCH_TIME,
     Clock,
-    Interpreter,
     LimitExceeded,
-    ScriptResult,
-    new_lua_runtime,
+    MemoryAllowance,
 )
 from leto.kv.lua.registration import FunctionInfo
 from leto.resp import ErrorReply
 from leto.steps import Incremental, Steps, run_to_end
 
-STEPS_PER_TURN: Final = 1_000_000  # script steps before other clients are served: about 10 ms
+# The work outside of scripts, in steps.
+_COMPILE_STEPS: Final = 30_000
+_COMPILE_STEPS_PER_BYTE: Final = 2
+_NEW_INTERPRETER_STEPS: Final = 150_000
 
 SCRIPT_CHUNK_NAME: Final = b"@user_script"
 LIBRARY_CHUNK_NAME: Final = b"@user_function"
-_BYTECODE_PREFIX: Final = (
-    b"\x1b"  # precompiled Lua code starts with this byte, and could crash the process
-)
+_BYTECODE_PREFIX: Final = b"\x1b"  # starts precompiled Lua code, which could crash the process
 _COMPILE_ERRORS: Final = {
     SCRIPT_CHUNK_NAME: "Error compiling script (new function)",
     LIBRARY_CHUNK_NAME: "Error compiling function",
@@ -43,17 +44,15 @@ _COMPILE_ERRORS: Final = {
 Arguments = TypeVarTuple("Arguments")
 
 
-@attrs.frozen
-class CompiledScript:
-    """The source code and Lua 5.1 bytecode of a script or library."""
-
-    source: bytes
-    name: bytes  # `SCRIPT_CHUNK_NAME` or `LIBRARY_CHUNK_NAME`
-    code: bytes
+Functions: TypeAlias = Mapping[bytes, FunctionInfo]
+"""The functions of one library, by name."""
 
 
 class Sandbox:
-    """The script runner of one state machine. It keeps an idle interpreter for reuse.
+    """The script runner of one state machine.
+
+    It caches bytecode, the functions of the stored libraries, and an idle interpreter. It also counts
+    the work of scripts, which decides when other clients are served.
 
     Args:
         clock: Returns the duration of the node's current turn. If it is given, scripts are stopped
@@ -62,10 +61,46 @@ class Sandbox:
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock
-        self._read_steps = 0  # steps of read-only scripts since one last ended a turn
+        self._steps = 0  # work that has not ended a turn yet
+        self._allowance = MemoryAllowance()
+        self._bytecode = BytecodeCache()
+        # The source and the functions of each stored library, by the library's name.
+        self._libraries: dict[bytes, tuple[bytes, Functions]] = {}
         self._idle_interpreter: Interpreter | None = None
         if lupa_loader.HAS_LUA:
             lupa_loader.load_lupa()  # import now, to keep the latency of the first script low
+
+    @property
+    def memory_bytes(self) -> int:
+        """The memory of the compiled scripts and of the idle interpreter."""
+        idle = self._idle_interpreter
+        return self._bytecode.size_bytes + (0 if idle is None else idle.memory_bytes)
+
+    def set_free_memory(self, free_bytes: int) -> None:
+        """Limit the following scripts to the memory that the node has left."""
+        self._allowance = MemoryAllowance.within(free_bytes)
+
+    def compile(
+        self, source: bytes, name: bytes, *, is_limited: bool
+    ) -> CompiledScript | ErrorReply:
+        """Return a script or library as bytecode, from the cache if possible, or the error.
+
+        `is_limited` applies this node's limits on time and memory. It must be false if all nodes
+        must agree on the result.
+        """
+        cached = self._bytecode.get(source, name)
+        if cached is not None:
+            return cached
+        self._steps += _COMPILE_STEPS + _COMPILE_STEPS_PER_BYTE * len(source)
+        if is_limited:
+            started_us = self._now_us()
+            compiled = _compile(source, name, self._allowance.lua_bytes, self._clock)
+            self._steps += (self._now_us() - started_us) * SLOW_STEPS_PER_US
+        else:
+            compiled = compile_script(source, name)
+        if not isinstance(compiled, ErrorReply):
+            self._bytecode.add(compiled)
+        return compiled
 
     def run(
         self,
@@ -96,45 +131,109 @@ class Sandbox:
             result = run_to_end(run(lua, compiled.code, *arguments))
             lua.close()
             return result
-        if self._clock is not None and self._clock() > TIME_MAX_US:
+        if self._now_us() > TIME_MAX_US:
+            self._steps += STEPS_PER_TURN  # the next script gets a new turn
             return TOO_MUCH_TIME
         if engine is LUAJIT:
-            if not lupa_loader.has_jit():
+            code = self._compile_for_luajit(compiled)
+            if code is None:
                 return TOO_MANY_COLLISIONS
-            code = _compile_to_bytecode(compiled.source, compiled.name, LUAJIT)
-            if isinstance(code, ErrorReply):  # LuaJIT rejects unknown escapes in strings
-                return TOO_MANY_COLLISIONS
-            lua = Interpreter(LUAJIT, self._clock)
+            lua = self._new_interpreter(LUAJIT)
         else:
-            code, lua = compiled.code, self._idle_interpreter or Interpreter(clock=self._clock)
+            code, lua = compiled.code, self._idle_interpreter or self._new_interpreter(LUA51)
             self._idle_interpreter = None  # a script that pauses keeps its interpreter
+        lua.limit_memory(self._allowance)
         reply = run(lua, code, *arguments)
         if isinstance(reply, Incremental):
             return Incremental(self._finish_in_steps(lua, reply.steps))
         self._reuse_or_close(lua)
         return reply
 
-    def should_end_turn(self, steps: int) -> bool:
-        """Add the steps of a read-only script; return whether to serve other clients now."""
-        self._read_steps += steps
-        if self._read_steps <= STEPS_PER_TURN:
+    def add_steps(self, steps: int) -> None:
+        """Count work towards the end of the turn."""
+        self._steps += steps
+
+    def take_steps(self) -> int:
+        """Return and reset the counted work, for a caller that ends turns by itself."""
+        steps, self._steps = self._steps, 0
+        return steps
+
+    def should_end_turn(self) -> bool:
+        """Return whether enough work was counted to serve other clients now; if so, reset it."""
+        if self._steps < STEPS_PER_TURN:
             return False
-        self._read_steps = 0
+        self._steps = 0
         return True
 
-    def check_library(self, source: bytes) -> ErrorReply | None:
-        """Load a library, and return an error if that exceeds the time limit.
+    def load_library(self, source: bytes, *, is_limited: bool) -> Functions | ErrorReply:
+        """Run a new library, and return its functions, or an error if loading fails.
 
-        Only the leader makes this check. `register_functions` has no time limit, because all nodes
-        must agree on its result.
+        `is_limited` is as for `compile`.
         """
-        compiled = compile_script(source, LIBRARY_CHUNK_NAME)
-        if self._clock is None or isinstance(compiled, ErrorReply):
+        compiled = self.compile(source, LIBRARY_CHUNK_NAME, is_limited=is_limited)
+        if isinstance(compiled, ErrorReply):
+            return compiled
+        if is_limited:
+            lua = self._new_interpreter(LUA51)
+            lua.limit_memory(self._allowance)
+        else:
+            lua = Interpreter()
+        return self._register_and_close(lua, compiled)
+
+    def functions_by_library(self, sources: Mapping[bytes, bytes]) -> Mapping[bytes, Functions]:
+        """Return the functions of all stored libraries, whose sources are given by name.
+
+        Only libraries that are new since the last call are run. They share an interpreter, because
+        creating one takes much longer than loading a typical library.
+        """
+        libraries: dict[bytes, tuple[bytes, Functions]] = {}
+        lua: Interpreter | None = None
+        for name, source in sources.items():
+            known = self._libraries.get(name)
+            if known is not None and known[0] == source:
+                libraries[name] = source, known[1]
+                continue
+            compiled = self.compile(strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False)
+            assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
+            lua = lua or Interpreter()
+            functions = _register(lua, compiled)
+            if lua.is_tainted or isinstance(functions, ErrorReply):
+                lua.close()
+                lua = None
+            if isinstance(functions, ErrorReply):  # earlier libraries have left too little memory
+                functions = self._register_and_close(Interpreter(), compiled)
+            assert not isinstance(functions, ErrorReply), "only valid libraries are stored"
+            libraries[name] = source, functions
+        if lua is not None:
+            lua.close()
+        self._libraries = libraries
+        return {name: library[1] for name, library in libraries.items()}
+
+    def _now_us(self) -> int:
+        return 0 if self._clock is None else self._clock()
+
+    def _new_interpreter(self, engine: Engine) -> Interpreter:
+        self._steps += _NEW_INTERPRETER_STEPS
+        return Interpreter(engine, self._clock)
+
+    def _compile_for_luajit(self, compiled: CompiledScript) -> bytes | None:
+        """Return LuaJIT's bytecode for a script, or None if LuaJIT is missing or rejects it."""
+        if not lupa_loader.has_jit():
             return None
-        lua = Interpreter(clock=self._clock)
-        result = run_to_end(lua.run_library(compiled.code))
+        code = compile_to_bytecode(
+            compiled.source, compiled.name, LUAJIT.module, self._allowance.lua_bytes, self._clock
+        )
+        return None if isinstance(code, CompileError) else code  # such as for an unknown escape
+
+    def _register_and_close(
+        self, lua: Interpreter, compiled: CompiledScript
+    ) -> Functions | ErrorReply:
+        """Run a library in an interpreter of its own, and count the work."""
+        started_us = self._now_us()
+        functions = _register(lua, compiled)
+        self._steps += lua.steps + (self._now_us() - started_us) * SLOW_STEPS_PER_US
         lua.close()
-        return _load_timeout_error(TOO_MUCH_TIME.reason) if result is TOO_MUCH_TIME else None
+        return functions
 
     def _finish_in_steps(self, lua: Interpreter, steps: Steps[ScriptResult]) -> Steps[ScriptResult]:
         """Run a paused script to its end, and then release its interpreter."""
@@ -150,55 +249,46 @@ class Sandbox:
             self._idle_interpreter = lua
 
 
-@lru_cache(maxsize=500)
+def strip_shebang(source: bytes) -> bytes:
+    """Remove the `#!lua` line but keep its newline, so that errors report correct line numbers."""
+    return source[source.index(b"\n") :]
+
+
 def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledScript | ErrorReply:
     """Compile a script or library with Lua 5.1, or return the compilation error.
 
     `name` is the chunk name that appears in error messages. Precompiled bytecode is rejected.
     """
+    return _compile(source, name, MEMORY_BYTES_MAX, None)
+
+
+def _compile(
+    source: bytes, name: bytes, memory_bytes_max: int, clock: Clock | None
+) -> CompiledScript | ErrorReply:
+    """Do the work of `compile_script` within the given limits."""
     if not lupa_loader.HAS_LUA:
         return lupa_loader.NO_LUA
     if source.startswith(_BYTECODE_PREFIX):
         return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: precompiled code is not loaded")
-    code = _compile_to_bytecode(source, name, LUA51)
-    return code if isinstance(code, ErrorReply) else CompiledScript(source, name, code)
+    code = compile_to_bytecode(source, name, LUA51.module, memory_bytes_max, clock)
+    if isinstance(code, CompileError):
+        return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: {to_text(code.message)}")
+    return CompiledScript(source, name, code)
 
 
-def _compile_to_bytecode(source: bytes, name: bytes, engine: Engine) -> bytes | ErrorReply:
-    """Compile source code in a temporary runtime; return the bytecode or an error reply."""
-    lupa = lupa_loader.load_lupa(engine.module)
-    lua = new_lua_runtime(engine.module, engine.memory_bytes_max)
-    try:
-        code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
-    except lupa.LuaMemoryError:
-        message = "not enough memory"
-    except lupa.LuaError as error:
-        message = to_text(error.args[0])
-    else:
-        return code
-    return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: {message}")
-
-
-@lru_cache(maxsize=500)
-def register_functions(source: bytes) -> Mapping[bytes, FunctionInfo] | ErrorReply:
+def register_functions(source: bytes) -> Functions | ErrorReply:
     """Load a library, and return its functions by name, or an error if loading fails."""
-    compiled = compile_script(source, LIBRARY_CHUNK_NAME)
-    if isinstance(compiled, ErrorReply):
-        return compiled
-    lua = Interpreter()
-    result = run_to_end(lua.run_library(compiled.code))
-    functions = lua.registration.functions
-    lua.close()
-    match result:
+    return Sandbox().load_library(source, is_limited=False)
+
+
+def _register(lua: Interpreter, compiled: CompiledScript) -> Functions | ErrorReply:
+    """Run a library's top-level code, and return the functions that it registers, or the error."""
+    match run_to_end(lua.run_library(compiled.code)):
         case LimitExceeded(reason=reason):
-            return _load_timeout_error(reason)
+            return _registration_error(f"FUNCTION LOAD timeout: the library needs {reason}")
         case ErrorReply(message=message):
             return _registration_error(message)
-    return functions or ErrorReply("ERR No functions registered")
-
-
-def _load_timeout_error(reason: str) -> ErrorReply:
-    return _registration_error(f"FUNCTION LOAD timeout: the library needs {reason}")
+    return lua.registration.functions or ErrorReply("ERR No functions registered")
 
 
 def _registration_error(reason: str) -> ErrorReply:

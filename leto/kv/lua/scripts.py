@@ -22,10 +22,12 @@ from leto.kv.acl import User
 from leto.kv.commands.table import Command, Kind, find_command, help_or_error
 from leto.kv.errors import CommandError, call_or_error_reply, required
 from leto.kv.generic.dumps import dump_bytes_min
-from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, compile_script, legacy
-from leto.kv.lua.engines import LUA51, LUAJIT, MEMORY_BYTES_MAX, Engine, ScriptMode
-from leto.kv.lua.interpreter import TOO_MANY_COLLISIONS, Interpreter
-from leto.kv.lua.sandbox import CompiledScript
+from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, legacy
+from leto.kv.lua.compiler import CompiledScript
+from leto.kv.lua.engines import LUA51, LUAJIT, Engine, ScriptMode
+from leto.kv.lua.interpreter import Interpreter
+from leto.kv.lua.limits import MEMORY_BYTES_MAX, TOO_MANY_COLLISIONS
+from leto.kv.lua.sandbox import SCRIPT_CHUNK_NAME, strip_shebang
 from leto.kv.lua.script_cache import SourceCache
 from leto.kv.requests.blocking import may_block
 from leto.kv.requests.classify import may_grow, runs_script
@@ -79,10 +81,16 @@ class Scripts:
         `execute` runs the commands that the script calls. `is_legacy_script` means that the log
         contains the script itself, so every node runs it with the limits of earlier releases.
         """
-        if command.name == "script":
-            return self._run_script_subcommand(arguments)
         mode = script_mode(self._databases, is_legacy_script=is_legacy_script)
-        return self._eval(db_index, command, arguments, stamp_ms, execute, mode)
+        reply: Reply | Incremental[Reply]
+        try:
+            if command.name == "script":
+                reply = self._run_script_subcommand(arguments, mode)
+            else:
+                reply = self._eval(db_index, command, arguments, stamp_ms, execute, mode)
+        except CommandError as error:
+            reply = error.reply
+        return account_for_work(self._databases, self._sandbox, mode, reply)
 
     def _eval(
         self,
@@ -105,7 +113,7 @@ class Scripts:
         source = self._sources.get(digest) if is_digest else script
         if source is None:
             return _NO_SCRIPT
-        compiled, flags = _compile_with_flags(source)
+        compiled, flags = self._compile_with_flags(source, mode)
         is_read = mode is ScriptMode.READ or name.endswith("_ro")
         may_write = not is_read and (flags is None or b"no-writes" not in flags)
         if not is_read:
@@ -130,10 +138,8 @@ class Scripts:
         source = self._sources.get(arguments[1].lower()) if is_digest else arguments[1]
         if source is None or not source.startswith(_SHEBANG):
             return False
-        compiled_and_flags = call_or_error_reply(_compile_with_flags, source)
-        return isinstance(compiled_and_flags, tuple) and b"no-writes" in (
-            compiled_and_flags[1] or ()
-        )
+        flags = call_or_error_reply(_parse_flags, source)
+        return isinstance(flags, list) and b"no-writes" in flags
 
     def is_cached(self, arguments: Request) -> bool:
         """Return whether the script of an EVAL or EVALSHA is cached and needs no expiry refresh."""
@@ -141,7 +147,24 @@ class Scripts:
         digest = arguments[1].lower() if is_digest else _sha1_hex(arguments[1])
         return self._sources.is_stored_for(_EVAL_CACHE_TTL_MS, digest)
 
-    def _run_script_subcommand(self, arguments: Request) -> Reply:
+    def _compile_with_flags(
+        self, source: bytes, mode: ScriptMode
+    ) -> tuple[CompiledScript, list[bytes] | None]:
+        """Compile a script, and parse the flags on its `#!lua` line; None if it has no such line.
+
+        Raises:
+            CommandError: The first line is invalid, or the script does not compile.
+        """
+        flags: list[bytes] | None = None
+        if source.startswith(_SHEBANG):
+            flags, source = _parse_flags(source), strip_shebang(source)
+        is_limited = mode is not ScriptMode.LEGACY
+        compiled = self._sandbox.compile(source, SCRIPT_CHUNK_NAME, is_limited=is_limited)
+        if isinstance(compiled, ErrorReply):
+            raise CommandError(compiled)
+        return compiled, flags
+
+    def _run_script_subcommand(self, arguments: Request, mode: ScriptMode) -> Reply:
         """Execute SCRIPT EXISTS, FLUSH, KILL, LOAD, SHOW or HELP."""
         subcommand, args = arguments[1].upper(), arguments[2:]
         match subcommand, args:
@@ -149,7 +172,7 @@ class Scripts:
                 sources = [self._sources.get(digest.lower()) for digest in args]
                 return tuple([int(source is not None) for source in sources])
             case b"LOAD", (source,):
-                _compile_with_flags(source)
+                self._compile_with_flags(source, mode)
                 self._sources.store(_sha1_hex(source), source)
                 return _sha1_hex(source)
             case b"SHOW", (digest,):
@@ -195,6 +218,23 @@ def script_mode(databases: Databases, *, is_legacy_script: bool) -> ScriptMode:
     if is_legacy_script:
         return ScriptMode.LEGACY
     return ScriptMode.READ if databases.script_record is None else ScriptMode.RECORD
+
+
+def account_for_work(
+    databases: Databases, sandbox: Sandbox, mode: ScriptMode, reply: Reply | Incremental[Reply]
+) -> Reply | Incremental[Reply]:
+    """Let the work that the sandbox has counted for a command end the turn, and return the reply.
+
+    A read yields here. For a recorded command, `leto.kv.script_effects` yields.
+    """
+    if mode is ScriptMode.READ:
+        if not isinstance(reply, Incremental) and sandbox.should_end_turn():
+            return Incremental(_reply_after_yield(reply))
+        return reply
+    steps = sandbox.take_steps()
+    if databases.script_record is not None:
+        databases.script_record.steps += steps
+    return reply
 
 
 def read_key_count(arguments: Request, not_an_integer_error: ErrorReply) -> int:
@@ -313,8 +353,7 @@ class ScriptContext:
         if result is TOO_MANY_COLLISIONS:
             self._db_index = initial_db_index
             result = run_to_end(run(LUAJIT))
-        if sandbox.should_end_turn(self._steps):
-            return Incremental(_reply_after_yield(_to_reply(result)))
+        sandbox.add_steps(self._steps)
         return _to_reply(result)
 
     def call(self, request: Request) -> Reply | Incremental[Reply]:
@@ -413,35 +452,23 @@ def _sha1_hex(source: bytes) -> bytes:
     return sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
-def _compile_with_flags(source: bytes) -> tuple[CompiledScript, list[bytes] | None]:
-    """Compile a script, and parse the flags on its `#!lua flags=...` line.
-
-    The flags are None if there is no such line.
-
-    Raises:
-        CommandError: The first line is invalid, or the script does not compile.
-    """
-    flags: list[bytes] | None = None
-    if source.startswith(_SHEBANG):
-        line, newline, body = source.partition(b"\n")
-        if not newline:
-            raise CommandError(ErrorReply("ERR Invalid script shebang"))
-        engine, *options = line.split()
-        if engine != b"#!lua":
-            raise _shebang_error("Unexpected engine in script shebang", engine)
-        flags = []
-        for option in options:
-            if not option.startswith(b"flags="):
-                raise _shebang_error("Unknown lua shebang option", option)
-            flags = [flag for flag in option.removeprefix(b"flags=").split(b",") if flag]
-            for flag in flags:
-                if flag not in SCRIPT_FLAGS:
-                    raise _shebang_error("Unexpected flag in script shebang", flag)
-        source = b"\n" + body  # keep the line numbers in error messages correct
-    compiled = compile_script(source)
-    if isinstance(compiled, ErrorReply):
-        raise CommandError(compiled)
-    return compiled, flags
+def _parse_flags(source: bytes) -> list[bytes]:
+    """Return the flags on a script's `#!lua flags=...` line, or raise `CommandError`."""
+    line_end = source.find(b"\n")
+    if line_end < 0:
+        raise CommandError(ErrorReply("ERR Invalid script shebang"))
+    engine, *options = source[:line_end].split()
+    if engine != b"#!lua":
+        raise _shebang_error("Unexpected engine in script shebang", engine)
+    flags: list[bytes] = []
+    for option in options:
+        if not option.startswith(b"flags="):
+            raise _shebang_error("Unknown lua shebang option", option)
+        flags = [flag for flag in option.removeprefix(b"flags=").split(b",") if flag]
+        for flag in flags:
+            if flag not in SCRIPT_FLAGS:
+                raise _shebang_error("Unexpected flag in script shebang", flag)
+    return flags
 
 
 def _shebang_error(text: str, token: bytes) -> CommandError:

@@ -15,8 +15,12 @@ from leto.kv.lua.libraries.values import (
     serializable_pairs,
     to_number,
 )
+from leto.kv.lua.limits import STEPS_MAX, VALUE_STEPS
 
 _DEPTH_MAX: Final = 100  # each level of nesting uses several of Python's 1,000 stack frames
+
+_VALUES_MAX: Final = STEPS_MAX // VALUE_STEPS  # decoding more would exceed the step limit
+_LONG_TEXT_CHARS: Final = 512 * 1024
 
 _SPARSE_SETTINGS: Final = (b"sparse_converts", b"sparse_ratio", b"sparse_least")
 SETTINGS: Final[Mapping[bytes, Value]] = {
@@ -47,6 +51,8 @@ _ESCAPES: Final = {
 }
 
 
+_STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+
 # Matches a JSON string (to skip it), or a number in C syntax, such as hexadecimal, `inf` or `nan`.
 _NONSTANDARD_NUMBERS: Final = re.compile(
     r'"(?:[^"\\]++|\\.)*+"?'
@@ -71,6 +77,14 @@ def _normalize_number(lua: LuaContext, match: re.Match[str]) -> str:
     if sign is None:
         return match[0]
     return json.dumps(float.fromhex(sign + hexadecimal) if hexadecimal else float(sign + decimal))
+
+
+def _count_values_min(text: str) -> int:
+    """Return a lower bound on the number of values in a JSON text, without parsing it."""
+    structure, string_count = _STRING.subn("", text, _VALUES_MAX)
+    if string_count == _VALUES_MAX:
+        return string_count
+    return max(structure.count(","), structure.count("[") + structure.count("{"))
 
 
 class JsonCodec:
@@ -177,6 +191,10 @@ class JsonCodec:
         Control characters are allowed in strings. With `decode_invalid_numbers`, so are numbers in
         C syntax.
         """
+        if len(text) > _LONG_TEXT_CHARS and _count_values_min(text) >= _VALUES_MAX:
+            # Exceed the step limit now: the parsed values could need 20 times the text's memory.
+            for _ in range(_VALUES_MAX):
+                self._lua.charge_steps()
         loads = partial(json.loads, strict=False, parse_int=float)
         try:
             return loads(text)
