@@ -27,6 +27,7 @@ from leto.kv.control import CONTROL_HANDLERS
 from leto.kv.errors import CommandError, call_or_error_reply
 from leto.kv.events import KeyspaceEvents
 from leto.kv.lua import Sandbox
+from leto.kv.lua.engines import ScriptMode
 from leto.kv.lua.functions import Libraries
 from leto.kv.lua.scripts import AsUser, DenyGrowth, Execute, Scripts
 from leto.kv.requests import chunked
@@ -198,10 +199,9 @@ class KeyValueMachine(KeyValueState):
         if command.function is not None:
             return chunked.execute(command, keyspace, request, self.unix_ms)
         if command.group == "scripting":
-            execute, is_legacy_script = self._write_executor(wrapped), self._recorder is None
-            return self._run_script(
-                db_index, command, request, self.unix_ms, execute, is_legacy_script=is_legacy_script
-            )
+            execute = self._write_executor(wrapped)
+            mode = ScriptMode.LEGACY if self._recorder is None else ScriptMode.RECORD
+            return self._run_script(db_index, command, request, self.unix_ms, execute, mode)
         if request[0].upper() in _PUBLISH_COMMANDS:
             self._publish(request)
             return 0  # the real number of receivers differs between nodes, but the reply must not
@@ -282,21 +282,15 @@ class KeyValueMachine(KeyValueState):
         request: Request,
         stamp_ms: int,
         execute: Execute,
-        *,
-        is_legacy_script: bool,
+        mode: ScriptMode,
     ) -> Reply | Incremental[Reply]:
         """Run a scripting command: FCALL and FUNCTION on the libraries, others on the scripts.
 
-        `execute` runs the commands that the script calls. `is_legacy_script` means that the log
-        contains the script itself, so that every node runs it.
+        `execute` runs the commands that the script calls.
         """
         if command.name in _LIBRARY_COMMANDS:
-            return self._libraries.run(
-                db_index, command, request, stamp_ms, execute, is_legacy_script=is_legacy_script
-            )
-        return self._scripts.run(
-            db_index, command, request, stamp_ms, execute, is_legacy_script=is_legacy_script
-        )
+            return self._libraries.run(db_index, command, request, stamp_ms, execute, mode)
+        return self._scripts.run(db_index, command, request, stamp_ms, execute, mode)
 
     # Scripts run only once, on a fork of the leader's machine: see `leto.kv.script_effects`.
 
@@ -412,9 +406,7 @@ class KeyValueMachine(KeyValueState):
                 execute = AsUser(
                     self.users[user] or User(), partial(_pass_user_to_scripts, user, execute)
                 )
-            return self._run_script(
-                db_index, command, request, unix_ms, execute, is_legacy_script=False
-            )
+            return self._run_script(db_index, command, request, unix_ms, execute, ScriptMode.READ)
         assert command.kind_of(request) is Kind.READ, _NOT_A_READ_MESSAGE
         if command.function is not None:
             return chunked.execute(command, keyspace, request, unix_ms)

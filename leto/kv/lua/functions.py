@@ -25,7 +25,6 @@ from leto.kv.lua.scripts import (
     account_for_work,
     apply_flags,
     read_key_count,
-    script_mode,
 )
 from leto.kv.storage.databases import LIBRARIES_DB, Databases
 from leto.resp import OK, ErrorReply, MapReply, Reply, Request, SetReply, Simple
@@ -66,15 +65,12 @@ class Libraries:
         arguments: Request,
         stamp_ms: int,
         execute: Execute,
-        *,
-        is_legacy_script: bool,
+        mode: ScriptMode,
     ) -> Reply | Incremental[Reply]:
         """Execute FUNCTION, FCALL or FCALL_RO for a client that has selected `db_index`.
 
-        `execute` runs the commands that the function calls. `is_legacy_script` means that the log
-        contains the FCALL itself instead of its effects, so every node runs it.
+        `execute` runs the commands that the function calls.
         """
-        mode = script_mode(self._databases, is_legacy_script=is_legacy_script)
         reply: Reply | Incremental[Reply]
         try:
             if command.name == "function":

@@ -73,15 +73,12 @@ class Scripts:
         arguments: Request,
         stamp_ms: int,
         execute: Execute,
-        *,
-        is_legacy_script: bool,
+        mode: ScriptMode,
     ) -> Reply | Incremental[Reply]:
         """Execute SCRIPT or a variant of EVAL for a client that has selected `db_index`.
 
-        `execute` runs the commands that the script calls. `is_legacy_script` means that the log
-        contains the script itself, so every node runs it with the limits of earlier releases.
+        `execute` runs the commands that the script calls.
         """
-        mode = script_mode(self._databases, is_legacy_script=is_legacy_script)
         reply: Reply | Incremental[Reply]
         try:
             if command.name == "script":
@@ -211,13 +208,6 @@ def _to_reply(result: ScriptResult) -> Reply:
     if isinstance(result, LimitExceeded):
         return errors.script_limit_exceeded(result.reason)
     return result
-
-
-def script_mode(databases: Databases, *, is_legacy_script: bool) -> ScriptMode:
-    """Return the mode in which a scripting command runs on these databases."""
-    if is_legacy_script:
-        return ScriptMode.LEGACY
-    return ScriptMode.READ if databases.script_record is None else ScriptMode.RECORD
 
 
 def account_for_work(
