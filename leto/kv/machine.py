@@ -302,7 +302,9 @@ class KeyValueMachine(KeyValueState):
         fork = KeyValueMachine(self._databases.fork(), self.users, self._sandbox)
         fork.correction_ms, fork.command_level = self.correction_ms, self.command_level
         fork._recorder = ScriptRecorder(fork._databases, fork.script_record, self._read_prng)
-        fork._parent_sessions, fork.shard_map = self._sessions, self.shard_map
+        parent_sessions = self._parent_sessions  # set if this is a fork that has used no session
+        fork._parent_sessions = self._sessions if parent_sessions is None else parent_sessions
+        fork.shard_map = self.shard_map
         fork._read_prng = self._read_prng
         return fork
 

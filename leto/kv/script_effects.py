@@ -21,6 +21,7 @@ Invariants:
     2. None of these requests contains a script.
     3. A script that exceeds a limit, or is rejected because memory or a disk is full, changes no
        key. A session does not remember such a rejection, so the client can repeat the script.
+    4. Rollbacks replay each request of an entry at most twice, so their total work is linear.
 """
 
 from __future__ import annotations
@@ -58,6 +59,11 @@ if TYPE_CHECKING:
 _OUTCOME_PREFIX: Final = control_command(OUTCOME)
 _IN_SCRIPT_CACHE: Final = (DATABASE, b"%d" % SCRIPTS_DB)
 
+# The work of handling a request outside of Lua, in Lua steps.
+_REQUEST_STEPS: Final = 2_000
+_BYTES_PER_STEP: Final = 4
+_ROLLBACK_STEPS: Final = 20_000
+
 
 def has_script(request: Request) -> bool:
     """Return whether a log request is a script, or a transaction or session command with one."""
@@ -65,6 +71,14 @@ def has_script(request: Request) -> bool:
     if command[0] == TRANSACTION:
         return any(map(has_script, decode_requests(command[2])))
     return runs_script(command)
+
+
+class _Checkpoint:
+    """A fork that has applied only the first `request_count` accepted requests of the entry."""
+
+    def __init__(self, parent: KeyValueMachine, request_count: int) -> None:
+        self.machine = parent.fork()
+        self.request_count = request_count
 
 
 class ScriptEffects:
@@ -81,9 +95,14 @@ class ScriptEffects:
         self._machine = machine
         self._stamp_ms = stamp_ms
         self._bytes_left = bytes_max
-        self._steps = 0  # Lua steps since the last yield
+        self._steps = 0  # work since the last yield
         self._fork = machine.fork()
-        self._applied_requests: list[Request] = []  # replayed when the fork is rebuilt
+        self._applied_requests: list[Request] = []  # replayed for a rollback
+        # Rollbacks create these checkpoints. The first never advances into the current transaction,
+        # which may still be discarded as a whole. The second does.
+        self._checkpoint: _Checkpoint | None = None
+        self._transaction_checkpoint: _Checkpoint | None = None
+        self._transaction_start: int | None = None  # an index in `_applied_requests`
         # Why the current transaction must be discarded.
         self._abort_reason: ErrorReply | None = None
 
@@ -148,18 +167,18 @@ class ScriptEffects:
             # WATCH will also fail when this is applied.
             return control_command(name, watched, b"", *rest)
         applied_count, bytes_left = len(self._applied_requests), self._bytes_left
+        self._transaction_start = applied_count
         self._take_abort_reason()  # clear a reason left by a script before the transaction
         rewritten = yield from self.rewrite_requests(decode_requests(commands), growth_error)
+        self._transaction_start = self._transaction_checkpoint = None
         reason = self._take_abort_reason()
         if reason is None:
             return control_command(name, watched, encode_requests(rewritten), *rest)
-        self._applied_requests, self._bytes_left = (
-            self._applied_requests[:applied_count],
-            bytes_left,
-        )
+        del self._applied_requests[applied_count:]
+        self._bytes_left = bytes_left
         error = ErrorReply(f"EXECABORT Transaction discarded because of: {reason.message}")
         outcome = _outcome_command(error)
-        yield from self._rebuild_fork()
+        yield from self._roll_back()
         yield from self._apply_to_fork(outcome)
         return outcome
 
@@ -189,7 +208,7 @@ class ScriptEffects:
         reply = (yield from started.steps) if isinstance(started, Incremental) else started
         if record.exceeded_reason == TOO_MANY_COLLISIONS.reason and not is_jit:
             # Retry in LuaJIT: see `leto.kv.lua.engines`.
-            yield from self._rebuild_fork()
+            yield from self._roll_back()
             return (yield from self._run_script(request, growth_error, is_jit=True))
         has_read = self._fork.pop_script_read_flag()
         writes, must_undo = record.close(), False
@@ -212,29 +231,54 @@ class ScriptEffects:
         else:
             self._bytes_left -= size_bytes
         if must_undo:
-            yield from self._rebuild_fork()
+            yield from self._roll_back()
             yield from self._apply_to_fork(outcome)
         elif writes or session_args:  # other outcomes change nothing, so a new fork can skip them
             self._applied_requests.append(outcome)
-        self._steps += record.steps
-        if self._steps > STEPS_PER_TURN:
-            self._steps = 0
+        if self._count_work(record.steps + size_bytes // _BYTES_PER_STEP):
             yield
         return outcome
 
-    def _rebuild_fork(self) -> Steps[None]:
-        """Roll back unlogged changes: fork the machine again and replay the accepted requests."""
-        accepted, self._applied_requests = self._applied_requests, []
-        self._fork = self._machine.fork()
-        for request in accepted:
-            yield from self._apply_to_fork(request)
+    def _count_work(self, steps: int) -> bool:
+        """Count one request and `steps` of further work; return whether it is time to yield."""
+        self._steps += _REQUEST_STEPS + steps
+        if self._steps < STEPS_PER_TURN:
+            return False
+        self._steps = 0
+        return True
+
+    def _roll_back(self) -> Steps[None]:
+        """Undo the unlogged changes: advance a checkpoint, and replace the fork with a fork of it."""
+        self._steps += _ROLLBACK_STEPS
+        request_count, transaction_start = len(self._applied_requests), self._transaction_start
+        checkpoint = self._checkpoint = self._checkpoint or _Checkpoint(self._machine, 0)
+        if transaction_start is not None:
+            yield from self._advance(checkpoint, transaction_start)
+            checkpoint = self._transaction_checkpoint or _Checkpoint(
+                checkpoint.machine, transaction_start
+            )
+            self._transaction_checkpoint = checkpoint
+        yield from self._advance(checkpoint, request_count)
+        self._fork = checkpoint.machine.fork()
+
+    def _advance(self, checkpoint: _Checkpoint, request_count: int) -> Steps[None]:
+        """Apply accepted requests to a checkpoint until it has the first `request_count`."""
+        for request in self._applied_requests[checkpoint.request_count : request_count]:
+            yield from self._apply(checkpoint.machine, request)
+        checkpoint.request_count = request_count
 
     def _apply_to_fork(self, request: Request) -> Steps[None]:
-        """Apply a request to the fork, and remember it for `_rebuild_fork`."""
-        reply = self._fork.begin(request, self._stamp_ms)
+        """Apply a request to the fork, and remember it for `_roll_back`."""
+        yield from self._apply(self._fork, request)
+        self._applied_requests.append(request)
+
+    def _apply(self, machine: KeyValueMachine, request: Request) -> Steps[None]:
+        """Apply a request to the fork or a checkpoint, and yield if enough work has been done."""
+        reply = machine.begin(request, self._stamp_ms)
         if isinstance(reply, Incremental):
             yield from reply.steps
-        self._applied_requests.append(request)
+        if self._count_work(request_size_bytes(request) // _BYTES_PER_STEP):
+            yield
 
 
 def _outcome_command(

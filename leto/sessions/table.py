@@ -34,7 +34,6 @@ COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # the maximum number of cached results fo
 SESSION_OVERHEAD_BYTES: Final = 450
 RESULT_OVERHEAD_BYTES: Final = 110
 
-_FORK_GENERATION: Final = -1  # matches no session, so a fork copies each one that it changes
 
 _active_ms = attrgetter("active_ms")
 
@@ -251,7 +250,7 @@ class SessionTable:
         """Return a temporary copy-on-write copy. Discard it before this table changes again."""
         fork = SessionTable(ttl_ms=self._ttl_ms, sessions_max=self._sessions_max)
         fork._stamp_ms, fork._registered = self._stamp_ms, self._registered
-        fork._generation = _FORK_GENERATION
+        fork._generation = self._generation + 1  # so it copies each session that it changes
         fork._sessions = self._sessions.copy()
         return fork
 

@@ -68,7 +68,7 @@ _LOG_POSITION_FLAG: Final = 1 << 55  # keeps these versions distinct from counte
 _PRNG_STATE_MASK: Final = (1 << 64) - 1
 # The version bits that identify the keyspace's original database.
 _DATABASE_MASK: Final = 0xFF << 56
-# Above any real generation, so a fork copies before each first write.
+# Added to the generation of a fork's parent, so that the fork copies before each first write.
 _FORK_GENERATION: Final = 1 << 40
 
 DirtyKeys: TypeAlias = dict[bytes | None, None]
@@ -693,7 +693,8 @@ class Keyspace:
         The fork must be discarded before this keyspace changes again.
         """
         fork = self._copy(self._expiry.fork())
-        fork.entry_index += 1  # changes get new versions, so that WATCH detects them on the fork
+        if self._generation < _FORK_GENERATION:  # a fork of a fork belongs to the same entry
+            fork.entry_index += 1  # changes get new versions, so that WATCH detects them
         return fork
 
     def _copy(self, expiry: ExpiryIndex) -> "Keyspace":
@@ -702,7 +703,7 @@ class Keyspace:
         copy.stamp_ms = self.stamp_ms
         copy.command_level, copy.entry_index = self.command_level, self.entry_index
         copy.change_count, copy.prng.state = self.change_count, self.prng.state
-        copy._generation, copy.key_filter = _FORK_GENERATION, self.key_filter
+        copy._generation, copy.key_filter = self._generation + _FORK_GENERATION, self.key_filter
         copy._key_count, copy._stored_bytes = self._key_count, self._stored_bytes
         return copy
 

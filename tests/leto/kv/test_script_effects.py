@@ -7,6 +7,7 @@ import pytest
 
 from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine, deny_growth
+from leto.kv.lua import Sandbox
 from leto.kv.requests.transactions import TRANSACTION, encode_transaction
 from leto.kv.script_effects import ScriptEffects, has_script
 from leto.levels import COMMAND_LEVEL
@@ -259,3 +260,65 @@ def test_a_script_in_an_old_log_still_stops_halfway(cluster):
 
     assert moved.message.startswith("OOM full")
     assert 0 == key_count
+
+
+HIT = script("redis.call('incr', 'hits') return redis.call('get', 'page')")
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_rejected_scripts_do_not_replay_their_entry_again(cluster, monkeypatch, is_transaction):
+    cluster.do((b"SET", b"page", b"x" * 100))
+    requests = (
+        [(TRANSACTION, *encode_transaction({}, [HIT] * 200))] if is_transaction else [HIT] * 200
+    )
+    begun, begin = [], KeyValueMachine.begin
+    monkeypatch.setattr(KeyValueMachine, "begin", lambda *args: begun.append(1) or begin(*args))
+
+    outcomes = run_steps(cluster.leader.prepare(2_000, ROOM_BYTES).rewrite_requests(requests))
+
+    assert len(begun) <= 3 * 200
+    replies = cluster.apply(outcomes)
+    pages = (replies[0] if is_transaction else replies).count(b"x" * 100)
+    assert 0 < pages < 100
+    assert [b"%d" % pages] == cluster.do((b"GET", b"hits"))
+
+
+def test_each_rollback_of_an_entry_undoes_only_its_own_script(cluster):
+    (session,) = cluster.do((b"SESSION", b"REGISTER"))
+    push = "redis.call('rpush', 'list', 1) redis.call('pexpire', 'list', 500) "
+    accepted = script(push + "return redis.call('llen', 'list')")
+    rejected = script(push + "return ARGV[1]", b"x" * ROOM_BYTES)
+    first, second = [(b"SESSION", b"PERFORM", b"%d" % session, n, b"1") for n in (b"1", b"2")]
+
+    replies = cluster.do(
+        *(accepted, rejected, rejected, first + accepted, rejected),
+        (TRANSACTION, *encode_transaction({}, [accepted, rejected, accepted, rejected])),
+        *(second + rejected, first + accepted, rejected, accepted),
+    )
+
+    assert [1, 2, 2, 5] == [reply for reply in replies if isinstance(reply, int)]
+    assert (3, 4) == replies[5][::2]
+
+
+def test_other_clients_are_served_between_scripts_with_large_replies(cluster):
+    cluster.do((b"SET", b"page", b"x" * 65_536))
+
+    steps = cluster.leader.prepare(2_000, 2**25).rewrite_requests([HIT] * 200)
+
+    assert len(list(steps)) >= 3
+
+
+def test_a_stall_of_the_process_rejects_only_one_script():
+    turn_us = [5_000_000]
+    machine = KeyValueMachine(sandbox=Sandbox(lambda: turn_us[0]))
+
+    def rewrite():
+        steps = machine.prepare(1_000, ROOM_BYTES).rewrite_requests([script("return 1")] * 3)
+        outcomes.extend((yield from steps))
+
+    outcomes = []
+    for _ in rewrite():
+        turn_us[0] = 0
+
+    assert [False, True, True] == [machine.apply(outcome, 1_000) == 1 for outcome in outcomes]
