@@ -121,10 +121,10 @@ class KeyValueMachine(KeyValueState):
         sandbox: Sandbox | None = None,
     ) -> None:
         super().__init__(databases, users)
-        self._sandbox = sandbox or Sandbox()
+        self.sandbox = sandbox or Sandbox()
         self.on_publish: Callable[[Request], None] | None = None  # relays messages to other shards
-        self._scripts = Scripts(self._databases, self._sandbox)
-        self._libraries = Libraries(self._databases, self._sandbox)
+        self._scripts = Scripts(self._databases, self.sandbox)
+        self._libraries = Libraries(self._databases, self.sandbox)
         self._read_prng = Prng()  # for random reads; not replicated
         self._events: KeyspaceEvents | None = None  # set while keyspace notifications are enabled
         self._recorder: ScriptRecorder | None = None  # set on a fork
@@ -299,7 +299,7 @@ class KeyValueMachine(KeyValueState):
 
         The fork may be changed, but must be discarded before this machine changes again.
         """
-        fork = KeyValueMachine(self._databases.fork(), self.users, self._sandbox)
+        fork = KeyValueMachine(self._databases.fork(), self.users, self.sandbox)
         fork.correction_ms, fork.command_level = self.correction_ms, self.command_level
         fork._recorder = ScriptRecorder(fork._databases, fork.script_record, self._read_prng)
         parent_sessions = self._parent_sessions  # set if this is a fork that has used no session

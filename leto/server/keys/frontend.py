@@ -106,7 +106,7 @@ class KeyValueFrontend(AdminFrontend):
         )
         super().__init__(host, log, runtime_config, clients, access_control, process_usage)
         self._register_status_hooks(machine)
-        self._memory_limit = MemoryLimit(turn, self.status)
+        self._memory_limit = MemoryLimit(turn, self.status, machine.sandbox)
         self._acl = AclCommands(self.status, timers, submitter, log.upgrade, host.secure_random)
         cluster_config = ClusterConfig(
             self.status, machine, timers, log.admission, log.upgrade, submitter, self._acl

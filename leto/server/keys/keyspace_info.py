@@ -34,7 +34,7 @@ class KeyspaceInfo:
                 )
                 yield "lazyfreed_objects", self._freed_count - self._freed_at_reset
                 yield "used_memory_scripts", machine.keyspace(SCRIPTS_DB).memory_bytes
-                yield "used_memory_lua", 0  # a script's memory is freed when it ends
+                yield "used_memory_lua", machine.sandbox.memory_bytes
                 yield from machine.script_counts().items()
             case "Stats":
                 yield "expired_keys", machine.expired_count - self._expired_at_reset

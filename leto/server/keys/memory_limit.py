@@ -4,7 +4,7 @@ All nodes hold the same data. Without a limit, the operating system would kill t
 same time, and none could restart. So each node derives a limit from the memory of its container or
 machine: the current size of the data, plus half of the remaining memory. The other half is left for
 the Raft log and for snapshots. This module also requests a snapshot when the log occupies memory
-that the data needs.
+that the data needs, and limits scripts to the memory that remains.
 
 Invariant: the memory of deleted values counts as free. Python and the C library return little of it
 to the operating system, but they reuse it.
@@ -12,6 +12,7 @@ to the operating system, but they reuse it.
 
 from typing import TYPE_CHECKING, Final
 
+from leto.kv.lua import Sandbox
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES
 from leto.server.admin.health import is_memory_full, memory_remedy
 from leto.server.admin.status import ServerStatus
@@ -36,7 +37,8 @@ _RESIDUAL_LOG_BYTES: Final = 32 << 20  # a snapshot would free little of a small
 class MemoryLimit:
     """The monitor of memory use, which derives `maxmemory` and decides on early snapshots."""
 
-    def __init__(self, turn: Turn, status: ServerStatus) -> None:
+    def __init__(self, turn: Turn, status: ServerStatus, sandbox: Sandbox) -> None:
+        self._sandbox = sandbox
         self._turn = turn
         self._status = status
         self._is_full = False  # "memory full" has been logged, and no recovery since
@@ -44,12 +46,12 @@ class MemoryLimit:
         self._used_share = 0.0
 
     def update(self) -> None:
-        """Recompute `maxmemory` if it is automatic, and log when memory becomes full or free."""
+        """Recompute the automatic limits, and log when memory becomes full or free."""
         status = self._status
-        if status.runtime_config.derives_memory_max and status.process_usage is not None:
+        if status.process_usage is not None:
             usage = status.process_usage()
             if usage.memory_max_bytes:
-                self._derive_limit(usage.resident_bytes, usage.memory_max_bytes)
+                self._derive_limits(usage.resident_bytes, usage.memory_max_bytes)
         self._log_transitions()
 
     def wants_snapshot(self, log_bytes: int) -> bool:
@@ -72,19 +74,24 @@ class MemoryLimit:
 
     # --- internals ---
 
-    def _derive_limit(self, resident_bytes: int, process_max_bytes: int) -> None:
-        """Set `maxmemory` to the size of the data plus half of the usable memory that remains.
+    def _derive_limits(self, resident_bytes: int, process_max_bytes: int) -> None:
+        """Derive the limit for scripts, and an automatic `maxmemory`, from the free memory.
 
+        That `maxmemory` is the size of the data plus half of the usable memory that remains.
         The memory in use is the resident size, capped by an estimate that excludes freed values.
         """
         status = self._status
         data_bytes = status.machine.memory_bytes
         log_bytes = status.raft.log_memory_bytes if status.raft is not None else 0
-        counted_bytes = data_bytes + log_bytes + status.clients.buffered_bytes
+        counted_bytes = (
+            data_bytes + log_bytes + status.clients.buffered_bytes + self._sandbox.memory_bytes
+        )
         used_bytes = min(resident_bytes, _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes))
-        self._used_share = used_bytes / process_max_bytes
         free_bytes = int(_USABLE_SHARE_MAX * process_max_bytes) - used_bytes
-        status.runtime_config.memory_max_bytes = max(1, data_bytes + free_bytes // 2)
+        self._sandbox.set_free_memory(free_bytes)
+        if status.runtime_config.derives_memory_max:
+            self._used_share = used_bytes / process_max_bytes
+            status.runtime_config.memory_max_bytes = max(1, data_bytes + free_bytes // 2)
 
     def _log_transitions(self) -> None:
         """Log when the data reaches `maxmemory`, and when it has fallen below the limit again."""

@@ -266,13 +266,13 @@ def test_a_script_leaves_nothing_for_the_next_one():
 def test_a_machine_keeps_its_lua():
     leader = Leader()
     leader.eval("return 1")
-    kept = leader.machine._sandbox._idle_interpreter
+    kept = leader.machine.sandbox._idle_interpreter
 
     leader.eval("redis.call('SET', KEYS[1] or 'key', 'value') return cjson.encode({1})")
     leader.machine.read((b"EVAL_RO", b"return 1", b"0"), 1_000)
     leader.eval("error('a mistake')")
 
-    assert leader.machine._sandbox._idle_interpreter is kept
+    assert leader.machine.sandbox._idle_interpreter is kept
 
 
 @pytest.mark.parametrize("count", [0, 1, 99, 100, 101])

@@ -50,6 +50,30 @@ def test_the_limit_follows_from_the_memory_that_is_left(world):
     assert machine.messages("memory has room again: writes are taken")
 
 
+def test_a_script_may_use_only_part_of_the_memory_that_is_left(world):
+    machine = world.founded()
+    client = world.client(machine)
+    script = "EVAL return#('x'):rep(2^24+2^22) 0"
+
+    measure(machine, 40 * MIB, memory_max_bytes=100 * MIB)
+    assert "too much memory" in client.execute(script).message
+
+    measure(machine, 40 * MIB, memory_max_bytes=1024 * MIB)
+    assert 20 * MIB == client.execute(script)
+
+
+def test_compiled_scripts_leave_less_memory_for_data(world):
+    machine = world.founded(limits=Limits(derives_memory_max=True))
+    client = world.client(machine)
+    measure(machine, 200 * MIB)
+    limit_before = limit(client)
+
+    assert MIB == client.execute(b"EVAL_RO return#'" + b"x" * MIB + b"' 0")
+    measure(machine, 200 * MIB)
+
+    assert limit(client) < limit_before - MIB
+
+
 def test_a_transaction_with_a_script_that_only_reads_needs_no_room(world):
     client = world.client(world.founded())
     assert OK == client.execute("SET a b") == client.execute("CONFIG SET maxmemory 1")
