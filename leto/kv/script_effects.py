@@ -248,7 +248,7 @@ class ScriptEffects:
         return True
 
     def _roll_back(self) -> Steps[None]:
-        """Undo the unlogged changes: advance a checkpoint, and replace the fork with a fork of it."""
+        """Undo the unlogged changes: advance a checkpoint, and continue on a fork of it."""
         self._steps += _ROLLBACK_STEPS
         request_count, transaction_start = len(self._applied_requests), self._transaction_start
         checkpoint = self._checkpoint = self._checkpoint or _Checkpoint(self._machine, 0)

@@ -47,6 +47,7 @@ _COMPILED: Final = (
     "kv/storage/chunked_list.py",
     "kv/state.py",
     "kv/generic/commands.py",
+    "kv/lua/compiler.py",
     "kv/lua/conversion.py",
     "kv/lua/interpreter.py",
     "kv/lua/libraries/cmsgpack.py",

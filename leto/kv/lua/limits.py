@@ -42,7 +42,7 @@ class MemoryAllowance:
 
     @classmethod
     def within(cls, free_bytes: int) -> "MemoryAllowance":
-        """Divide a node's free memory. Copied strings count twice, because they are then encoded."""
+        """Share out a node's free memory. Copied strings count twice: they are also encoded."""
         return cls(
             min(max(free_bytes // 2, _MEMORY_BYTES_MIN), MEMORY_BYTES_MAX),
             min(max(free_bytes // 4, _COPIED_BYTES_MIN), _COPIED_BYTES_MAX),

@@ -51,8 +51,8 @@ Functions: TypeAlias = Mapping[bytes, FunctionInfo]
 class Sandbox:
     """The script runner of one state machine.
 
-    It caches bytecode, the functions of the stored libraries, and an idle interpreter. It also counts
-    the work of scripts, which decides when other clients are served.
+    It caches bytecode, the functions of the stored libraries, and an idle interpreter. It also
+    counts the work of scripts, which decides when other clients are served.
 
     Args:
         clock: Returns the duration of the node's current turn. If it is given, scripts are stopped
