@@ -14,7 +14,8 @@ end
 
 -- Return the bytecode, or nil and an error message.
 return function()
-  local chunk, message = load(read_piece, name)
+  -- Without `pcall`, lupa's error handler would add a traceback to the reader's error.
+  local _, chunk, message = pcall(load, read_piece, name)
   source = nil
   collectgarbage()
   return chunk and string.dump(chunk), message

@@ -6,13 +6,17 @@ compiled piece by piece, and the clock is checked between the pieces.
 """
 
 from collections import OrderedDict
-from typing import Final
+from functools import cache
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from leto.kv.lua import lupa_loader
-from leto.kv.lua.limits import TIME_MAX_US, Clock
+from leto.kv.lua.limits import MEMORY_BYTES_MAX, TIME_MAX_US, Clock
 from leto.kv.lua.lupa_loader import new_lua_runtime
+
+if TYPE_CHECKING:
+    from lupa.lua51 import LuaRuntime
 
 PIECE_BYTES: Final = 4096  # even the worst source of this size compiles in about a millisecond
 
@@ -64,10 +68,16 @@ class _SlownessDetector:
         return self._excess_us > _EXCESS_MAX_US or now_us > TIME_MAX_US
 
 
+@cache
+def _shared_runtime(module: str) -> "LuaRuntime":
+    """Return the runtime for short sources, which compile much faster than a runtime starts."""
+    return new_lua_runtime(module, MEMORY_BYTES_MAX)
+
+
 def compile_to_bytecode(
     source: bytes, name: bytes, module: str, memory_bytes_max: int, clock: Clock | None
 ) -> bytes | CompileError:
-    """Compile source text in a temporary runtime.
+    """Compile source text, and return the bytecode or the error.
 
     Args:
         source: The text. The caller must have checked that it is not bytecode.
@@ -76,9 +86,10 @@ def compile_to_bytecode(
         memory_bytes_max: The limit on the compiler's memory, in addition to the source.
         clock: The clock for the time limit, or None for no such limit.
     """
-    lupa, lua = lupa_loader.load_lupa(module), new_lua_runtime(module, memory_bytes_max)
+    lupa, is_short = lupa_loader.load_lupa(module), len(source) + len(name) <= PIECE_BYTES
+    lua = _shared_runtime(module) if is_short else new_lua_runtime(module, memory_bytes_max)
     try:
-        if clock is None or len(source) <= PIECE_BYTES:
+        if clock is None or is_short:
             code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
             return code
         # No allocation may fail while lupa passes the arguments: see `interpreter`.

@@ -29,8 +29,8 @@ from leto.resp import ErrorReply
 from leto.steps import Incremental, Steps, run_to_end
 
 # The work outside of scripts, in steps.
-_COMPILE_STEPS: Final = 30_000
-_COMPILE_STEPS_PER_BYTE: Final = 2
+_COMPILE_STEPS: Final = 10_000
+_COMPILE_STEPS_PER_BYTE: Final = 5
 _NEW_INTERPRETER_STEPS: Final = 150_000
 
 SCRIPT_CHUNK_NAME: Final = b"@user_script"

@@ -53,6 +53,7 @@ def test_a_slow_compilation_is_stopped(request_):
     reply = write(new_machine(Sandbox(slow_clock())), *request_)
 
     assert ": too much time" in reply.message
+    assert "traceback" not in reply.message
 
 
 def test_one_stall_of_the_process_does_not_stop_a_compilation():
@@ -76,10 +77,10 @@ def test_a_source_that_is_compiled_in_pieces_has_the_same_syntax_error():
 @pytest.mark.parametrize("template", [b"return %d", b"return %d %%"], ids=["valid", "invalid"])
 def test_other_clients_are_served_between_new_scripts(template):
     machine = new_machine()
-    scripts = [(b"EVAL_RO", template % number, b"0") for number in range(200)]
+    scripts = [(b"EVAL_RO", template % number, b"0") for number in range(500)]
 
-    write_yields = list(machine.prepare(1_000, MIB).rewrite_requests(scripts[:100]))
-    replies = [machine.begin_read(script, 1_000) for script in scripts[100:]]
+    write_yields = list(machine.prepare(1_000, MIB).rewrite_requests(scripts[:250]))
+    replies = [machine.begin_read(script, 1_000) for script in scripts[250:]]
 
     assert len(write_yields) >= 2
     assert sum(isinstance(reply, Incremental) for reply in replies) >= 2
