@@ -99,13 +99,13 @@ def compile_to_bytecode(
             lupa_loader.read_lua_file("compile.lua"), source, name, PIECE_BYTES, is_too_slow
         )
         lua.set_max_memory(lua.get_memory_used() + memory_bytes_max)
-        code, message = run_compiler()
+        code_or_none, message = run_compiler()
     except lupa.LuaMemoryError:
         return CompileError(b"not enough memory")
     except lupa.LuaError as error:
         message = error.args[0]
         return CompileError(message if isinstance(message, bytes) else message.encode())
-    return code or CompileError(message)
+    return code_or_none or CompileError(message)
 
 
 class BytecodeCache:
