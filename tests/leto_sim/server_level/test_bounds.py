@@ -98,3 +98,15 @@ def test_a_segment_before_those_that_the_log_needs_is_noticed(tidy):
     keep(tidy.machines[0], segment_name(1))
 
     assert [segment_name(1)] == useless(tidy)
+
+
+def test_an_idle_server_may_cache_scripts_and_libraries(alone):
+    library = b"#!lua name=a\nredis.register_function('f', function() return 1 end)"
+    alone.execute(b"FUNCTION", b"LOAD", library)
+    alone.execute(b"FCALL", b"f", b"0")
+
+    check = make_idle_check(alone.cluster)
+    pass_time(alone.cluster, 5 * SECOND)
+    check.poll()
+
+    check.raise_violation()
