@@ -4,7 +4,8 @@
 
 asyncio and uvloop have their own TLS layers. Unlike those, this one detects unencrypted connections
 by their first byte, needs no 256 KiB buffer per connection, and reports the size of pending output
-accurately.
+accurately. Data passes through OpenSSL one record at a time, because its memory buffers never
+shrink: one large request or reply would otherwise occupy memory as long as its connection is open.
 """
 
 import asyncio
@@ -53,6 +54,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._can_send = False  # from the handshake until this side closes
         self._has_peer_closed = False  # the peer has sent close_notify
         self._failure: str | None = None  # the TLS error that closed the connection
+        self._handshake_input = bytearray()  # received, and not yet passed to OpenSSL
         self._early_writes: list[bytes] = []  # output written before the handshake finished
 
     # --- hooks for the accepting and the dialling side ---------------------------------------
@@ -78,8 +80,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     def data_received(self, data: bytes) -> None:
         """Decrypt received bytes for the protocol, continue the handshake, or pass plaintext on."""
         if self._can_receive:
-            self._incoming.write(data)
-            self._receive()
+            self._receive(data)
             return
         if not self._has_received_data:
             self._has_received_data = True
@@ -88,7 +89,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         if self._is_unencrypted:
             self._protocol.data_received(data)
         elif self._failure is None and not self._is_established:
-            self._incoming.write(data)
+            self._handshake_input += data
             self._on_handshake_data()
 
     def eof_received(self) -> bool | None:
@@ -106,10 +107,10 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send data, encrypted if TLS is in use; buffer it until the handshake has finished."""
         if self._can_send:
-            sent = self._tls.write(data)
-            while sent < len(data):  # each call may write only one record, of at most 16 KiB
-                sent += self._tls.write(memoryview(data)[sent:])
-            self._socket.write(self._outgoing.read())
+            if len(data) <= _RECORD_BYTES_MAX:
+                self._socket.write(self._encrypt(data))
+            else:
+                self._socket.write(b"".join(map(self._encrypt, _record_sized_parts(data))))
         elif self._is_unencrypted:
             self._socket.write(data)
         elif not self._is_established:
@@ -175,7 +176,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     def _advance_handshake(self) -> None:
         """Continue the handshake; once it completes, check the peer and decrypt further data."""
         try:
-            self._tls.do_handshake()
+            self._feed_handshake()
         except ssl.SSLWantReadError:
             self._flush()
         except ssl.SSLError as error:
@@ -187,11 +188,51 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
                 return
             self._is_established = self._can_receive = self._can_send = True
             self._on_established()
-            self._receive()
+            rest, self._handshake_input = bytes(self._handshake_input), bytearray()
+            self._receive(rest)
 
-    def _receive(self) -> None:
-        """Decrypt the buffered input, deliver it to the protocol, and handle close_notify."""
+    def _feed_handshake(self) -> None:
+        """Pass input to OpenSSL until the handshake is complete, and keep what follows it.
+
+        Raises:
+            ssl.SSLError: The handshake has failed, or needs more input (`SSLWantReadError`).
+        """
+        while True:
+            self._incoming.write(self._handshake_input[:_RECORD_BYTES_MAX])
+            del self._handshake_input[:_RECORD_BYTES_MAX]
+            try:
+                self._tls.do_handshake()
+            except ssl.SSLWantReadError:
+                if not self._handshake_input:
+                    raise
+            else:
+                return
+
+    def _encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
+        """Encrypt at most one record's worth of data."""
+        sent = self._tls.write(data)
+        while sent < len(data):  # the peer has negotiated smaller records
+            sent += self._tls.write(memoryview(data)[sent:])
+        return self._outgoing.read()
+
+    def _receive(self, data: bytes) -> None:
+        """Decrypt the buffered input and `data`, deliver it, and handle close_notify."""
         chunks: list[bytes] = []
+        for part in (data,) if len(data) <= _RECORD_BYTES_MAX else _record_sized_parts(data):
+            self._incoming.write(part)
+            self._decrypt(chunks)
+            if self._has_peer_closed or self._failure is not None:
+                break
+        self._flush()
+        if chunks:
+            self._protocol.data_received(b"".join(chunks))
+        if self._has_peer_closed:
+            self._can_receive = False
+            if not self._protocol.eof_received():
+                self.close()
+
+    def _decrypt(self, chunks: list[bytes]) -> None:
+        """Append the content of all complete records in the input buffer to `chunks`."""
         try:
             while chunk := self._tls.read(_RECORD_BYTES_MAX):
                 chunks.append(chunk)
@@ -206,13 +247,6 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._has_peer_closed = True
         except ssl.SSLError as error:
             self._fail(describe_ssl_error(error))
-        self._flush()
-        if chunks:
-            self._protocol.data_received(b"".join(chunks))
-        if self._has_peer_closed:
-            self._can_receive = False
-            if not self._protocol.eof_received():
-                self.close()
 
     def _send_close_notify(self) -> None:
         if self._can_send:
@@ -239,6 +273,12 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         """Write OpenSSL's pending encrypted output to the socket."""
         if self._outgoing.pending and not self._socket.is_closing():
             self._socket.write(self._outgoing.read())
+
+
+def _record_sized_parts(data: bytes | bytearray | memoryview) -> list[memoryview]:
+    """Split data into parts of at most one record's size, without copying it."""
+    view = memoryview(data)
+    return [view[at : at + _RECORD_BYTES_MAX] for at in range(0, len(view), _RECORD_BYTES_MAX)]
 
 
 class HandshakeQueue:

@@ -189,6 +189,32 @@ async def test_records_come_in_any_pieces(version, piece_bytes, certificates):
     assert end.says.upper() == end.heard
 
 
+async def test_a_large_message_does_not_enlarge_the_buffers_of_openssl(certificates, monkeypatch):
+    """These buffers never shrink, so their peak is what an idle connection costs."""
+    sizes = []
+
+    def measuring(method):
+        def call(stream, *arguments):
+            sizes.append(stream._incoming.pending)
+            result = method(stream, *arguments)
+            sizes.append(len(result or b""))
+            return result
+
+        return call
+
+    for name in ("_encrypt", "_decrypt"):
+        monkeypatch.setattr(AcceptedStream, name, measuring(getattr(AcceptedStream, name)))
+    tls = Tls(files_in(certificates))
+    end = End(b"x" * 300_000)
+    accepted = AcceptedStream(End(), tls, Port.CLIENT, HandshakeQueue())
+
+    Wire.between(accepted, DialledStream(end, tls.dial_context), 100_000)
+    await end.ended
+
+    assert end.says.upper() == end.heard
+    assert max(sizes) < 34_000
+
+
 class SmallRecords(ssl.SSLObject):
     """As OpenSSL writes for a client that has no room for more."""
 
