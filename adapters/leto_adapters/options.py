@@ -70,7 +70,7 @@ FLAGS: Final = (
     ),
     Flag(
         "maxmemory-clients",
-        "memory for requests and unread replies of all clients: a size, or a share of the memory",
+        "memory for the buffers, transactions and subscriptions of all clients: a size, or a share of the memory",
         "25%",
     ),
     Flag("pass-over", "numbers of log entries to skip, because no node can apply them"),

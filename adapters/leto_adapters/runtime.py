@@ -158,7 +158,8 @@ class Runtime:
 
         def on_opened(connection: Connection, local: str, remote: str) -> None:
             self._connections[connection.id] = connection
-            self.post_fact(ConnectionAccepted(connection.id, port, local, remote))
+            is_encrypted = self._tls is not None
+            self.post_fact(ConnectionAccepted(connection.id, port, local, remote, is_encrypted))
             if self._has_closed:  # accepted just as the listeners were closing
                 connection.close(abort=True)
 

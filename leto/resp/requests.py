@@ -141,6 +141,12 @@ class RequestParser(StreamParser):
             self.last_raw_requests = buffer
         return requests
 
+    def release_parsed_bytes(self) -> None:
+        """Free the parsed part of the buffer, which otherwise stays until more bytes arrive."""
+        self.last_raw_requests = b""
+        if self._offset * 2 >= len(self._buffer):  # so that copying the rest stays linear overall
+            self._buffer, self._offset = self._buffer[self._offset :], 0
+
     def _parse_slow_path(self, requests: list[Request]) -> bool:
         """Start or resume parsing one request of any kind, and append it once it is complete.
 

@@ -75,6 +75,7 @@ class ConnectionAccepted:
     port: Port
     local: str
     remote: str
+    is_encrypted: bool = False  # the port accepts TLS, which needs more memory
 
 
 @attrs.frozen

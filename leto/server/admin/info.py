@@ -153,7 +153,7 @@ def memory_stats(server: ServerStatus) -> Reply:
     stats: dict[bytes, Reply] = {
         b"total.allocated": used_bytes,
         **_ZERO_MEMORY_STATS,
-        b"clients.normal": server.clients.buffered_bytes,
+        b"clients.normal": server.clients.memory.variable_bytes,
         b"overhead.total": used_bytes - dataset_bytes,
         b"keys.count": key_count,
         b"keys.bytes-per-key": dataset_bytes // max(key_count, 1),
@@ -268,7 +268,7 @@ def _memory_fields(server: ServerStatus) -> InfoFields:
         yield "mem_fragmentation_ratio", f"{resident_bytes / max(used_bytes, 1):.2f}"
     yield "mem_not_counted_for_evict", log_bytes
     yield "mem_clients_slaves", 0  # followers are not client connections
-    yield "mem_clients_normal", server.clients.buffered_bytes
+    yield "mem_clients_normal", server.clients.memory.variable_bytes
     yield "maxmemory", server.runtime_config.memory_max_bytes
     yield "maxmemory_human", _format_size(server.runtime_config.memory_max_bytes)
     yield "maxmemory_auto", int(server.runtime_config.derives_memory_max)

@@ -5,6 +5,7 @@ Reading order:
   and `backpressure`. `client_modes` adapts "not leader" errors to the kind of client, and
   `reply_filter` implements CLIENT REPLY.
 - `client_table` owns all connections, and `dispatch` maps each command to its handler.
+  `client_memory` counts the memory that the clients use.
 - `connection_commands` serves PING, HELLO, SELECT and similar commands. `client_command` serves
   CLIENT, using `client_info` and `client_filters`. `pubsub` handles subscriptions, and `auth`
   handles authentication and permissions. `acl_recheck` checks pending requests after a change.

@@ -16,6 +16,7 @@ from leto.resp import (
 from leto.server.clients.auth import AccessControl
 from leto.server.clients.client_filters import parse_filters
 from leto.server.clients.client_info import format_client_info
+from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.client_modes import FORWARDER_LIB_NAME, ClientMode
 from leto.server.clients.client_table import ClientTable
 from leto.server.clients.connections import ClientConnection
@@ -119,8 +120,7 @@ def _set_name(connection: ClientConnection, name: bytes) -> Reply:
     """Serve CLIENT SETNAME."""
     if not is_valid_client_name(name):
         return INVALID_CLIENT_NAME
-    connection.client_name = name
-    return OK
+    return OK if connection.try_set_name(name) else STATE_MEMORY_EXCEEDED
 
 
 def _set_info(connection: ClientConnection, attribute: bytes, value: bytes) -> Reply:
@@ -130,7 +130,12 @@ def _set_info(connection: ClientConnection, attribute: bytes, value: bytes) -> R
         return ErrorReply(f"ERR Unrecognized option '{name}'")
     if not is_valid_client_name(value):
         return ErrorReply(f"ERR {name} cannot contain spaces, newlines or special characters.")
-    connection.library_info[name.lower()] = value
+    library_info = {**connection.library_info, name.lower(): value}
+    if not connection.memory.try_resize(
+        StateKind.LIBRARY_INFO, sum(map(len, library_info.values()))
+    ):
+        return STATE_MEMORY_EXCEEDED
+    connection.library_info = library_info
     if value == FORWARDER_LIB_NAME:
         connection.client_mode = ClientMode.NODE
     return OK

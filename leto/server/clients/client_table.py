@@ -1,15 +1,17 @@
 """The table of all client connections of this node.
 
 The table accepts connections, flushes their replies at the end of each turn (one call into the
-server), and limits the total memory of buffered requests and unread replies. When the limit is
-exceeded, the client that most recently started a large request gets an error. Small buffers are not
-counted, because `maxclients` bounds their sum. The `dispatcher` serves the requests.
+server), and enforces the limits of `client_memory` on connections and buffers. When a limit is
+exceeded, the client that most recently started a large request gets an error. When the node itself
+runs out of memory, new clients are rejected, and those with much unread output are disconnected.
+The `dispatcher` serves the requests.
 """
 
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from leto.resp import RESP2, Reply, Request, encode_reply
+from leto.server.clients.client_memory import ClientMemory
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection, ConnectionOwner
 from leto.server.clients.dispatch import CommandDispatcher
@@ -27,6 +29,7 @@ from leto.server.world import ConnectionAccepted, ConnectionId
 _PROTOCOL_WARNING_INTERVAL_US: Final = 1_000_000
 _MAXCLIENTS_WARNING_INTERVAL_US: Final = 60_000_000
 _IDLE_CHECK_INTERVAL_US: Final = 1_000_000
+_CLIENTS_ALWAYS_ACCEPTED: Final = 128  # regardless of memory, so that an operator can connect
 _CLIENT_MODES: Final = {
     WriteMode.MOVED: ClientMode.CLUSTER,
     WriteMode.READONLY: ClientMode.SENTINEL,
@@ -58,8 +61,8 @@ class ClientTable(ConnectionOwner):
         self.pubsub = pubsub
         self.statistics = statistics
         self.assign_default_user = assign_default_user  # called for each new client
-        self.buffered_bytes = 0
-        self.memory_rejection_count = 0  # requests and replies rejected for lack of memory
+        self.memory = ClientMemory(runtime_config)
+        self.memory_rejection_count = 0  # requests, replies and clients dropped for lack of memory
         # The buffered bytes of each client, in the order in which the clients started buffering.
         self._buffered_bytes_by_client: dict[ClientConnection, int] = {}
         # Bytes of large replies that were sent in turn `_sent_in_turn`. The I/O layer has not yet
@@ -109,11 +112,17 @@ class ClientTable(ConnectionOwner):
         return any(client.replies.partly_sent is not None for client in self.connected.values())
 
     def accept(self, fact: ConnectionAccepted) -> Endpoint:
-        """Create the connection for a new client; reject it if `maxclients` is reached."""
+        """Create the connection for a new client; reject it if there is no capacity for it."""
         self.statistics.accepted_count += 1
         connection = ClientConnection(fact, self, self._turn, self._limits)
         if len(self.connected) >= self._runtime_config.clients_max:
-            self._reject_over_maxclients(connection)
+            self._reject_client(connection, "-maxclients is reached")
+            return connection
+        if (
+            len(self.connected) >= _CLIENTS_ALWAYS_ACCEPTED
+            and not self.memory.has_space_for_connections
+        ):
+            self._reject_client(connection, "the node has no memory for more")
             return connection
         connection.client_mode = self._default_client_mode
         self.assign_default_user(connection)
@@ -144,10 +153,11 @@ class ClientTable(ConnectionOwner):
     # --- callbacks of the connections: see `ConnectionOwner` ---
 
     def remove(self, connection: ClientConnection) -> None:
-        """Remove a closed connection, and release its buffer accounting and subscriptions."""
+        """Remove a closed connection, and release its memory and subscriptions."""
         self.connected.pop(connection.id, None)
         self.set_buffered_bytes(connection, 0)
         self.unsubscribe(connection)
+        connection.memory.close()
 
     def unsubscribe(self, connection: ClientConnection) -> None:
         """Cancel all subscriptions of the client."""
@@ -174,19 +184,18 @@ class ClientTable(ConnectionOwner):
         """Update a client's buffered byte count, and enforce the memory limit for all clients.
 
         If the total grows beyond the limit, the newest large request that is still arriving is
-        rejected. A client that is the only one with a large buffer is never rejected.
+        rejected. A client that is the only one with a large buffer may exceed `maxmemory-clients`,
+        but not the budget.
         """
         previous_bytes = self._buffered_bytes_by_client.get(connection, 0)
-        self.buffered_bytes += size_bytes - previous_bytes
+        self.memory.buffered_bytes += size_bytes - previous_bytes
         if not size_bytes:
             self._buffered_bytes_by_client.pop(connection, None)
             return
         self._buffered_bytes_by_client[connection] = size_bytes
-        if (
-            size_bytes > previous_bytes
-            and self.buffered_bytes > self._memory_max_bytes
-            and len(self._buffered_bytes_by_client) > 1
-        ):
+        is_alone = len(self._buffered_bytes_by_client) == 1
+        free_bytes = self.memory.free_budget_bytes if is_alone else self.memory.free_bytes
+        if size_bytes > previous_bytes and free_bytes < 0:
             newest = next(
                 (
                     client
@@ -198,6 +207,22 @@ class ClientTable(ConnectionOwner):
             if newest is not None:
                 self.memory_rejection_count += 1
                 newest.reject_large_request()
+
+    def must_evict(self, connection: ClientConnection) -> bool:
+        """Return whether unread output exceeds the budget, and this client has more than average.
+
+        The rest of a large reply is left out: it was admitted, and is sent only as it is read.
+        """
+        memory = self.memory
+        if memory.free_budget_bytes >= 0:
+            return False
+        sizes = [client.replies.unsent_bytes for client in self._buffered_bytes_by_client]
+        excess_bytes = sum(sizes) - memory.buffered_bytes - memory.free_budget_bytes
+        is_evicted = (
+            excess_bytes > 0 and connection.replies.unsent_bytes * len(sizes) >= sum(sizes) > 0
+        )
+        self.memory_rejection_count += is_evicted
+        return is_evicted
 
     def claim_large_parse(self) -> bool:
         """Claim this turn's permit to parse a large request, and return whether it was available.
@@ -217,8 +242,8 @@ class ClientTable(ConnectionOwner):
         """
         if self._sent_in_turn != self._turn.number:
             self._sent_in_turn, self._sent_bytes = self._turn.number, 0
-        used_bytes = self.buffered_bytes + self._sent_bytes
-        if used_bytes and used_bytes + reply_bytes > self._memory_max_bytes:
+        is_alone = not (self.memory.buffered_bytes or self._sent_bytes)
+        if not is_alone and self._sent_bytes + reply_bytes > self.memory.free_bytes:
             self.memory_rejection_count += 1
             return False
         self._sent_bytes += reply_bytes
@@ -226,19 +251,17 @@ class ClientTable(ConnectionOwner):
 
     # --- internals ---
 
-    @property
-    def _memory_max_bytes(self) -> int:
-        """The limit on the buffers of all clients together; a setting of 0 means no limit."""
-        return self._runtime_config.client_memory_max_bytes or 1 << 62
-
-    def _reject_over_maxclients(self, connection: ClientConnection) -> None:
-        """Reject a new client because `maxclients` is reached. Log this at most once per minute."""
+    def _reject_client(self, connection: ClientConnection, reason: str) -> None:
+        """Reject a new client, and log the reason at most once per minute."""
         self.statistics.rejected_count += 1
         if self._turn.now >= self._next_maxclients_warning_at:
             self._next_maxclients_warning_at = self._turn.now + _MAXCLIENTS_WARNING_INTERVAL_US
             clients_max = self._runtime_config.clients_max
             self._turn.warn(
-                "clients are refused", client=connection.remote_address, maxclients=clients_max
+                "clients are refused",
+                client=connection.remote_address,
+                maxclients=clients_max,
+                reason=reason,
             )
         connection.push(encode_reply(errors.MAX_CLIENTS_REACHED, RESP2))
         connection.close_after_replies()

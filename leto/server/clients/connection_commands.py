@@ -19,6 +19,7 @@ from leto.resp import (
 )
 from leto.server.clients.auth import AccessControl
 from leto.server.clients.client_command import INVALID_CLIENT_NAME, is_valid_client_name
+from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED
 from leto.server.clients.client_table import ClientTable
 from leto.server.clients.connections import ClientConnection, ImmediateHandler
 from leto.server.clients.reply_filter import ReplyMode
@@ -102,7 +103,8 @@ def hello(
         rejection = _HELLO_NEEDS_AUTH
     if rejection is not None:
         return rejection
-    connection.client_name = name
+    if not connection.try_set_name(name):
+        return STATE_MEMORY_EXCEEDED
     connection.protocol = protocol
     return MapReply.of(
         {
@@ -159,7 +161,7 @@ def readwrite(connection: ClientConnection, _request: Request) -> Reply:
 
 def unwatch(connection: ClientConnection, _request: Request) -> Reply:
     """Serve UNWATCH: forget all watched keys."""
-    connection.watched_keys = {}
+    connection.unwatch_all()
     return OK
 
 
@@ -182,7 +184,7 @@ def reset(connection: ClientConnection, clients: ClientTable) -> Reply:
     """Serve RESET: return the connection to its initial state."""
     clients.assign_default_user(connection)
     connection.protocol = RESP2
-    connection.client_name = b""
+    connection.try_set_name(b"")
     connection.db_index = 0
     connection.reads_locally = False
     connection.replies.set_mode(ReplyMode.ON)

@@ -12,6 +12,7 @@ import attrs
 from leto.kv import Command
 from leto.raft.types import Micros
 from leto.resp import RESP2, ErrorReply, Protocol, Request
+from leto.server.clients.client_memory import MemoryAccount, StateKind
 from leto.server.clients.client_modes import ClientMode
 from leto.server.world import ConnectionAccepted
 
@@ -110,7 +111,8 @@ class ClientState:
 
     identity: ClientIdentity  # `AccessControl` sets this and the guard
 
-    def __init__(self, accepted: ConnectionAccepted) -> None:
+    def __init__(self, accepted: ConnectionAccepted, memory: MemoryAccount) -> None:
+        self.memory = memory  # whoever adds to the state below counts it here
         self.id = accepted.connection
         self.local_address = accepted.local
         self.remote_address = accepted.remote
@@ -152,4 +154,17 @@ class ClientState:
     def reset_transaction(self) -> None:
         """Discard the queued commands and the watched keys."""
         self.transaction = None
+        self.memory.release(StateKind.TRANSACTION)
+        self.unwatch_all()
+
+    def unwatch_all(self) -> None:
+        """Forget the watched keys."""
         self.watched_keys = {}
+        self.memory.release(StateKind.WATCHED_KEYS)
+
+    def try_set_name(self, name: bytes) -> bool:
+        """Set the client's name if there is memory for it, and return whether there was."""
+        has_memory = self.memory.try_resize(StateKind.NAME, len(name))
+        if has_memory:
+            self.client_name = name
+        return has_memory

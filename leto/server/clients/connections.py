@@ -30,6 +30,7 @@ from leto.resp import (
 from leto.ropes import Body
 from leto.server.clients import acl_recheck
 from leto.server.clients.backpressure import Backpressure
+from leto.server.clients.client_memory import ClientMemory, MemoryAccount
 from leto.server.clients.client_modes import error_for_client
 from leto.server.clients.connection_state import ClientState, Closing, Guard
 from leto.server.clients.reply_queue import ReplyQueue, ReplySource
@@ -45,6 +46,7 @@ from leto.server.world import ConnectionAccepted
 UNREAD_MESSAGES_BYTES_MAX: Final = 32 * 1024 * 1024  # Redis's limit for subscribers
 
 _ACCOUNTING_THRESHOLD_BYTES: Final = 16 * 1024  # smaller buffers are not counted
+_COMMAND_NAME_BYTES_MAX: Final = 64  # longer than the name of any command or subcommand
 _LARGE_REQUEST_BYTES: Final = 1024 * 1024  # larger requests take long to parse
 # The minimum size that is counted for an argument, because small arguments use memory too.
 _ARGUMENT_BYTES: Final = 16
@@ -56,6 +58,7 @@ class ConnectionOwner(ReplySource, Protocol):
     timers: Timers
     connection_table: ConnectionTable
     statistics: Statistics
+    memory: ClientMemory
     flush_queue: list["ClientConnection"]  # connections to flush before the turn ends
 
     def serve(self, connection: "ClientConnection", requests: list[Request]) -> None:
@@ -77,6 +80,10 @@ class ConnectionOwner(ReplySource, Protocol):
 
     def set_buffered_bytes(self, connection: "ClientConnection", size_bytes: int) -> None:
         """Report how many bytes of requests and replies are buffered for the client."""
+        ...
+
+    def must_evict(self, connection: "ClientConnection") -> bool:
+        """Return whether the client must be disconnected to free its unread output."""
         ...
 
     def claim_large_parse(self) -> bool:
@@ -102,7 +109,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def __init__(
         self, accepted: ConnectionAccepted, owner: ConnectionOwner, turn: Turn, limits: Limits
     ) -> None:
-        super().__init__(accepted)
+        super().__init__(accepted, MemoryAccount(owner.memory, is_encrypted=accepted.is_encrypted))
         self._command_stats = owner.statistics.command_stats
         self.replies = ReplyQueue(owner, self._command_stats, turn, limits.output_soft_bytes)
         # Two parts of the reply queue that other modules inspect.
@@ -164,7 +171,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         if self.pending:
             self._backpressure.pending_input_bytes += len(data)
         self._process_requests()
-        if self._accounted_bytes or self._parser.buffered_bytes >= _ACCOUNTING_THRESHOLD_BYTES:
+        if (
+            self._accounted_bytes
+            or self._parser.buffered_bytes + len(data) >= _ACCOUNTING_THRESHOLD_BYTES
+        ):
             self._update_memory_use()
         if self.replies.has_ready_reply() or self._has_more_requests or self.closing:
             self.schedule_flush()
@@ -381,7 +391,12 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         return False
 
     def _update_memory_use(self) -> None:
-        """Report this connection's buffered bytes to the owner; small amounts count as zero."""
+        """Report this connection's buffered bytes to the owner; small amounts count as zero.
+
+        First free what remains of large requests, which an idle client would keep for ever.
+        """
+        self._parser.release_parsed_bytes()
+        self.last_command = tuple([word[:_COMMAND_NAME_BYTES_MAX] for word in self.last_command])
         buffered_bytes = self._parser.buffered_bytes + self.replies.buffered_bytes
         if self.pending:  # parsed requests still use memory in a write batch
             buffered_bytes = max(buffered_bytes, self._accounted_bytes)
@@ -448,6 +463,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         )
         if self.replies.unsent_bytes > unsent_bytes_max:
             self._owner.disconnect(self, "too many bytes of its replies are unread")
+        elif self._accounted_bytes and self._owner.must_evict(self):
+            self._owner.disconnect(self, "the node has no memory for its unread replies")
         else:
             self._backpressure.update()
 

@@ -17,10 +17,12 @@ from leto.kv import Command, CommandGroup, help_or_error
 from leto.kv import Kind as CommandKind
 from leto.kv.generic.glob import Glob, check_patterns, compile_glob, filter_by_glob
 from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_reply
+from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import ClientState, SubscriptionKind
 from leto.server.clients.connections import ClientConnection, CommandHandler
 
 _MATCHING_COST_MAX: Final = 1 << 30  # for one message; about a second (see `Glob.cost_per_byte`)
+_SUBSCRIPTION_BYTES: Final = 400  # the memory of a subscription, apart from its name
 _FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the (un)subscribe commands
 
 command = CommandGroup("pubsub", kind=CommandKind.CONNECTION)
@@ -143,14 +145,27 @@ class PubSub:
         if rejection is not None:
             connection.reply(rejection)
             return
-        names = connection.subscriptions.setdefault(kind, {})
-        for name in request[1:]:
-            names[name] = None
-            self.subscribers[kind].setdefault(name, {})[connection] = None
-            if kind is SubscriptionKind.PATTERN and name not in self._compiled_patterns:
-                glob = self._compiled_patterns[name] = compile_glob(name)
+        subscribed = connection.subscriptions.get(kind, {})
+        new_names = [name for name in dict.fromkeys(request[1:]) if name not in subscribed]
+        globs = self._compile(new_names) if kind is SubscriptionKind.PATTERN else {}
+        size_bytes = sum([_subscription_bytes(name, globs.get(name)) for name in new_names])
+        if not connection.memory.try_add(StateKind.SUBSCRIPTIONS, size_bytes):
+            connection.reply(STATE_MEMORY_EXCEEDED)
+            return
+        for pattern, glob in globs.items():
+            if pattern not in self._compiled_patterns:
+                self._compiled_patterns[pattern] = glob
                 self._cost_per_byte += glob.cost_per_byte
+        connection.subscriptions[kind] = subscribed
+        for name in request[1:]:
+            subscribed[name] = None
+            self.subscribers[kind].setdefault(name, {})[connection] = None
             _send_confirmation(connection, kind, "subscribe", name)
+
+    def _compile(self, patterns: list[bytes]) -> dict[bytes, Glob]:
+        """Compile patterns, reusing those to which other clients already subscribe."""
+        compiled = self._compiled_patterns
+        return {pattern: compiled.get(pattern) or compile_glob(pattern) for pattern in patterns}
 
     def _unsubscribe(
         self, kind: SubscriptionKind, connection: ClientConnection, request: Request
@@ -175,6 +190,8 @@ class PubSub:
         """Remove a subscriber from a channel or pattern, and delete the name if it is unused."""
         subscribers = self.subscribers[kind][name]
         del subscribers[connection]
+        glob = self._compiled_patterns[name] if kind is SubscriptionKind.PATTERN else None
+        connection.memory.add(StateKind.SUBSCRIPTIONS, -_subscription_bytes(name, glob))
         if not subscribers:
             del self.subscribers[kind][name]
             if kind is SubscriptionKind.PATTERN:
@@ -197,6 +214,11 @@ class PubSub:
             case b"PATTERNS", () if kind is SubscriptionKind.CHANNEL:
                 return tuple(self.subscribers[SubscriptionKind.PATTERN])
         return help_or_error(request)
+
+
+def _subscription_bytes(name: bytes, glob: Glob | None) -> int:
+    """Estimate the memory of one subscription, with its compiled pattern if it has one."""
+    return _SUBSCRIPTION_BYTES + len(name) + (0 if glob is None else glob.size_bytes)
 
 
 def _send_confirmation(

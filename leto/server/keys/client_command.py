@@ -10,6 +10,7 @@ from leto.kv import errors, help_or_error
 from leto.resp import NULL_ARRAY, OK, ErrorReply, MapReply, Reply, Request, SetReply, parse_integer
 from leto.server.clients import client_command
 from leto.server.clients.auth import AccessControl
+from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import TrackingState
 from leto.server.clients.connections import ClientConnection
 from leto.server.keys.blocked_clients import UNBLOCKED
@@ -20,6 +21,7 @@ _CACHING_NEEDS_TRACKING: Final = ErrorReply(
     "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or"
     " OPTOUT mode enabled"
 )
+_PREFIX_BYTES: Final = 100  # the memory of a tracked prefix, apart from its text
 _MODE_SWITCH_ERROR: Final = (
     "You can't switch {} before disabling tracking for this client, and then re-enabling it with"
     " a different mode."
@@ -75,6 +77,9 @@ def _set_tracking(
             **(current.prefixes if current else {}),
             **(requested.prefixes or {b"": None}),
         }
+    size_bytes = sum(map(len, requested.prefixes)) + len(requested.prefixes) * _PREFIX_BYTES
+    if not connection.memory.try_resize(StateKind.TRACKED_PREFIXES, size_bytes):
+        return STATE_MEMORY_EXCEEDED
     if current is not None:
         requested.keys = current.keys
     clients.tracking.enable(connection, requested)

@@ -4,7 +4,7 @@ All nodes hold the same data. Without a limit, the operating system would kill t
 same time, and none could restart. So each node derives a limit from the memory of its container or
 machine: the current size of the data, plus half of the remaining memory. The other half is left for
 the Raft log and for snapshots. This module also requests a snapshot when the log occupies memory
-that the data needs, and limits scripts to the memory that remains.
+that the data needs, and limits scripts and clients to the memory that remains.
 
 Invariant: the memory of deleted values counts as free. Python and the C library return little of it
 to the operating system, but they reuse it.
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 _USABLE_SHARE_MAX: Final = 0.85  # of the process's memory limit; the rest is headroom
+# Clients may use some of the headroom, so that a node that is full of data still serves them.
+_CLIENTS_SHARE_MAX: Final = 0.92
+_CLIENTS_SHARE_MIN: Final = 0.04  # the budget of the clients, however little memory is free
 _SNAPSHOT_SHARE: Final = 0.7  # above this share, take snapshots to free the log's memory
 _SNAPSHOT_INTERVAL_US: Final = 10_000_000
 
@@ -75,7 +78,7 @@ class MemoryLimit:
     # --- internals ---
 
     def _derive_limits(self, resident_bytes: int, process_max_bytes: int) -> None:
-        """Derive the limit for scripts, and an automatic `maxmemory`, from the free memory.
+        """Derive the limits for scripts and clients, and an automatic `maxmemory`.
 
         That `maxmemory` is the size of the data plus half of the usable memory that remains.
         The memory in use is the resident size, capped by an estimate that excludes freed values.
@@ -83,12 +86,16 @@ class MemoryLimit:
         status = self._status
         data_bytes = status.machine.memory_bytes
         log_bytes = status.raft.log_memory_bytes if status.raft is not None else 0
-        counted_bytes = (
-            data_bytes + log_bytes + status.clients.buffered_bytes + self._sandbox.memory_bytes
-        )
+        clients = status.clients.memory
+        counted_bytes = data_bytes + log_bytes + clients.total_bytes + self._sandbox.memory_bytes
         used_bytes = min(resident_bytes, _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes))
         free_bytes = int(_USABLE_SHARE_MAX * process_max_bytes) - used_bytes
         self._sandbox.set_free_memory(free_bytes)
+        # Clients get half of what is free, because the data may grow at the same time.
+        growth_bytes = (int(_CLIENTS_SHARE_MAX * process_max_bytes) - used_bytes) // 2
+        clients.set_budget(
+            max(clients.total_bytes + growth_bytes, int(_CLIENTS_SHARE_MIN * process_max_bytes))
+        )
         if status.runtime_config.derives_memory_max:
             self._used_share = used_bytes / process_max_bytes
             status.runtime_config.memory_max_bytes = max(1, data_bytes + free_bytes // 2)

@@ -26,11 +26,13 @@ from leto.kv import (
     unwrap_envelope,
 )
 from leto.resp import RESP3, Push, Reply, Request, encode_reply
+from leto.server.clients.client_memory import ClientMemory, StateKind
 from leto.server.clients.connection_state import TrackingState
 from leto.server.clients.connections import ClientConnection
 from leto.server.runtime_config import RuntimeConfig
 from leto.server.world import ConnectionId
 
+_TRACKED_KEY_BYTES: Final = 400  # the memory of one client's tracked key, apart from its name
 _INVALIDATION_CHANNEL: Final = b"__redis__:invalidate"
 
 
@@ -69,6 +71,8 @@ class ClientTracking:
         for key in state.keys:
             self._untrack_key(key, connection)
         del self.clients[connection]
+        connection.memory.release(StateKind.TRACKED_KEYS)
+        connection.memory.release(StateKind.TRACKED_PREFIXES)
         if not self.clients:
             self._machine.track_dirty_keys(None)
             self.dirty_keys.clear()
@@ -85,15 +89,29 @@ class ClientTracking:
         if state is None:
             return
         scripts_have_read = self._machine.pop_script_read_flag()
+        added_bytes = 0
         for request in _commands_in(requests):
             command = command_for(request)
             if isinstance(command, Command) and (
                 scripts_have_read if command.group == "scripting" else command.kind is Kind.READ
             ):
                 for key, _ in keys_with_flags(command, request) or ():
+                    added_bytes += 0 if key in state.keys else _TRACKED_KEY_BYTES + len(key)
                     state.keys[key] = None
                     self._clients_by_key.setdefault(key, {})[connection] = None
+        connection.memory.add(StateKind.TRACKED_KEYS, added_bytes)
         self.enforce_key_limit()
+        self._evict_for_memory(connection.memory.pool, 2 * added_bytes)
+
+    def _evict_for_memory(self, memory: ClientMemory, bytes_max: int) -> None:
+        """Invalidate the oldest tracked keys while memory is short, up to about `bytes_max`."""
+        target_bytes = memory.state_bytes - bytes_max
+        while (
+            self._clients_by_key
+            and memory.state_bytes > target_bytes
+            and memory.must_evict_tracked_keys
+        ):
+            self._invalidate_key(next(iter(self._clients_by_key)), None)
 
     def enforce_key_limit(self) -> None:
         """Invalidate the oldest tracked keys while there are too many (invariant 2)."""
@@ -121,6 +139,7 @@ class ClientTracking:
             self._clients_by_key.clear()
             for connection, state in self.clients.items():
                 state.keys.clear()
+                connection.memory.release(StateKind.TRACKED_KEYS)
                 self._send_invalidation(connection, state, None)
         keys = [key for key in changed if key is not None]
         for key in keys:
@@ -139,6 +158,7 @@ class ClientTracking:
         for connection in self._clients_by_key.pop(key):
             state = self.clients[connection]
             del state.keys[key]
+            connection.memory.add(StateKind.TRACKED_KEYS, -_TRACKED_KEY_BYTES - len(key))
             if not (state.is_noloop and connection is writer):
                 self._send_invalidation(connection, state, (key,))
 

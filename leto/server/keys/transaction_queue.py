@@ -12,12 +12,17 @@ from leto.resp import (
     Request,
     Simple,
 )
+from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import TransactionQueue
 from leto.server.clients.connections import ClientConnection
 from leto.server.clients.pubsub import PubSub
 from leto.server.keys.submission import Submitter
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
+
+# The memory of a queued command and of each argument, apart from the arguments' bytes.
+_COMMAND_BYTES: Final = 112
+_ARGUMENT_BYTES: Final = 56
 
 _QUEUED: Final = Simple("QUEUED")
 _NOT_QUEUED: Final = frozenset({"multi", "exec", "discard", "watch", "reset", "quit"})
@@ -48,17 +53,23 @@ class TransactionQueuer:
         request: Request,
     ) -> None:
         """Queue a command for EXEC and reply QUEUED, or reject it and abort the transaction."""
-        queue.size_bytes += sum(map(len, request))
+        size_bytes = sum(map(len, request))
+        queue.size_bytes += size_bytes
         rejection = (
             command
             if isinstance(command, ErrorReply)
             else self._check(connection, command, request)
         )
-        if rejection is None and not queue.is_aborted and queue.size_bytes > self._bytes_max:
-            rejection = errors.too_large(queue.size_bytes, self._bytes_max)
+        if rejection is None and not queue.is_aborted:
+            memory_bytes = size_bytes + _COMMAND_BYTES + len(request) * _ARGUMENT_BYTES
+            if queue.size_bytes > self._bytes_max:
+                rejection = errors.too_large(queue.size_bytes, self._bytes_max)
+            elif not connection.memory.try_add(StateKind.TRANSACTION, memory_bytes):
+                rejection = STATE_MEMORY_EXCEEDED
         if rejection is not None:
             queue.is_aborted = True
             queue.commands.clear()
+            connection.memory.release(StateKind.TRANSACTION)
             connection.reject(request, rejection)
             return
         if isinstance(command, Command) and not queue.is_aborted:

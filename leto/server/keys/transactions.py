@@ -32,6 +32,7 @@ from leto.kv import (
 from leto.kv.requests.transactions import WatchTokens, encode_transaction_in_steps
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.clients.auth import recheck_permissions
+from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import CheckedRequest, TransactionQueue
 from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.compat.forwarded_commands import check_ticket
@@ -44,6 +45,8 @@ from leto.server.log.admission import AdmissionControl
 from leto.server.log.pending import ReplyTransform, unchanged
 from leto.server.sharding.manager import ShardManager
 from leto.steps import ELEMENTS_AT_ONCE, Steps
+
+_WATCHED_KEY_BYTES: Final = 240  # the memory of a watched key, apart from its name
 
 _NESTED_MULTI: Final = ErrorReply("ERR MULTI calls can not be nested")
 _EXEC_WITHOUT_MULTI: Final = ErrorReply("ERR EXEC without MULTI")
@@ -149,6 +152,12 @@ class Transactions:
             return
         db_index, watched = connection.db_index, connection.watched_keys
         keys = [key for key in dict.fromkeys(request[1:]) if (db_index, key) not in watched]
+        if not watched:
+            connection.memory.release(StateKind.WATCHED_KEYS)  # an earlier WATCH may have failed
+        size_bytes = sum(map(len, keys)) + len(keys) * _WATCHED_KEY_BYTES
+        if not connection.memory.try_add(StateKind.WATCHED_KEYS, size_bytes):
+            connection.reply(STATE_MEMORY_EXCEEDED)
+            return
 
         def store_tokens(reply: Reply) -> Reply:
             connection.resume_requests()

@@ -68,6 +68,7 @@ _WALKER: Final = ObjectWalker(
         "ConnectionTable._acceptors",  # one per port
         "ClientConnection.reply_rounds",  # one for writes and one for reads
         "ClientConnection.is_closed_loop",  # one for writes and one for reads
+        "MemoryAccount._state_bytes",  # one per kind of state
         "FrameReader._long_at",  # one for each of two frame types
         "Transactions.handlers",  # a fixed dispatch table
         "PubSub.handlers",  # a fixed dispatch table

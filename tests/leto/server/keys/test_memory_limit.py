@@ -131,3 +131,15 @@ def test_a_log_that_takes_much_of_the_memory_is_let_go_with_a_snapshot(world):
 
     assert machine.raft.snapshot.last_included.index > 0
     assert machine.raft.log_memory_bytes < 20 * MIB
+
+
+def test_clients_get_only_the_memory_that_the_process_has_left(world):
+    machine = world.founded(limits=Limits(derives_memory_max=True))
+    client = world.client(machine)
+    watch = "WATCH " + " ".join(map(str, range(10_000)))
+
+    measure(machine, 48 * MIB, 52 * MIB)
+    assert client.execute(watch).message.startswith("OOM")
+
+    measure(machine, 40 * MIB)
+    assert OK == client.execute(watch)
