@@ -45,12 +45,12 @@ def is_there(name):
     found = importlib.import_module(module)
     for part in rest.split("."):
         module = f"{module}.{part}"
-        if not hasattr(found, part):
-            try:
-                importlib.import_module(module)
-            except ModuleNotFoundError:
-                return False
-        found = getattr(found, part)
+        try:
+            found = (
+                getattr(found, part) if hasattr(found, part) else importlib.import_module(module)
+            )
+        except ModuleNotFoundError:
+            return False
     return True
 
 

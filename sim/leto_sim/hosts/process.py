@@ -9,6 +9,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
+from functools import partial
 from math import ceil
 from pathlib import Path
 from traceback import clear_frames
@@ -73,6 +74,7 @@ class Process:
         self.sockets = SocketTable(self, address)
         self.threads: list[SimulatedThread] = []  # the main thread comes first
         self.loops: list[asyncio.BaseEventLoop] = []
+        self.exit_handlers: list[partial[object]] = []  # from `atexit.register`
         self.open_files: dict[int, int] = {}  # the inode of each descriptor from `os.open`
         self.turn_us: Micros = TURN_US
         self.is_paused = self.has_ended = self.is_killed = self.is_unwinding = False
@@ -96,18 +98,21 @@ class Process:
         SimulatedThread(self, carrier)
 
     def _run_main(self, main: Callable[[], object]) -> None:
+        result: object = None
+        error: BaseException | None = None
         try:
             result = main()
             if inspect.iscoroutine(result):
                 result = asyncio.run(result)
             self._join_threads()
         except KeyboardInterrupt:  # from a simulated SIGINT
-            self.exit(None, SystemExit(_EXIT_INTERRUPTED))
-        except BaseException as error:  # noqa: BLE001 - reported to `on_exit`
-            is_success = isinstance(error, SystemExit) and not error.code and self.modules
-            self.exit(None, None if is_success else error)
-        else:
-            self.exit(result, None)
+            error = SystemExit(_EXIT_INTERRUPTED)
+        except BaseException as raised:  # noqa: BLE001 - reported to `on_exit`
+            is_success = isinstance(raised, SystemExit) and not raised.code and self.modules
+            result, error = None, None if is_success else raised
+        while self.exit_handlers and not self.has_ended:
+            self.exit_handlers.pop()()
+        self.exit(result, error)
 
     def _join_threads(self) -> None:
         """Wait for the threads that are neither daemons nor workers of an executor, like Python."""

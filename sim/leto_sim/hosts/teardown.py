@@ -14,12 +14,16 @@ import warnings
 from collections.abc import Generator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from io import StringIO
+from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final
 
 from leto_sim.hosts.current import set_current_thread
-from leto_sim.hosts.errors import Stuck
+from leto_sim.hosts.errors import OutsideTheWorld, Stuck
+from leto_sim.world.result import PropertyViolated
 
 if TYPE_CHECKING:
+    from types import FrameType
+
     from leto_sim.hosts.kernel import Kernel
     from leto_sim.hosts.process import Process
 
@@ -90,14 +94,20 @@ def _collect_garbage(kernel: "Kernel") -> None:
     """Drop what the processes refer to and finalize it, then close the files that remain open."""
     open_files = [process.open_files for process in kernel.processes]
     with _run_as(kernel.test):
+        if isinstance(failure := kernel.dispatcher.failure, OutsideTheWorld | PropertyViolated):
+            _clear_stack(failure)
         for process in kernel.processes:
             process.sockets.forget_all()
             process.loops.clear()
             process.signal_handlers.clear()
+            process.exit_handlers.clear()
+            process.threads.clear()
             process.modules = None
         os.chdir(kernel.scratch)
         try:
-            gc.collect(0)  # the collector was off, so everything from the run is still young
+            # The collector was off, so everything from the run is still young.
+            gc.collect(0)
+            gc.collect(1)  # what the first pass's finalizers have kept alive
         finally:
             os.chdir(kernel.test_directory)
     for files in open_files:
@@ -107,8 +117,17 @@ def _collect_garbage(kernel: "Kernel") -> None:
                     os.close(descriptor)
     for process in kernel.processes:
         # A leaked task refers to its process, and must not keep the entire simulation alive.
-        process.threads.clear()
         del process.kernel
+
+
+def _clear_stack(error: BaseException) -> None:
+    """Free the local variables of all frames that were active when a program got an error."""
+    for innermost, _ in walk_tb(error.__traceback__):
+        frame: FrameType | None = innermost
+        while frame is not None:
+            with suppress(RuntimeError):  # it is still running
+                frame.clear()
+            frame = frame.f_back
 
 
 @contextmanager

@@ -44,7 +44,13 @@ MISTAKES = {
 }
 
 
-@pytest.mark.parametrize("mistake", MISTAKES)
+SLOW = {"confuses senders", "reports Written early"}
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [pytest.param(name, marks=[pytest.mark.thorough] * (name in SLOW)) for name in MISTAKES],
+)
 def test_a_mistake_in_a_driver_is_found_within_20_seeds(mistake, tmp_path, monkeypatch):
     right, wrong, message = MISTAKES[mistake]
     name = mistake.replace(" ", "_")

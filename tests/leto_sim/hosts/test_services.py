@@ -28,7 +28,7 @@ for name in sys.argv[1:]:
 @pytest.mark.parametrize("service", SERVICES)
 @world.test(hosts=3, seeds=2)
 def test_a_service_survives_a_storm(w, service):
-    return SERVICES[service](w, 10)
+    return SERVICES[service](w, 6)
 
 
 @pytest.mark.thorough

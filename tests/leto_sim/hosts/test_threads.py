@@ -1,5 +1,6 @@
 """Threads, locks, signals and the end of a process on a simulated host."""
 
+import atexit
 import os
 import queue
 import signal
@@ -82,6 +83,25 @@ def test_a_killed_process_runs_no_finally_block_and_leaves_no_thread():
     HostWorld(1).run(test)
 
     assert (["started"], threads_before) == (steps, threading.active_count())
+
+
+def test_exit_handlers_run_at_an_exit_but_not_at_a_kill():
+    exits = []
+
+    def main(name):
+        atexit.register(lambda: exits.append(name))
+        time.sleep(2)
+
+    def test(w):
+        for host in w.hosts:
+            host.start(main, host.name)
+        time.sleep(1)
+        w.hosts[0].kill()
+        time.sleep(2)
+
+    HostWorld(2).run(test)
+
+    assert ["n2"] == exits
 
 
 def test_a_paused_process_does_nothing_until_it_resumes():

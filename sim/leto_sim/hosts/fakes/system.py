@@ -1,5 +1,6 @@
 """Fakes for randomness, signals, and the calls that would affect the test's real process."""
 
+import atexit
 import faulthandler
 import gc
 import os
@@ -9,9 +10,11 @@ import sys
 import uuid
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from leto_sim.hosts.fakes.fake import Fake, Function, do_nothing, fake_method, fakes_of
+from leto_sim.hosts.fakes.fake import Fake, Function, call_real, do_nothing, fake_method, fakes_of
+from leto_sim.hosts.isolation.marshalling import is_user_module
 
 if TYPE_CHECKING:
     from leto_sim.hosts.process import Handler, Process
@@ -47,6 +50,23 @@ def _set_handler(process: "Process", number: int, handler: "Handler") -> "Handle
 def _set_wakeup_descriptor(process: "Process", descriptor: int, **_options: Any) -> int:
     previous, process.wakeup_descriptor = process.wakeup_descriptor, descriptor
     return previous
+
+
+def _register_at_exit(
+    process: "Process", function: Function, /, *arguments: Any, **options: Any
+) -> Function:
+    """Run a handler when the simulated process exits, unless a shared package registers it."""
+    caller = sys._getframe(2).f_globals.get("__name__", "")  # noqa: SLF001 - above `Fake.__call__`
+    if is_user_module(caller) or caller.startswith("leto_adapters."):
+        process.exit_handlers.append(partial(function, *arguments, **options))
+    else:
+        call_real(atexit.register, function, *arguments, **options)
+    return function
+
+
+def _unregister_at_exit(process: "Process", function: Function) -> None:
+    process.exit_handlers[:] = [each for each in process.exit_handlers if each.func != function]
+    call_real(atexit.unregister, function)
 
 
 @contextmanager
@@ -86,6 +106,9 @@ FAKES: Final = [
         },
     ),
     *fakes_of(os, {"getpid": lambda process: process.pid}, needs_disk=True),
+    *fakes_of(
+        atexit, {"register": _register_at_exit, "unregister": _unregister_at_exit}, needs_disk=True
+    ),
     *fakes_of(sys, {"setswitchinterval": do_nothing}, needs_disk=True),
     *fakes_of(
         gc,

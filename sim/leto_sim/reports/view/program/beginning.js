@@ -40,6 +40,8 @@ function chosenTheme() {
   return matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
 }
 
+document.documentElement.style.setProperty("--name-width", `${NAME_WIDTH}px`);
+document.querySelector(".nodes").hidden = run.run.level === "host" && !standings.flat().some(hasRaft);
 showFacts();
 showViolation();
 document.documentElement.dataset.theme = chosenTheme();

@@ -1,6 +1,7 @@
 // The lanes: a band for each node, messages between them, faults and partitions above them.
 
-const LEFT = 66, TOP = 56;  // room for the names; for times, partitions and faults
+const NAME_WIDTH = Math.min(140, 7.5 * Math.max(0, ...names.map((name) => name.length)));
+const LEFT = Math.max(66, NAME_WIDTH + 20), TOP = 56;  // for names; for times, partitions and faults
 const CUTS_Y = 28, FAULTS_Y = 45;
 
 /** Where things are, as long as nothing changes. */
