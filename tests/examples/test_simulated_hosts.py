@@ -72,6 +72,7 @@ def test_the_fix_of_the_tutorial_passes(run, pytester, seeds):
     result.stdout.fnmatch_lines([f"{seeds} runs passed, in * simulated s", "faults      * power*"])
 
 
+@pytest.mark.thorough
 def test_the_how_to_finds_a_store_that_does_not_sync(run, pytester):
     wrong = DRIVER.replace("synchronous = full", "synchronous = normal")
     pytester.makepyfile(sqlite_driver=wrong, test_driver=block(HOW_TO, "the test"))

@@ -9,7 +9,6 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
-from functools import partial
 from math import ceil
 from pathlib import Path
 from traceback import clear_frames
@@ -26,6 +25,8 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND, Clock
 
 if TYPE_CHECKING:
+    from functools import partial
+
     from leto_sim.hosts.disk import Disk
     from leto_sim.hosts.isolation.modules import IsolatedModules
     from leto_sim.hosts.kernel import Kernel

@@ -87,7 +87,7 @@ def test_a_power_loss_finds_each_wrong_way_to_replace_a_file(mistake):
 
 
 def test_the_right_way_to_replace_a_file_survives():
-    assert not any(loses_data(seed, save_in_file, None, read_file) for seed in SEEDS)
+    assert not any(loses_data(seed, save_in_file, None, read_file) for seed in range(8))
 
 
 def test_a_kill_loses_nothing_that_was_written():

@@ -9,7 +9,7 @@ import pytest
 
 from leto_adapters import disk
 from leto_sim.hosts import HostWorld
-from leto_sim.hosts.raft import WRITTEN_IS_RESTORED
+from leto_sim.hosts.raft import NEW_INCARNATION, WRITTEN_IS_RESTORED
 from leto_sim.programs import world
 from tests.support.services import SERVICES
 
@@ -63,6 +63,7 @@ def test_a_seed_gives_the_same_run_in_another_process(services):
     assert first * 2 == digests("2", services * 2)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "name, wrong",
     [
@@ -71,17 +72,13 @@ def test_a_seed_gives_the_same_run_in_another_process(services):
             getattr(os, "RWF_HIPRI", 0),
             marks=pytest.mark.skipif(not disk.WRITE_DURABLY, reason="needs RWF_DSYNC"),
         ),
-        pytest.param(
-            "_sync",
-            lambda descriptor, data_only=False: data_only and os.fdatasync(descriptor),
-            marks=pytest.mark.thorough,
-        ),
+        ("_sync", lambda descriptor, data_only=False: data_only and os.fdatasync(descriptor)),
     ],
     ids=["no RWF_DSYNC", "no directory sync"],
 )
 def test_a_missing_sync_in_letos_own_disk_thread_is_found(name, wrong, monkeypatch):
     monkeypatch.setattr(disk, name, wrong)
 
-    with pytest.raises(Exception, match=f"{WRITTEN_IS_RESTORED}|second Raft node|damaged|missing"):  # noqa: PT012
+    with pytest.raises(Exception, match=f"{WRITTEN_IS_RESTORED}|{NEW_INCARNATION}"):  # noqa: PT012
         for seed in range(20):
             HostWorld(seed=seed).run(lambda w: SERVICES["replicate"](w, 20))
