@@ -154,14 +154,16 @@ def scratch_directory(parent: Path | None) -> Generator[Path]:
 
 
 @contextlib.contextmanager
-def three_nodes(scratch: Path, *flags: str, leto: Path | None = None) -> Generator[Cluster]:
+def three_nodes(
+    scratch: Path, *flags: str, leto: Path | None = None, launcher: Sequence[str] = ()
+) -> Generator[Cluster]:
     """A cluster that serves, with further flags, of this Leto or of another one.
 
-    Its processes are gone afterwards.
+    `launcher` is a command that runs each node, such as `prlimit`. All are gone afterwards.
     """
     ports = free_ports(2 * NODES)
     founder = ports[0]
-    command = [*_command(leto), *flags]
+    command = [*launcher, *_command(leto), *flags]
     nodes = [
         _node(f"id{place + 1}", ports[place], ports[NODES + place], founder, scratch, command)
         for place in range(NODES)

@@ -13,6 +13,7 @@ It does not depend on the log, the network or a clock. Reading order:
 - `requests`: envelopes, transactions, sessions and blocking commands.
 - `lua`: scripts and functions.
 - `script_effects`: replicates the effects of a script instead of the script.
+- `memory_guard`: rejects requests that would need too much memory.
 - `script_recording`: records a script's writes, and replays them.
 - `sharding`: which shard owns a key.
 - `acl`: users and their permissions.

@@ -13,15 +13,16 @@ HAS_XXHASH: Final = find_spec("xxhash") is not None
 XXHASH_MISSING: Final = ErrorReply("ERR this node has no digests, because xxhash is not installed")
 
 if TYPE_CHECKING or HAS_XXHASH:
-    from xxhash import xxh3_64_hexdigest, xxh3_128_digest
+    from xxhash import xxh3_64, xxh3_64_hexdigest, xxh3_128_digest
 else:
-    xxh3_64_hexdigest = xxh3_128_digest = None
+    xxh3_64 = xxh3_64_hexdigest = xxh3_128_digest = None
 
 __all__ = [
     "HAS_DIGESTS",
     "HAS_XXHASH",
     "NO_DIGESTS",
     "XXHASH_MISSING",
+    "xxh3_64",
     "xxh3_64_hexdigest",
     "xxh3_128_digest",
 ]

@@ -67,6 +67,7 @@ from leto.kv.storage.databases import (
 )
 from leto.kv.storage.prng import Prng
 from leto.kv.transactions import (
+    Read,
     execute_transaction,
     read_transaction,
     read_watch_tokens,
@@ -79,8 +80,8 @@ from leto.levels import (
     SCRIPT_EFFECTS_LEVEL,
     SESSION_OWNERS_LEVEL,
 )
-from leto.resp import ErrorReply, Reply, Request
-from leto.steps import ELEMENTS_AT_ONCE, Incremental, run_steps, run_to_end
+from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, run_steps, run_to_end
 
 _LIBRARY_COMMANDS: Final = frozenset({"fcall", "fcall_ro", "function"})
 _NOT_A_READ_MESSAGE: Final = "what changes the state goes through the log"
@@ -160,20 +161,29 @@ class KeyValueMachine(KeyValueState):
         if self.shard_map is not None and (rejection := self.shard_map.check(request)):
             return rejection
         try:
-            if request[0] != DATABASE:  # a shortcut for plain commands in database 0
-                command = command_for(request)
-                if (
-                    isinstance(command, Command)
-                    and command.function is not None
-                    and len(request) <= ELEMENTS_AT_ONCE
-                ):
-                    return command.function(keyspace, request, keyspace.stamp_ms)
-            db_index, request = split_database(request)
-            if request[0].upper() in _PUBLISH_COMMANDS:
-                return self._publish(request)  # only here does the reply count the receivers
-            return self._execute(db_index, request)
+            command = None if request[0] == DATABASE else command_for(request)
+            if (
+                isinstance(command, Command)
+                and command.function is not None
+                and len(request) <= ELEMENTS_AT_ONCE
+            ):  # a shortcut for plain commands in database 0
+                reply = command.function(keyspace, request, keyspace.stamp_ms)
+            else:
+                db_index, request = split_database(request)
+                if request[0].upper() in _PUBLISH_COMMANDS:
+                    return self._publish(request)  # only here does the reply count the receivers
+                reply = self._execute(db_index, request)
         except CommandError as error:
-            return error.reply
+            reply = error.reply
+        # A null reply is never delayed, because the applier looks for it: it marks an empty pop.
+        if self.meter.is_step_full and reply is not None and reply is not NULL_ARRAY:
+            return self._end_step(reply)
+        return reply
+
+    def _end_step(self, reply: Reply | Incremental[Reply]) -> Incremental[Reply]:
+        """Delay a reply by one step, so that the caller serves other clients after much work."""
+        self.meter.end_step()
+        return reply if isinstance(reply, Incremental) else Incremental(_after_yield(reply))
 
     def _execute(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
         """Execute a control command or a client's command in the given database."""
@@ -368,20 +378,36 @@ class KeyValueMachine(KeyValueState):
         unix_ms = max(unix_ms, self.unix_ms)
         if self.shard_map is not None and (rejection := self.shard_map.check(request)):
             return rejection
+        meter = self.meter
+        meter.temporary_bytes_left = self.read_bytes_max
         try:
-            if request[0] != DATABASE:  # a shortcut for plain commands in database 0
-                command = command_for(request)
-                if (
-                    isinstance(command, Command)
-                    and command.function is not None
-                    and len(request) <= ELEMENTS_AT_ONCE
-                ):
-                    assert command.kind_of(request) is Kind.READ, _NOT_A_READ_MESSAGE
-                    return command.function(self._databases.first, request, unix_ms)
-            db_index, request = split_database(request)
-            return self._read(db_index, request, unix_ms)
+            command = None if request[0] == DATABASE else command_for(request)
+            if (
+                isinstance(command, Command)
+                and command.function is not None
+                and len(request) <= ELEMENTS_AT_ONCE
+            ):  # a shortcut for plain commands in database 0
+                assert command.kind is Kind.READ or command.kind_of(request) is Kind.READ, (
+                    _NOT_A_READ_MESSAGE
+                )
+                reply = command.function(self._databases.first, request, unix_ms)
+            else:
+                db_index, request = split_database(request)
+                reply = self._read(db_index, request, unix_ms)
         except CommandError as error:
-            return error.reply
+            reply = error.reply
+        finally:
+            meter.temporary_bytes_left = None
+        return self._end_step(reply) if meter.is_step_full else reply
+
+    def _freeze_for_reads(self, unix_ms: int) -> Read:
+        """Return a function that starts reads on the state as it is now, even after changes."""
+        view = KeyValueMachine(self._databases.view(), self.users, self.sandbox)
+        view.correction_ms, view.command_level = self.correction_ms, self.command_level
+        view.shard_map, view.read_bytes_max = self.shard_map, self.read_bytes_max
+        view._read_prng = self._read_prng
+        self.set_script_read_flag()  # client-side caching will not see what scripts read there
+        return partial(view.begin_read, unix_ms=unix_ms)
 
     def begin_stale_read(self, request: Request, unix_ms: int) -> Reply | Incremental[Reply]:
         """Start a read like `begin_read`, but hide keys that expire by `unix_ms`.
@@ -394,7 +420,9 @@ class KeyValueMachine(KeyValueState):
     def _read(self, db_index: int, request: Request, unix_ms: int) -> Reply | Incremental[Reply]:
         """Execute a read-only transaction, WATCH, script or command in the given database."""
         if request[0] == TRANSACTION:
-            return read_transaction(self, self.begin_read, request[1], request[2], unix_ms)
+            read = partial(self.begin_read, unix_ms=unix_ms)
+            freeze = partial(self._freeze_for_reads, unix_ms)
+            return read_transaction(self, read, freeze, request[1], request[2])
         keyspace = self._databases[db_index]
         if request[0] == WATCH:
             return read_watch_tokens(keyspace, request[1:])
@@ -500,6 +528,11 @@ class KeyValueMachine(KeyValueState):
         Call this when the client starts to wait, because a stream ID of `$` is resolved now.
         """
         return call_or_error_reply(parse_blocking, self._databases[db_index], request)
+
+
+def _after_yield(reply: Reply) -> Steps[Reply]:
+    yield
+    return reply
 
 
 def _execute_if_local(

@@ -13,6 +13,9 @@ with SESSION PERFORM, that command's three numbers follow, and the writes are ap
 session has not applied them before. From command level 6 on, `user` names the sender of that
 command, unless it is the default user.
 
+The same fork serves for the trials of other requests that may not fit in memory
+(`leto.kv.memory_guard`). One that fails is replaced with an OUTCOME that has only the error.
+
 `KeyValueMachine.fork` creates the fork, and the machine also applies OUTCOME requests.
 
 Invariants:
@@ -33,7 +36,8 @@ from leto.kv import errors
 from leto.kv.commands.table import command_for
 from leto.kv.lua import TOO_MANY_COLLISIONS
 from leto.kv.lua.limits import STEPS_PER_TURN
-from leto.kv.requests.classify import runs_script
+from leto.kv.memory_guard import MemoryGuard, needs_trial
+from leto.kv.requests.classify import may_grow, runs_script
 from leto.kv.requests.envelope import (
     CHANGE_USERS,
     DENY_GROWTH,
@@ -49,7 +53,7 @@ from leto.kv.storage.admission import Admission
 from leto.kv.storage.databases import ENTRY_FULL_REASON, SCRIPTS_DB, request_size_bytes
 from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
-from leto.steps import Incremental, Steps
+from leto.steps import Incremental, Steps, run_steps
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -98,6 +102,9 @@ class ScriptEffects:
         self._steps = 0  # work since the last yield
         self._fork = machine.fork()
         self._applied_requests: list[Request] = []  # replayed for a rollback
+        self._deferred_requests: list[Request] = []  # accepted, but not applied to the fork yet
+        self._guard = MemoryGuard(machine)
+        self._may_reject = True  # see `rewrite_requests`
         # Rollbacks create these checkpoints. The first never advances into the current transaction,
         # which may still be discarded as a whole. The second does.
         self._checkpoint: _Checkpoint | None = None
@@ -107,32 +114,48 @@ class ScriptEffects:
         self._abort_reason: ErrorReply | None = None
 
     def rewrite_requests(
-        self, requests: Iterable[Request], growth_error: ErrorReply | None = None
+        self,
+        requests: Iterable[Request],
+        growth_error: ErrorReply | None = None,
+        *,
+        may_reject: bool = True,
     ) -> Steps[list[Request]]:
         """Run requests on the fork, and return them with each script replaced by its effects.
 
         `growth_error` restricts every script as a `DENY_GROWTH` prefix with this error would.
+        `may_reject` must be False if the sender of the requests does not expect them to change, and
+        so would apply its own copy. They then get no trials.
         """
+        self._may_reject = may_reject
         rewritten: list[Request] = []
         for request in requests:
+            self._guard.release_replies()
             resolved = yield from self._resolve_request(request, growth_error)
             rewritten.append(resolved)
         return rewritten
 
     def digest(self) -> bytes:
         """Return the digest that the machine's state will have after the entry is applied."""
+        run_steps(self._catch_up())
         return self._fork.digest()
 
     def _resolve_request(self, request: Request, growth_error: ErrorReply | None) -> Steps[Request]:
         """Run one request on the fork, and return the request that the log gets in its place.
 
-        A request without a script is returned unchanged.
+        A request without a script is returned unchanged, unless it fails its trial.
         """
-        if not has_script(request):
+        is_script = has_script(request)
+        if not is_script and not self._needs_trial(request):
             # The fork skips user changes: later scripts in the entry obey the old ACL rules.
             if unwrap_envelope(request)[0] != CHANGE_USERS:
-                yield from self._apply_to_fork(request)
+                self._deferred_requests.append(request)
+            if self._count_work(0):
+                yield
             return request
+        if self._deferred_requests:
+            yield from self._catch_up()
+        if not is_script and unwrap_envelope(request)[0] != TRANSACTION:
+            return (yield from self._try_command(request))
         db_index, inner = (request[1], request[2:]) if request[0] == DATABASE else (b"0", request)
         if inner[0] == FORWARDED:
             inner = inner[2:]
@@ -154,12 +177,50 @@ class ScriptEffects:
             inner = inner[2:]
         return (yield from self._run_script((DATABASE, db_index, *inner), growth_error))
 
+    def _needs_trial(self, request: Request) -> bool:
+        """Return whether a request without scripts may be rejected for the memory that it needs."""
+        if not self._may_reject:
+            return False
+        if self._transaction_start is not None:
+            return may_grow(request) or needs_trial(self._fork.meter, request, is_queued=True)
+        return unwrap_envelope(request)[0] == TRANSACTION or needs_trial(self._fork.meter, request)
+
+    def _try_command(self, request: Request) -> Steps[Request]:
+        """Give a command its trial. Return it unchanged if it fits, or else an error outcome."""
+        guard, fork = self._guard, self._fork
+        rejection = guard.check_work()
+        if rejection is None and guard.surely_fits(fork, request):
+            self._deferred_requests.append(request)
+            return request
+        if rejection is None:
+            guard.begin_trial(fork, is_script=False)
+            started = fork.begin(request, self._stamp_ms)
+            reply = (yield from started.steps) if isinstance(started, Incremental) else started
+            rejection = guard.end_command_trial(fork, request, reply)
+            if rejection is not None:
+                yield from self._roll_back()
+        if rejection is None:
+            self._applied_requests.append(request)
+        else:
+            self._abort_reason = rejection
+        if self._count_work(request_size_bytes(request) // _BYTES_PER_STEP):
+            yield
+        return request if rejection is None else _outcome_command(rejection)
+
+    def _catch_up(self) -> Steps[None]:
+        """Apply the deferred requests. Those at the end of an entry never run on the fork."""
+        deferred, self._deferred_requests = self._deferred_requests, []
+        old_work = self._fork.meter.work_done
+        for request in deferred:
+            yield from self._apply_to_fork(request)
+        self._guard.count_work(self._fork.meter.work_done - old_work)
+
     def _resolve_transaction(
         self, request: Request, growth_error: ErrorReply | None
     ) -> Steps[Request]:
-        """Run a transaction that contains scripts, and return the request to log in its place.
+        """Run a transaction with scripts or trials, and return the request to log in its place.
 
-        If a watched key has changed, the commands are dropped. If a rejected script discards the
+        If a watched key has changed, the commands are dropped. If a rejected command discards the
         transaction, the fork is rolled back and the result is an EXECABORT outcome.
         """
         name, watched, commands, *rest = request
@@ -169,18 +230,27 @@ class ScriptEffects:
         applied_count, bytes_left = len(self._applied_requests), self._bytes_left
         self._transaction_start = applied_count
         self._take_abort_reason()  # clear a reason left by a script before the transaction
-        rewritten = yield from self.rewrite_requests(decode_requests(commands), growth_error)
+        rewritten: list[Request] = []
+        for queued_request in decode_requests(commands):
+            resolved = yield from self._resolve_request(queued_request, growth_error)
+            rewritten.append(resolved)
+            if self._is_aborted():
+                break
         self._transaction_start = self._transaction_checkpoint = None
         reason = self._take_abort_reason()
         if reason is None:
             return control_command(name, watched, encode_requests(rewritten), *rest)
         del self._applied_requests[applied_count:]
+        self._deferred_requests = []
         self._bytes_left = bytes_left
         error = ErrorReply(f"EXECABORT Transaction discarded because of: {reason.message}")
         outcome = _outcome_command(error)
         yield from self._roll_back()
         yield from self._apply_to_fork(outcome)
         return outcome
+
+    def _is_aborted(self) -> bool:
+        return self._abort_reason is not None
 
     def _take_abort_reason(self) -> ErrorReply | None:
         """Return and clear the error, if any, that discards the current transaction."""
@@ -204,21 +274,27 @@ class ScriptEffects:
         record.is_jit = is_jit
         admission = record.admission = None if growth_error is None else Admission(growth_error)
         self._fork.pop_script_read_flag()  # clear the flag that earlier outcomes have set
+        self._guard.begin_trial(self._fork, is_script=True)
         started = self._fork.begin(request, self._stamp_ms)
         reply = (yield from started.steps) if isinstance(started, Incremental) else started
+        rejection = self._guard.end_script_trial(self._fork)
         if record.exceeded_reason == TOO_MANY_COLLISIONS.reason and not is_jit:
             # Retry in LuaJIT: see `leto.kv.lua.engines`.
             yield from self._roll_back()
             return (yield from self._run_script(request, growth_error, is_jit=True))
         has_read = self._fork.pop_script_read_flag()
         writes, must_undo = record.close(), False
-        if admission is not None and (rejection := admission.rejection(reply)) is not None:
+        if rejection is not None:
+            self._abort_reason = rejection
+        elif admission is not None:
+            rejection = admission.rejection(reply)
+            if rejection is not None and admission.discards_transaction:
+                self._abort_reason = admission.error
+        if rejection is not None:
             # Keep the script cached for EVALSHA.
             cache_writes = [write for write in writes if write[:2] == _IN_SCRIPT_CACHE]
             must_undo = bool(session_args) or len(cache_writes) < len(writes)
             reply, writes, session_args = rejection, cache_writes, ()
-            if admission.discards_transaction:
-                self._abort_reason = admission.error
         outcome = _outcome_command(reply, writes, session_args, has_read=has_read)
         size_bytes = request_size_bytes(outcome)
         if size_bytes > self._bytes_left and not record.exceeded_reason:

@@ -17,6 +17,7 @@ from leto.kv.requests.sessions import apply_effects_in_session
 from leto.kv.requests.transactions import decode_requests
 from leto.kv.state import KeyValueState
 from leto.kv.storage.databases import Databases, ScriptRecord
+from leto.kv.storage.meter import Meter
 from leto.kv.storage.prng import Prng
 from leto.resp import ErrorReply, Reply, Request, decode_reply
 from leto.steps import Incremental, Steps, run_steps, run_to_end
@@ -56,6 +57,9 @@ class ScriptRecorder:
             return execute(db_index, request)
         if record.exceeded_reason:
             return errors.script_limit_exceeded(record.exceeded_reason)
+        meter = self._databases.meter
+        if meter.refusal is not None:  # the script will be rolled back
+            return meter.refusal
         command = command_for(unwrap_envelope(request))
         if not isinstance(command, Command) or command.group == "scripting":
             return execute(db_index, request)  # a nested script records its own commands
@@ -70,6 +74,7 @@ class ScriptRecorder:
         reply = execute(db_index, request)
         if not isinstance(reply, ErrorReply):
             record.add(db_index, request)
+            meter.check_data(self._databases.memory_bytes)
         return reply
 
     def _read(
@@ -101,6 +106,7 @@ class ScriptRecorder:
         reply = execute(db_index, request)
         self._is_in_session = False
         self._record.add(db_index, request)
+        self._databases.meter.check_data(self._databases.memory_bytes)
         return reply
 
 
@@ -116,13 +122,13 @@ def apply_script_effects(
         return apply_effects_in_session(
             state.session_table(),
             session_args,
-            lambda: run_steps(_replay_in_steps(replay, writes)),
+            lambda: run_steps(_replay_in_steps(state.meter, replay, writes)),
             reply,
         )
     if has_read == b"1":
         state.set_script_read_flag()
     if len(writes) > _WRITES_AT_ONCE_BYTES:
-        return Incremental(_reply_after(_replay_in_steps(replay, writes), reply))
+        return Incremental(_reply_after(_replay_in_steps(state.meter, replay, writes), reply))
     for write in decode_requests(writes):
         replay(write)
     return decode_reply(reply)
@@ -134,12 +140,13 @@ def _reply_after(steps: Steps[None], encoded_reply: bytes) -> Steps[Reply]:
     return decode_reply(encoded_reply)
 
 
-def _replay_in_steps(replay: Callable[[Request], None], writes: bytes) -> Steps[None]:
-    """Replay a script's encoded writes, and yield after each batch of arguments."""
+def _replay_in_steps(meter: Meter, replay: Callable[[Request], None], writes: bytes) -> Steps[None]:
+    """Replay a script's encoded writes, and yield after each batch of arguments or of work."""
     arg_count = 0  # since the last yield
     for request in decode_requests(writes):
         replay(request)
         arg_count += len(request)
-        if arg_count >= _ARGS_PER_STEP:
+        if arg_count >= _ARGS_PER_STEP or meter.is_step_full:
             arg_count = 0
+            meter.end_step()
             yield

@@ -17,6 +17,7 @@ from leto.kv.sharding.slots import first_session_id
 from leto.kv.storage.databases import LIBRARIES_DB, SETTINGS_DB, Databases, release_databases
 from leto.kv.storage.frozen_state import FrozenState
 from leto.kv.storage.keyspace import DirtyKeys, Keyspace
+from leto.kv.storage.meter import Headroom
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
 from leto.machine import SnapshotUnreadable
@@ -67,6 +68,10 @@ class KeyValueState:
         self.command_level = 1  # the level that the log has reached; replicated
         self._databases = Databases() if databases is None else databases
         self.users = Users(self._databases) if users is None else users
+        self.meter = self._databases.meter
+        # This node's limits for the entries that it proposes, and for a read. The server sets them.
+        self.memory_headroom: Callable[[], Headroom] = Headroom
+        self.read_bytes_max: int | None = None
         self._sessions = SessionTable()
         # On a fork, the original's sessions, which are forked on first use.
         self._parent_sessions: SessionTable | None = None
@@ -169,10 +174,14 @@ class KeyValueState:
         return self._databases.items()
 
     @property
+    def data_bytes(self) -> int:
+        """An estimate of the memory that keys and values occupy."""
+        return self._databases.memory_bytes
+
+    @property
     def memory_bytes(self) -> int:
         """An estimate of the memory that keys, values and sessions occupy."""
-        keys_bytes = sum([keyspace.memory_bytes for keyspace in self._databases])
-        return keys_bytes + self._sessions.memory_bytes
+        return self._databases.memory_bytes + self._sessions.memory_bytes
 
     def freeze(self) -> FrozenState:
         """Return a copy-on-write view of the whole state, for a snapshot or a consistency check."""

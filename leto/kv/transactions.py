@@ -6,6 +6,7 @@ No command runs if a watched key has changed, or if the keys are not all in one 
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
+from leto.kv.errors import call_or_error_reply
 from leto.kv.requests.transactions import (
     CHUNK_BYTES,
     decode_request_chunks,
@@ -13,15 +14,18 @@ from leto.kv.requests.transactions import (
     watch_token_of,
 )
 from leto.kv.sharding.slots import slot_of_transaction
-from leto.kv.state import KeyValueState, TransactionProgressHook
+from leto.kv.state import KeyValueState
 from leto.kv.storage.keyspace import Keyspace
 from leto.resp import NULL_ARRAY, Reply, Request
-from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_steps
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, run_steps, start_steps
 
 _REQUESTS_PER_STEP: Final = 1_000
 
 Begin: TypeAlias = Callable[[Request, int], Reply | Incremental[Reply]]
 """A function that starts one command of a transaction at the given time."""
+
+Read: TypeAlias = Callable[[Request], Reply | Incremental[Reply]]
+"""A function that starts one read of a transaction."""
 
 
 def execute_transaction(
@@ -42,7 +46,8 @@ def execute_transaction(
                 on_progress(requests, len(replies))
             reply = begin(request, state.stamp_ms)
             replies.append((yield from reply.steps) if isinstance(reply, Incremental) else reply)
-            if len(replies) % _REQUESTS_PER_STEP == 0:
+            if len(replies) % _REQUESTS_PER_STEP == 0 or state.meter.is_step_full:
+                state.meter.end_step()
                 yield
         if len(requests) > CHUNK_BYTES:
             yield
@@ -52,40 +57,39 @@ def execute_transaction(
 
 
 def read_transaction(
-    state: KeyValueState, begin: Begin, watched: bytes, requests: bytes, unix_ms: int
+    state: KeyValueState,
+    read: Read,
+    freeze: Callable[[], Read],
+    watched: bytes,
+    requests: bytes,
 ) -> Reply | Incremental[Reply]:
     """Execute a transaction that has only reads, and return the replies to them.
 
-    All reads start now, so that they see the same state. Long ones continue on their own views.
+    `read` starts a read on the machine. If the reads take more than one step, the remaining ones
+    use the function that `freeze` returns, which reads a view of the same state.
     """
     rejection = run_steps(_check_preconditions(state, watched, requests))
     if rejection is not None:
         return rejection
-    on_progress = state.on_transaction_progress
-    started_replies: list[Reply | Incremental[Reply]] = []
-    for index, request in enumerate(decode_requests(requests)):
-        if on_progress is not None:
-            on_progress(requests, index)
-        started_replies.append(begin(request, unix_ms))
-    is_incremental = any(isinstance(reply, Incremental) for reply in started_replies)
-    steps = _finish_reads(started_replies, requests, on_progress)
-    return Incremental(steps) if is_incremental else run_steps(steps)
+    return start_steps(_read_all(state, read, freeze, requests))
 
 
-def _finish_reads(
-    started_replies: list[Reply | Incremental[Reply]],
-    requests: bytes,
-    on_progress: TransactionProgressHook | None,
+def _read_all(
+    state: KeyValueState, read: Read, freeze: Callable[[], Read], requests: bytes
 ) -> Steps[Reply]:
-    """Finish the reads of a read-only transaction in order, and return their replies."""
+    on_progress, meter, is_frozen = state.on_transaction_progress, state.meter.copy(), False
     replies: list[Reply] = []
-    for index, reply in enumerate(started_replies):
-        if isinstance(reply, Incremental):
-            if on_progress is not None:
-                on_progress(requests, index)
-            replies.append((yield from reply.steps))
-        else:
-            replies.append(reply)
+    for request in decode_requests(requests):
+        if on_progress is not None:
+            on_progress(requests, len(replies))
+        started = read(request)
+        if isinstance(started, Incremental) or (len(replies) + 1) % _REQUESTS_PER_STEP == 0:
+            if not is_frozen:
+                read, is_frozen = freeze(), True
+            yield
+        reply = (yield from started.steps) if isinstance(started, Incremental) else started
+        refusal = call_or_error_reply(meter.keep_reply, reply)
+        replies.append(reply if refusal is None else refusal)
     if on_progress is not None:
         on_progress(requests, -1)
     return tuple(replies)
@@ -115,14 +119,19 @@ def watch_tokens_match(state: KeyValueState, tokens: Iterable[Request]) -> bool:
 
 def read_watch_tokens(keyspace: Keyspace, keys: Request) -> Reply | Incremental[Reply]:
     """Return the WATCH tokens of these keys, in steps if there are very many."""
-    if len(keys) < ELEMENTS_AT_ONCE:
-        return tuple([watch_token_of(keyspace, key) for key in keys])
-    return Incremental(_watch_tokens_in_steps(keyspace.view(), keys))
+    return start_steps(_watch_tokens_in_steps(keyspace, keys))
 
 
-def _watch_tokens_in_steps(view: Keyspace, keys: Request) -> Steps[Reply]:
-    tokens: list[bytes] = []
-    for chunk in iter_chunks(keys):
-        tokens += [watch_token_of(view, key) for key in chunk]
-        yield
-    return tuple(tokens)
+def _watch_tokens_in_steps(keyspace: Keyspace, keys: Request) -> Steps[Reply]:
+    """Compute the WATCH tokens of keys, and continue on a view if that takes several steps."""
+    tokens: dict[bytes, bytes] = {}
+    is_view = False
+    for count, key in enumerate(keys, 1):
+        if key not in tokens:
+            tokens[key] = watch_token_of(keyspace, key)
+        if count % ELEMENTS_AT_ONCE == 0 or keyspace.meter.is_step_full:
+            keyspace.meter.end_step()
+            if not is_view:
+                keyspace, is_view = keyspace.view(), True
+            yield
+    return tuple([tokens[key] for key in keys])

@@ -137,12 +137,16 @@ _Atom: TypeAlias = Simple | ErrorReply | Double | BigNumber | Verbatim | NullArr
 _Aggregate: TypeAlias = tuple["Reply", ...] | MapReply | PairsReply | SetReply | Push
 
 _FEW_MEMBERS: Final = 16
+_COPIED_CHUNK_BYTES_MAX: Final = 2 * LONG_BYTES  # the members of one step, with their headers
 # A constant, because a union would be rebuilt for each reply.
 _SCALAR_TYPES: Final = (bytes, Simple, int)
 
 OK: Final = Simple("OK")
 PONG: Final = Simple("PONG")
 NULL_ARRAY: Final = NullArray()
+REPLY_TOO_LARGE: Final = ErrorReply(
+    "OOM the command was executed, but its reply needs more memory than is available"
+)
 
 
 def encode_reply(reply: Reply, protocol: Protocol) -> bytes:
@@ -263,11 +267,19 @@ class IncrementalAggregate(Incremental[Reply]):
         self.parts = parts
 
 
-def encode_parts(parts: Iterable[Reply], protocol: Protocol) -> Steps[list[bytes]]:
+def chunk_memory_bytes(chunk: bytes) -> int:
+    """Estimate the memory that a chunk from `encode_in_steps` adds. A long one is not a copy."""
+    return len(chunk) if len(chunk) <= _COPIED_CHUNK_BYTES_MAX else len(chunk) // 64
+
+
+def encode_parts(
+    parts: Iterable[Reply], protocol: Protocol, bytes_max: int = 1 << 62
+) -> Steps[list[bytes]]:
     """Encode several aggregates of the same type as one aggregate, one part in each step.
 
     Returns:
-        The encoded chunks. The first is the header with the total number of members.
+        The encoded chunks. The first is the header with the total number of members. If they
+        would need more than `bytes_max` of memory, the only chunk is `REPLY_TOO_LARGE`.
     """
     chunks = [b""]
     type_marker, count = b"*", 0
@@ -275,8 +287,17 @@ def encode_parts(parts: Iterable[Reply], protocol: Protocol) -> Steps[list[bytes
         assert not isinstance(part, bytes | int | _Atom | None), "it has members"
         header, members = _header_and_members(part, protocol)
         type_marker, count = header[:1], count + int(header[1:])
-        chunks.append(b"".join([encode_reply(member, protocol) for member in members]))
-        yield
+        encoded: Iterable[bytes]
+        if is_large_reply(part):
+            encoded = islice(encode_in_steps(part, protocol), 1, None)  # without the header
+        else:
+            encoded = [b"".join([encode_reply(member, protocol) for member in members])]
+        for chunk in encoded:
+            chunks.append(chunk)
+            bytes_max -= chunk_memory_bytes(chunk)
+            if bytes_max < 0:
+                return [encode_reply(REPLY_TOO_LARGE, protocol)]
+            yield
     chunks[0] = b"%b%d\r\n" % (type_marker, count)
     return chunks
 

@@ -9,10 +9,12 @@ from itertools import chain
 from typing import Final
 
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.meter import Meter
 from leto.resp import IncrementalAggregate, Reply
 from leto.steps import ELEMENTS_AT_ONCE, Element, Incremental, Result, Steps, iter_chunks, run_steps
 
 _WORK_PER_ELEMENT: Final = 20  # work units for each element that a command processes
+_ELEMENT_BYTES: Final = 64  # the least memory that an element needs
 
 
 def run_stepwise(
@@ -22,7 +24,7 @@ def run_stepwise(
     keyspace.charge_work(_WORK_PER_ELEMENT * count)
     if count <= ELEMENTS_AT_ONCE:
         return run_steps(steps)
-    keyspace.protect_values()
+    _prepare_steps(keyspace, count)
     return Incremental(steps)
 
 
@@ -51,21 +53,45 @@ def build_reply_from_parts(
     must be examined to produce all parts.
     """
     keyspace.charge_work(_WORK_PER_ELEMENT * count)
-    join_steps = _join_parts(parts, make_reply)
     if count <= ELEMENTS_AT_ONCE:
-        return run_steps(join_steps)
-    keyspace.protect_values()
+        return make_reply(tuple(chain.from_iterable(parts)))
+    join_steps = _join_parts(keyspace.meter.copy(), parts, make_reply)
+    _prepare_steps(keyspace, count)
     # Use `map`, because mypyc would evaluate a generator expression eagerly. The empty first part
     # determines the type of the reply if there are no other parts.
     return IncrementalAggregate(map(make_reply, chain(((),), map(tuple, parts))), join_steps)
 
 
+def reserve_elements(keyspace: Keyspace, count: int, element_bytes: int) -> None:
+    """Reserve memory for a temporary container of `count` elements, or raise `CommandError`.
+
+    A command may name a key many times, so `count` is capped at what the database can hold.
+    """
+    count = min(count, keyspace.memory_bytes // _ELEMENT_BYTES)
+    keyspace.meter.reserve_temporary(count * element_bytes)
+
+
+def reserve_sample(keyspace: Keyspace, count: int, element_count: int) -> int:
+    """Reserve memory for a random sample with the `count` of SRANDMEMBER, and return its size."""
+    size = min(count, element_count) if count >= 0 else -count * bool(element_count)
+    keyspace.meter.reserve_temporary(_ELEMENT_BYTES * size)
+    return size
+
+
+def _prepare_steps(keyspace: Keyspace, count: int) -> None:
+    """Check that `count` elements are not too many, and protect the values from later writes."""
+    keyspace.check_input(_ELEMENT_BYTES * count)
+    keyspace.protect_values()
+
+
 def _join_parts(
-    parts: Iterator[list[Element]], make_reply: Callable[[tuple[Element, ...]], Reply]
+    meter: Meter, parts: Iterator[list[Element]], make_reply: Callable[[tuple[Element, ...]], Reply]
 ) -> Steps[Reply]:
     """Collect the elements of all parts, one part in each step, and build a reply from them."""
     elements: list[Element] = []
     for part in parts:
+        if meter.temporary_bytes_left is not None:
+            meter.keep_reply(make_reply(tuple(part)))
         elements += part
         yield
     return make_reply(tuple(elements))

@@ -113,6 +113,9 @@ class Command:
     differs: str  # any differences from Redis, for the command reference
     level: int  # the command level required to log it; see `leto.levels`
     option_levels: OptionLevels | None  # for options that need a higher level than the command
+    # Tells whether a write can need far more memory than its arguments; see `leto.kv.memory_guard`.
+    expands: Callable[[Request], bool] | None
+    may_need_preparation: bool  # it expands, is a script, or may contain such a command
     known_level: int  # all nodes that support this command level know the command's name
     # If not empty, the command writes only when the request has one of these options.
     writes_with: frozenset[bytes]
@@ -186,6 +189,11 @@ class Command:
         return function
 
 
+def always(_request: Request) -> bool:
+    """Return True, for a declaration whose property holds for every request."""
+    return True
+
+
 _BY_NAME: Final[dict[str, Command]] = {}
 # Has both the lower-case and upper-case names, so that only mixed case needs a second lookup.
 _BY_SPELLING: Final[dict[bytes, Command]] = {}
@@ -225,6 +233,7 @@ class CommandGroup:
         level: int = 0,
         option_levels: OptionLevels | None = None,
         known_level: int = 0,
+        expands: Callable[[Request], bool] | None = None,
         arity: int = 0,
         writes_with: str = "",
     ) -> Command:
@@ -240,6 +249,8 @@ class CommandGroup:
             option_levels: The options that were added at a later level.
             known_level: The lowest level at which every node knows the command's name, if Leto
                 added the command later than its version in `rules` implies.
+            expands: Tells whether a request of this write can need far more memory than its
+                arguments. Its function must then reserve that memory (`leto.kv.storage.meter`).
             arity: The arity, if it does not follow from the syntax.
             writes_with: The options that make the command a write; without them it only reads.
 
@@ -281,6 +292,8 @@ class CommandGroup:
             differs=differs,
             level=(level or self.level) if kind is Kind.WRITE else 1,
             option_levels=option_levels,
+            expands=expands,
+            may_need_preparation=expands is not None or self.name in {"scripting", "session"},
             known_level=known_level or max(level, level_of_version(since)),
             writes_with=frozenset(writes_with.encode().split()),
         )

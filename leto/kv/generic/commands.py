@@ -16,6 +16,9 @@ from leto.kv.errors import CommandError
 from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_by_glob
 from leto.kv.storage.collection import Value
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+)
 from leto.kv.storage.prng import Prng
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, Simple
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, iter_chunks
@@ -167,7 +170,7 @@ def type_of(value: Value | None) -> Simple:
     """Return the name that TYPE reports for a value, which is `none` for a missing key."""
     if value is None:
         return _NONE
-    return _STRING if isinstance(value, bytes) else value.type_name
+    return _STRING if isinstance(value, STRING_TYPES) else value.type_name
 
 
 @server_command("DBSIZE", "readonly fast @keyspace; 1.0.0", "Count the keys")

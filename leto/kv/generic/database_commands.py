@@ -7,9 +7,14 @@ from typing import Final
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer, read_options
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
+from leto.kv.storage.collection import Value
 from leto.kv.storage.databases import DATABASE_COUNT, Databases
+from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+)
 from leto.resp import OK, Reply, Request, parse_integer
 from leto.steps import Incremental, Steps
 
@@ -66,7 +71,10 @@ def swapdb(databases: Databases, _db_index: int, arguments: Request, _stamp_ms: 
 
 
 @generic_command(
-    "COPY source destination [DB destination-db] [REPLACE]", "write denyoom; 6.2.0", "Copy a key"
+    "COPY source destination [DB destination-db] [REPLACE]",
+    "write denyoom; 6.2.0",
+    "Copy a key",
+    expands=always,
 ).with_databases
 def copy(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
     key, new_key = arguments[1:3]
@@ -78,7 +86,11 @@ def copy(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int
     value, expires_at_ms = source.get(key), source.expires_at_ms(key)
     if value is None or (destination.get(new_key) is not None and "REPLACE" not in options):
         return 0
-    destination.put(new_key, value if isinstance(value, bytes) else value.copy())
+    if isinstance(value, STRING_TYPES):  # shared now, but a snapshot holds it twice
+        destination.meter.reserve_growth(len(value))
+    else:
+        destination.reserve_collection(value.size_bytes)
+    destination.put(new_key, _copy_value(destination, value))
     if expires_at_ms is not None:
         destination.expire_at(new_key, expires_at_ms)
     return 1
@@ -97,7 +109,7 @@ def move(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int
         return 0
     value = source.pop(key)
     assert value is not None, "it was just seen"
-    destination.put(key, value if isinstance(value, bytes) else value.copy())
+    destination.put(key, _copy_value(destination, value))
     if expires_at_ms is not None:
         destination.expire_at(key, expires_at_ms)
     return 1
@@ -116,6 +128,14 @@ def flushdb(databases: Databases, db_index: int, arguments: Request, _stamp_ms: 
         databases.on_flush(f"FLUSHDB {db_index}", databases[db_index].key_count)
     databases[db_index].clear()
     return OK
+
+
+def _copy_value(keyspace: Keyspace, value: Value) -> Value:
+    """Return a copy-on-write copy of a collection, or a string itself."""
+    if isinstance(value, STRING_TYPES):
+        return value
+    keyspace.charge_work(len(value))
+    return value.copy()
 
 
 def _is_flush_mode(arguments: Request) -> bool:

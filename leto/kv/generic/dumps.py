@@ -40,7 +40,12 @@ from leto.kv.rdb.values import (
     write_value,
 )
 from leto.kv.storage.collection import Collection, Value
-from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace
+from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.meter import BYTES_PER_WORK_UNIT
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    iter_parts,
+)
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.registry import COLLECTION_TYPES
 from leto.levels import COMMAND_LEVEL, NEWER_RDB_TYPES_LEVEL, REDIS_DUMP_FORMAT_LEVEL
@@ -74,25 +79,38 @@ def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     value = keyspace.get(arguments[1])
     if value is None:
         return None
+    # The parts of the payload, and the payload.
+    keyspace.meter.reserve_temporary(2 * _dump_bytes_estimate(value))
     if keyspace.command_level >= REDIS_DUMP_FORMAT_LEVEL:
-        count = len(value) // _STRING_BYTES_PER_ELEMENT if isinstance(value, bytes) else len(value)
+        count = (
+            len(value) // _STRING_BYTES_PER_ELEMENT
+            if isinstance(value, STRING_TYPES)
+            else len(value)
+        )
         if dump_bytes_min(value) > _STRING_BYTES_PER_ELEMENT * ELEMENTS_AT_ONCE:
             count = max(count, ELEMENTS_AT_ONCE + 1)  # a few large elements need steps, too
         return run_stepwise(keyspace, _dump_for_redis(value), count)
     keyspace.charge_work(
-        len(value) // BYTES_PER_WORK_UNIT if isinstance(value, bytes) else 10 * len(value)
+        len(value) // BYTES_PER_WORK_UNIT if isinstance(value, STRING_TYPES) else 10 * len(value)
     )
-    if isinstance(value, bytes):
-        return _add_leto_footer(bytes([_STRING_CODE]) + value)
+    if isinstance(value, STRING_TYPES):
+        return _add_leto_footer(b"".join([bytes([_STRING_CODE]), *iter_parts(value)]))
     strings = list(value.dump())
     if not value.is_valid_dump(strings):
         return errors.TYPE_NOT_DUMPABLE  # RESTORE would reject this dump
     return dump_strings(value.code, strings)
 
 
+def _dump_bytes_estimate(value: Value) -> int:
+    """Estimate the size of a value's dump."""
+    if isinstance(value, STRING_TYPES):
+        return len(value)
+    return value.size_bytes - len(value) * _ELEMENT_BYTES
+
+
 def dump_bytes_min(value: Value | None) -> int:
     """Return a low estimate of the size of a value's dump."""
-    if value is None or isinstance(value, bytes):
+    if value is None or isinstance(value, STRING_TYPES):
         return len(value or b"")
     return value.size_bytes - len(value) * _OVERHEAD_BYTES_MAX
 
@@ -105,9 +123,11 @@ def _dump_for_redis(value: Value) -> Steps[Reply]:
         parts.append(b"".join(chunk))
         yield
     parts.append(_REDIS_VERSION.pack(_RDB_VERSION_BY_TYPE.get(rdb_type, _RDB_VERSION_REDIS_5)))
-    content = b"".join(parts)
-    checksum = yield from crc64_in_steps(content)
-    return content + checksum.to_bytes(CHECKSUM_BYTES, "little")
+    checksum = 0
+    for part in parts:
+        checksum = yield from crc64_in_steps(part, checksum)
+        yield
+    return b"".join([*parts, checksum.to_bytes(CHECKSUM_BYTES, "little")])
 
 
 def dump_strings(code: int, strings: Iterable[bytes]) -> bytes:

@@ -10,6 +10,10 @@ from leto.kv.commands.options import at_least_parser, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.storage.collection import Value
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES, Keyspace
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    PagedString,
+)
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.sets import INTSET_MEMBERS_MAX
 from leto.resp import OK, Reply, Request, parse_integer
@@ -57,6 +61,8 @@ def _object_refcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> 
 
 def _encoding_of(value: Value) -> bytes:
     """Return the encoding that Redis would use for this value, if it had never been larger."""
+    if isinstance(value, PagedString):
+        return b"raw"
     if isinstance(value, bytes):
         if parse_integer(value) is not None:
             return b"int"
@@ -102,5 +108,5 @@ def _memory_usage(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
     value = keyspace.get(key)
     if value is None:
         return None
-    value_bytes = len(value) if isinstance(value, bytes) else value.size_bytes
+    value_bytes = len(value) if isinstance(value, STRING_TYPES) else value.size_bytes
     return KEY_OVERHEAD_BYTES + len(key) + value_bytes

@@ -23,6 +23,7 @@ command = CommandGroup("generic")
 _DEFAULT_COUNT: Final = 10  # the same as in Redis
 # A larger COUNT is reduced to this, so that it cannot block other clients.
 _COUNT_MAX: Final = 10_000
+_WORK_PER_ELEMENT: Final = 10
 # Python's int() limits the number of digits.
 _CURSOR: Final = re.compile(rb"(?:[+-]?[0-9]{1,4000})?")
 _CURSOR_LIMIT: Final = 2**64
@@ -38,6 +39,7 @@ def scan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     cursor = required(_read_cursor(arguments[1]), errors.INVALID_CURSOR)
     options = _read_scan_options(arguments)
     cursor, keys = keyspace.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+    keyspace.charge_work(_WORK_PER_ELEMENT * len(keys))
     matches = filter_by_glob(options.get_bytes("MATCH", b"*"), keys)
     type_filter = options.get_bytes("TYPE")
     if type_filter is not None:
@@ -64,6 +66,7 @@ def scan_elements(
             return errors.NOVALUES_ONLY_IN_HSCAN
         raise
     cursor, scanned = value.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+    keyspace.charge_work(_WORK_PER_ELEMENT * len(scanned))
     has_names_only = "NOVALUES" in options or "NOSCORES" in options
     elements = {element[0]: element[:1] if has_names_only else element for element in scanned}
     matches = [

@@ -11,9 +11,12 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.options import Options, read_options
 from leto.kv.commands.stepwise import run_stepwise
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.paged_string import (
+    PagedString,
+)
 from leto.kv.types.hashes import Hash
 from leto.kv.types.lists import List
 from leto.kv.types.sets import Set
@@ -35,6 +38,10 @@ if TYPE_CHECKING:
 
 command = CommandGroup("generic")
 
+# Temporary memory.
+_SORTED_ELEMENT_BYTES: Final = 130
+_LOOKUP_BYTES: Final = 20
+
 _ELEMENT_PATTERN: Final = b"#"  # the pattern that stands for the element itself
 _WHITESPACE: Final = b" \t\n\v\f\r"
 
@@ -45,6 +52,7 @@ _Sortable: TypeAlias = List | Set | SortedSet
     "SORT key [BY by-pattern] [LIMIT offset count] [GET get-pattern] ... [ASC | DESC] [ALPHA] [STORE destination]",
     "write denyoom @set @sortedset @list @dangerous; 1.0.0",
     "Sort a list, set or sorted set, and perhaps store the result",
+    expands=always,
     differs="ALPHA compares bytes and ignores the locale.",
     writes_with="STORE",
 )
@@ -60,14 +68,16 @@ def sort(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incre
         elements = yield from _sort(keyspace, value, options)
         stored = List()
         for chunk in iter_chunks(elements):
+            old_size_bytes = stored.size_bytes
             stored.load([element or b"" for element in chunk])
+            keyspace.reserve_collection(stored.size_bytes - old_size_bytes)
             yield
         keyspace.remove(destination)
         if elements:
             keyspace.put(destination, stored)
         return len(elements)
 
-    return run_stepwise(keyspace, sort_and_store(), 0 if value is None else len(value))
+    return run_stepwise(keyspace, sort_and_store(), _reserve(keyspace, value, options))
 
 
 @command(
@@ -79,10 +89,19 @@ def sort_ro(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     options, value = read_options(arguments), keyspace.get(arguments[1])
     if not isinstance(value, _Sortable | None):
         return errors.WRONG_TYPE
-    count = 0 if value is None else len(value)
+    count = _reserve(keyspace, value, options)
     # Patterns must see a stable view between steps.
     lookup_keyspace = keyspace if count <= ELEMENTS_AT_ONCE else keyspace.view()
     return run_stepwise(keyspace, _sort(lookup_keyspace, value, options), count)
+
+
+def _reserve(keyspace: Keyspace, value: _Sortable | None, options: Options) -> int:
+    """Reserve the temporary memory for sorting, and return the number of elements and lookups."""
+    count = 0 if value is None else len(value)
+    limit = options.get_int("count", -1)
+    lookup_count = len(options.get_all("GET")) * (count if limit < 0 else min(count, limit))
+    keyspace.meter.reserve_temporary(count * _SORTED_ELEMENT_BYTES + lookup_count * _LOOKUP_BYTES)
+    return count + lookup_count
 
 
 def _sort(
@@ -191,4 +210,8 @@ class _Pattern:
         value = keyspace.get(self.prefix + element + self.suffix)
         if self.field:
             return value.fields.get(self.field) if isinstance(value, Hash) else None
+        if isinstance(value, PagedString):
+            joined = keyspace.copy_range(value, 0, len(value))
+            keyspace.meter.keep_reply(joined)
+            return joined
         return value if isinstance(value, bytes) else None

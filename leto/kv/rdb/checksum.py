@@ -53,9 +53,8 @@ def crc64(data: bytes, checksum: int = 0) -> int:
     return checksum
 
 
-def crc64_in_steps(data: bytes) -> Steps[int]:
+def crc64_in_steps(data: bytes, checksum: int = 0) -> Steps[int]:
     """Compute the CRC-64 of a long message, yielding between chunks. Each MB takes 20 ms."""
-    checksum = 0
     for offset in range(0, len(data), _CHUNK_BYTES):
         if offset:
             yield

@@ -22,6 +22,11 @@ from leto.kv.rdb.packed import (
 )
 from leto.kv.rdb.streams import read_stream, write_stream
 from leto.kv.storage.collection import Collection, Value
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    PagedString,
+    iter_parts,
+)
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.hashes import Hash
 from leto.kv.types.lists import List
@@ -268,7 +273,7 @@ STREAM: Final = 19  # since Redis 7.0; older stream types lack some of the count
 def rdb_type_of(value: Value) -> int:
     """Return the RDB type number of the encoding that `write_value` uses for this value."""
     match value:
-        case bytes():
+        case bytes() | PagedString():
             return STRING
         case List():
             return _LIST
@@ -288,8 +293,9 @@ def rdb_type_of(value: Value) -> int:
 
 def write_value(value: Value) -> Iterator[bytes]:
     """Yield the RDB encoding of a value in small parts, without its type byte."""
-    if isinstance(value, bytes):
-        yield encode_string(value)
+    if isinstance(value, STRING_TYPES):
+        yield encode_length(len(value))
+        yield from iter_parts(value)
     elif isinstance(value, Stream):
         yield from write_stream(value)
     elif isinstance(value, SortedSet):

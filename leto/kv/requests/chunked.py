@@ -114,6 +114,8 @@ def _execute_in_chunks(
         new_change_count = keyspace.change_count = max(new_change_count, keyspace.change_count)
         if isinstance(reply, ErrorReply):  # only the first chunk can fail
             return reply
+        if command.name == "mget" and keyspace.meter.has_paged_strings:
+            keyspace.meter.keep_reply(reply)  # it has joined their pages
         replies.append(reply)
         yield
     if keyspace.get(request[1]) is None:

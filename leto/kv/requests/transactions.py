@@ -12,6 +12,11 @@ from itertools import chain
 from typing import Final, TypeAlias
 
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.meter import BYTES_PER_WORK_UNIT
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    iter_parts,
+)
 from leto.resp import Request, RequestParser, encode_request, encode_request_in_steps
 from leto.resp.fast_path import take_plain
 from leto.resp.length_headers import WINDOW_BYTES
@@ -39,8 +44,12 @@ def watch_token_of(keyspace: Keyspace, key: bytes) -> bytes:
     if value is None:
         return _NO_KEY
     expires_at_ms = keyspace.expires_at_ms(key) or 0
-    if isinstance(value, bytes):
-        return b"%d %b" % (expires_at_ms, blake2b(value, digest_size=_DIGEST_BYTES).digest())
+    if isinstance(value, STRING_TYPES):
+        keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
+        digest = blake2b(digest_size=_DIGEST_BYTES)
+        for part in iter_parts(value):
+            digest.update(part)
+        return b"%d %b" % (expires_at_ms, digest.digest())
     return b"%d %d" % (expires_at_ms, value.version)
 
 

@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeAlias
 
+from leto.kv.storage.paged_string import String
 from leto.resp import Simple
 from leto.steps import Steps
 
@@ -127,5 +128,5 @@ class Scannable(Collection):
         """
 
 
-Value: TypeAlias = bytes | Collection
+Value: TypeAlias = String | Collection
 """The value of a key: a string or a collection."""

@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 from leto.kv.requests.envelope import in_database
 from leto.kv.storage.admission import Admission  # noqa: TC001 - mypyc needs the class
 from leto.kv.storage.keyspace import DirtyKeys, FrozenKeyspace, Keyspace, KeyspaceState
+from leto.kv.storage.meter import Meter
 from leto.kv.storage.undo import UndoLog
 from leto.resp import Request
 from leto.steps import Steps
@@ -129,10 +130,11 @@ class ScriptRecord:
 class Databases:
     """The keyspaces of a machine, by database index."""
 
-    def __init__(self, first: Keyspace | None = None) -> None:
+    def __init__(self, first: Keyspace | None = None, meter: Meter | None = None) -> None:
         # Database 0, which nearly every command uses.
         self.first = Keyspace() if first is None else first
         self._keyspaces = {0: self.first}
+        self.meter = self.first.meter = Meter() if meter is None else meter
         self._undo: UndoLog | None = None  # set inside `undoable`
         self._dirty_keys: DirtyKeys | None = None
         self._command_level = 1
@@ -153,7 +155,7 @@ class Databases:
             keyspace.restore_state(self.first.stamp_ms, _initial_state(db_index))
             keyspace.command_level = self._command_level
             keyspace.entry_index = self.first.entry_index
-            keyspace.undo = self._undo
+            keyspace.undo, keyspace.meter = self._undo, self.meter
             if db_index < DATABASE_COUNT:
                 keyspace.dirty_keys = self._dirty_keys
                 keyspace.pause_expiry(self.first.expiry_paused_until_ms)
@@ -170,14 +172,33 @@ class Databases:
 
         The fork may be changed, but must be discarded before the original changes again.
         """
-        fork = Databases(self.first.fork())
-        for db_index, keyspace in self._keyspaces.items():
-            if db_index:
-                fork._keyspaces[db_index] = keyspace.fork()
-        fork._command_level = self._command_level
-        fork.script_calls, fork.on_script_call = self.script_calls, self.on_script_call
+        fork = self._copy(Keyspace.fork, Meter())
+        fork.meter.has_paged_strings = self.meter.has_paged_strings
         fork.script_record = ScriptRecord()
         return fork
+
+    def view(self) -> "Databases":
+        """Return a copy-on-write copy for reading, which later changes do not affect."""
+        return self._copy(Keyspace.view, self.meter.copy())
+
+    def _copy(self, copy_keyspace: Callable[[Keyspace], Keyspace], meter: Meter) -> "Databases":
+        copy = Databases(copy_keyspace(self.first), meter)
+        for db_index, keyspace in self._keyspaces.items():
+            if db_index:
+                copied = copy._keyspaces[db_index] = copy_keyspace(keyspace)
+                copied.meter = meter
+        copy._command_level = self._command_level
+        copy.script_calls, copy.on_script_call = self.script_calls, self.on_script_call
+        return copy
+
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate of the memory that the client databases use."""
+        size_bytes = 0
+        for db_index, keyspace in self._keyspaces.items():
+            if db_index < DATABASE_COUNT:
+                size_bytes += keyspace.memory_bytes
+        return size_bytes
 
     @property
     def command_level(self) -> int:

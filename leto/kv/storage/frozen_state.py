@@ -15,6 +15,10 @@ import attrs
 from leto.kv.storage.collection import Value
 from leto.kv.storage.databases import FrozenDatabases, release_databases
 from leto.kv.storage.keyspace import BUCKET_COUNT
+from leto.kv.storage.paged_string import (
+    PagedString,
+    iter_parts,
+)
 from leto.kv.storage.snapshot import write_snapshot
 from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, encode_reply
@@ -109,6 +113,10 @@ def _serialize_key(key: bytes, value: Value, expires_at_ms: int | None) -> Itera
     """Yield an unambiguous encoding of a key, its value and its expiry time, for hashing."""
     if isinstance(value, bytes):
         yield b"%d %d %d %b%b" % (len(key), expires_at_ms or 0, len(value), key, value)
+        return
+    if isinstance(value, PagedString):
+        yield b"%d %d %d %b" % (len(key), expires_at_ms or 0, len(value), key)
+        yield from iter_parts(value)
         return
     version, count = value.version, value.string_count
     yield b"%d %d %d %d %d %b" % (len(key), expires_at_ms or 0, value.code, version, count, key)

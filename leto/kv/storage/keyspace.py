@@ -35,6 +35,14 @@ from leto.kv import errors
 from leto.kv.storage.collection import Collection, Value
 from leto.kv.storage.expiry_index import ExpiryIndex
 from leto.kv.storage.lazy_free import LazyFreeQueue
+from leto.kv.storage.meter import COPIED_BYTES_PER_WORK_UNIT, Meter
+from leto.kv.storage.paged_string import (
+    FLAT_BYTES_MAX,
+    STRING_TYPES,
+    PagedString,
+    String,
+    read_range,
+)
 from leto.kv.storage.prng import Prng
 from leto.levels import LOG_INDEX_VERSIONS_LEVEL
 from leto.steps import (
@@ -61,7 +69,7 @@ _KEYS_PER_SWEEP: Final = 256  # about 1 ms
 _SAMPLING_KEYS_MIN: Final = BUCKET_COUNT // 16
 _DRAWS_MAX: Final = 1_000  # each draw succeeds with a probability of at least 1/130
 _ELEMENTS_FREED_AT_ONCE: Final = 1_000  # collections with more elements are freed incrementally
-BYTES_PER_WORK_UNIT: Final = 10  # for commands that process strings
+_GROWTH_BYTES_PER_FREE_STEP: Final = 100_000  # less than one step frees
 _INDEX_BITS: Final = 23  # in a version, the key's checksum is added above these bits
 _LOG_POSITION_MASK: Final = (1 << 55) - 1
 _LOG_POSITION_FLAG: Final = 1 << 55  # keeps these versions distinct from counted ones
@@ -184,7 +192,7 @@ class Keyspace:
         self._key_count = 0  # includes expired keys that have not been swept
         self._stored_bytes = 0
         self._lazy_free = LazyFreeQueue()
-        self.work_done = 0  # see `charge_work`
+        self.meter = Meter()  # replaced by `Databases` with the one that all keyspaces share
         self.change_count = 0  # the counter for collection versions below command level 4
         self.prng = Prng()
         self.entry_index = 0  # the log entry that is being applied; set by `Databases`
@@ -239,10 +247,10 @@ class Keyspace:
         return bucket.values.get(key)
 
     def get_string(self, key: bytes) -> bytes | None:
-        """Return the string value of a key, or None if the key is missing or has expired.
+        """Return the whole string of a key, or None if the key is missing or has expired.
 
         Raises:
-            CommandError: The key holds another type.
+            CommandError: The key holds another type, or there is no memory to join its pages.
         """
         bucket_index = crc32(key) & _BUCKET_MASK  # `get` is inlined here to save a call
         bucket = self._rows[bucket_index >> _ROW_BITS].buckets[bucket_index & _COLUMN_MASK]
@@ -251,7 +259,38 @@ class Keyspace:
         value = bucket.values.get(key)
         if value is None or isinstance(value, bytes):
             return value
+        if isinstance(value, PagedString):
+            return self.copy_range(value, 0, len(value))
         raise errors.CommandError(errors.WRONG_TYPE)
+
+    def get_stored_string(self, key: bytes) -> String | None:
+        """Return a key's string without joining its pages, or None if the key is missing.
+
+        Raises:
+            CommandError: The key holds another type.
+        """
+        value = self.get(key)
+        if value is None or isinstance(value, STRING_TYPES):
+            return value
+        raise errors.CommandError(errors.WRONG_TYPE)
+
+    def get_short_string(self, key: bytes) -> bytes | None:
+        """Return at most `FLAT_BYTES_MAX` bytes of a key's string, or None if the key is missing.
+
+        This is for numbers and HyperLogLogs: a string of that length is not a valid one anyway.
+
+        Raises:
+            CommandError: The key holds another type.
+        """
+        value = self.get_stored_string(key)
+        return None if value is None else read_range(value, 0, FLAT_BYTES_MAX)
+
+    def copy_range(self, value: String, start: int, stop: int) -> bytes:
+        """Return a range of a string, after reserving the memory and charging the work for it."""
+        size_bytes = max(0, min(stop, len(value)) - start)
+        self.meter.reserve_temporary(size_bytes)
+        self.meter.charge(size_bytes // COPIED_BYTES_PER_WORK_UNIT)
+        return read_range(value, start, stop)
 
     def get_collection(
         self, key: bytes, collection_type: type[AnyCollection]
@@ -335,9 +374,29 @@ class Keyspace:
 
     # Support for long commands: see `leto.kv.commands.stepwise`.
 
+    @property
+    def work_done(self) -> int:
+        """The units of work that commands have charged so far, in all databases."""
+        return self.meter.work_done
+
     def charge_work(self, count: int) -> None:
-        """Add `count` units of about 50 ns to the work counter, which limits scripts."""
-        self.work_done += count
+        """Count units of work of about 50 ns, which limit scripts and the length of a step."""
+        self.meter.charge(count)
+
+    def check_input(self, size_bytes: int) -> None:
+        """Raise `CommandError` if a command would read far more than this database holds."""
+        self.meter.check_input(size_bytes, self.memory_bytes)
+
+    def reserve_collection(self, size_bytes: int) -> None:
+        """Reserve memory for elements that are copied from other keys, or raise `CommandError`.
+
+        Also free at least as much of the deleted collections. Otherwise, replacing a key again and
+        again in one entry would pile up its old values.
+        """
+        self.meter.reserve_growth(size_bytes)
+        if self.undo is None:  # a deleted collection may still come back
+            for _ in range(1 + size_bytes // _GROWTH_BYTES_PER_FREE_STEP):
+                self._lazy_free.free_elements()
 
     def protect_values(self) -> None:
         """Start a new generation, so that the values that were fetched so far never change."""
@@ -537,7 +596,7 @@ class Keyspace:
             if not self._expiry.is_due(expires_at_ms, unix_ms):
                 break
             value = self.get(key)
-            if value is not None and not isinstance(value, bytes):
+            if isinstance(value, Collection):
                 yield key, value
 
     def count_expired_elements(self, unix_ms: int) -> int:
@@ -563,7 +622,7 @@ class Keyspace:
             # The key itself had expired, and `_writable_bucket` has just deleted it.
             if value is None:
                 continue
-            assert not isinstance(value, bytes), "a string has no elements"
+            assert isinstance(value, Collection), "a string has no elements"
             if value.generation != self._generation:
                 value = bucket.values[key] = self._writable_copy(value)
             yield from value.remove_expired(unix_ms)
@@ -610,11 +669,7 @@ class Keyspace:
         expires_at_ms = self.expires_at_ms(key)
         if self._expiry.elements:
             value = self.get(key)
-            if (
-                value is not None
-                and not isinstance(value, bytes)
-                and value.next_expiry_ms is not None
-            ):
+            if isinstance(value, Collection) and value.next_expiry_ms is not None:
                 expires_at_ms = (
                     value.next_expiry_ms
                     if expires_at_ms is None
@@ -665,7 +720,7 @@ class Keyspace:
         """Free a bounded number of queued buckets and of elements of deleted collections."""
         for values in self._lazy_free.take_buckets():
             for key, value in values.items():
-                if not isinstance(value, bytes) and value is not self._get_stored(key):
+                if not isinstance(value, STRING_TYPES) and value is not self._get_stored(key):
                     self.discard(value)
         self._lazy_free.free_elements()
 
@@ -685,7 +740,9 @@ class Keyspace:
     def view(self) -> "Keyspace":
         """Return a copy-on-write copy for reading, which later changes do not affect."""
         self._generation += 1
-        return self._copy(self._expiry.copy())
+        view = self._copy(self._expiry.copy())
+        view.meter = self.meter.copy()  # the limits of this read also apply to its later steps
+        return view
 
     def fork(self) -> "Keyspace":
         """Return a temporary copy-on-write copy that may be changed.
@@ -700,7 +757,7 @@ class Keyspace:
     def _copy(self, expiry: ExpiryIndex) -> "Keyspace":
         """Return a keyspace that shares this one's buckets and uses the given expiry index."""
         copy = Keyspace(self._rows.copy(), expiry)
-        copy.stamp_ms = self.stamp_ms
+        copy.stamp_ms, copy.meter = self.stamp_ms, self.meter
         copy.command_level, copy.entry_index = self.command_level, self.entry_index
         copy.change_count, copy.prng.state = self.change_count, self.prng.state
         copy._generation, copy.key_filter = self._generation + _FORK_GENERATION, self.key_filter
@@ -767,7 +824,7 @@ class Keyspace:
         if old is None:
             self._key_count += 1
             self._stored_bytes += len(key)
-        elif isinstance(old, bytes):  # testing for the abstract class `Collection` is slow
+        elif isinstance(old, STRING_TYPES):  # testing for the abstract class `Collection` is slow
             self._stored_bytes -= len(old)
         else:
             self._stored_bytes -= old.counted_bytes
@@ -776,6 +833,9 @@ class Keyspace:
                 self.discard(old)
         if isinstance(value, bytes):
             self._stored_bytes += len(value)
+        elif isinstance(value, PagedString):
+            self._stored_bytes += len(value)
+            self.meter.has_paged_strings = True
         else:
             if not value.version:  # a new collection that did not go through `save_collection`
                 value.version, value.generation = self._next_version(key), self._generation
@@ -806,7 +866,7 @@ class Keyspace:
     def _remove(self, bucket: _Bucket, key: bytes) -> bool:
         """Delete a key from a writable bucket and discard its value. Return whether it existed."""
         value = self._pop_from_bucket(bucket, key)
-        if value is not None and not isinstance(value, bytes):
+        if value is not None and not isinstance(value, STRING_TYPES):
             self.discard(value)
         return value is not None
 
@@ -817,7 +877,7 @@ class Keyspace:
             return None
         self._key_count -= 1
         self._stored_bytes -= len(key)
-        if isinstance(value, bytes):
+        if isinstance(value, STRING_TYPES):
             self._stored_bytes -= len(value)
         else:
             self._stored_bytes -= value.counted_bytes

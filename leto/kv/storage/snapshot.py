@@ -45,6 +45,11 @@ import attrs
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.databases import SHARD_MAP_DB, Databases, FrozenDatabases
 from leto.kv.storage.keyspace import FrozenKeyspace, KeyspaceState
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    PagedString,
+    iter_parts,
+)
 from leto.kv.types.registry import COLLECTION_TYPES
 from leto.levels import SESSION_OWNERS_LEVEL
 from leto.machine import SnapshotUnreadable
@@ -66,6 +71,7 @@ _LENGTH: Final = struct.Struct(">I")
 _STRING: Final = b"\0"  # the type byte of a string entry
 _LEVEL_BITS: Final = 16
 _PARTS_MAX: Final = 4_000  # bounds the time to build one chunk, even if the keys are tiny
+_FLAT_BYTES_MAX: Final = 4 << 20  # a longer string is loaded page by page, without a second copy
 
 
 def write_snapshot(
@@ -110,9 +116,9 @@ def _write_parts(
         yield from write_sessions(sessions, with_owners=magic == _MAGIC_WITH_OWNERS)
     if has_only_strings:
         for key, value, expires_at_ms in first.entries():
-            assert isinstance(value, bytes), "a collection has changed the state"
+            assert isinstance(value, STRING_TYPES), "a collection has changed the state"
             yield b"%b%b" % (_ENTRY.pack(len(key), len(value), expires_at_ms or 0), key)
-            yield value
+            yield from iter_parts(value)
         return
     for db_index, keyspace in databases.items():
         state = keyspace.state
@@ -123,9 +129,9 @@ def _write_parts(
 def _write_entries(keyspace: FrozenKeyspace) -> Iterator[bytes]:
     """Yield the encoded entries of one database, in the format of versions 3 and 4."""
     for key, value, expires_at_ms in keyspace.entries():
-        if isinstance(value, bytes):
+        if isinstance(value, STRING_TYPES):
             yield b"%b%b%b" % (_STRING, _ENTRY.pack(len(key), len(value), expires_at_ms or 0), key)
-            yield value
+            yield from iter_parts(value)
             continue
         header = _COLLECTION.pack(len(key), expires_at_ms or 0, value.version, value.string_count)
         yield b"%b%b%b" % (_CODE.pack(value.code), header, key)
@@ -154,6 +160,16 @@ class _PartialCollection:
     remaining_strings: int
 
 
+@attrs.define
+class _PartialString:
+    """A long string whose bytes are still being read from the snapshot."""
+
+    value: PagedString
+    key: bytes
+    expires_at_ms: int
+    remaining_bytes: int
+
+
 class SnapshotReader:
     """An incremental reader that loads a snapshot into the databases and the session table.
 
@@ -172,6 +188,7 @@ class SnapshotReader:
         self._remaining_entries: int | None = None
         self._has_collections = False  # true from version 3 on, which also has multiple databases
         self._collection: _PartialCollection | None = None  # the collection that is being read
+        self._string: _PartialString | None = None  # the long string that is being read
         self._chunks: list[bytes] = []  # the data that has not been consumed yet
         self._chunks_bytes = 0
         self._needed_bytes = _HEADER.size  # reading cannot continue with fewer bytes
@@ -218,6 +235,8 @@ class SnapshotReader:
             return self._read_sessions(self._sessions_reader, data, offset)
         if self._collection is not None:
             return self._read_elements(self._collection, data, offset)
+        if self._string is not None:
+            return self._read_pages(self._string, data, offset)
         if self._remaining_entries:
             is_string = not self._has_collections or not data[offset]
             return (
@@ -293,6 +312,13 @@ class SnapshotReader:
             key_bytes, value_bytes, expires_at_ms = unpack(data, offset + code_bytes)
             value_start = key_start + key_bytes
             entry_end = value_start + value_bytes
+            if value_bytes > _FLAT_BYTES_MAX:
+                self._needed_bytes = value_start - offset
+                if value_start <= end:
+                    key, self._needed_bytes = data[key_start:value_start], 1
+                    self._string = _PartialString(PagedString(), key, expires_at_ms, value_bytes)
+                    offset = value_start
+                break
             if entry_end > end:
                 self._needed_bytes = entry_end - offset
                 break
@@ -304,6 +330,20 @@ class SnapshotReader:
         self._keyspace.restore_strings(keys, values, expiries)
         self._remaining_entries -= len(keys)
         return offset
+
+    def _read_pages(self, string: _PartialString, data: bytes, offset: int) -> int:
+        """Append the available bytes to a long string, and store it when it is complete."""
+        part = data[offset : offset + string.remaining_bytes]
+        string.value = string.value.overwritten(len(string.value), part)
+        string.remaining_bytes -= len(part)
+        if not string.remaining_bytes:
+            self._keyspace.put(string.key, string.value)
+            if string.expires_at_ms:
+                self._keyspace.expire_at(string.key, string.expires_at_ms)
+            assert self._remaining_entries is not None, "entries follow the header"
+            self._remaining_entries -= 1
+            self._string = None
+        return offset + len(part)
 
     def _read_collection(self, data: bytes, offset: int) -> int:
         """Read a collection's header and key if they are complete, and start loading it."""

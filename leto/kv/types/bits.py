@@ -2,11 +2,11 @@
 
 Bit 0 is the most significant bit of the first byte. Bits beyond the end of a string read as 0.
 
-To count, search or combine many bits, the string is converted to one large integer, on which Python
-is as fast as C.
+To count, search or combine many bits, each window of the string is converted to one large integer,
+on which Python is as fast as C. A long string is processed in steps.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import reduce
 from operator import and_, or_, xor
 from typing import Final, TypeAlias
@@ -16,36 +16,50 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import read_integer
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
-from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace
-from leto.kv.types.strings import VALUE_BYTES_MAX, overwrite_range
+from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.meter import BYTES_PER_WORK_UNIT
+from leto.kv.storage.paged_string import (
+    String,
+    overwrite_range,
+    read_range,
+)
+from leto.kv.types.strings import VALUE_BYTES_MAX, prepare_edit, write_range
 from leto.levels import REDIS_8_LEVEL
 from leto.resp import Reply, Request, parse_integer
+from leto.steps import Incremental, Steps, run_steps
 
 command = CommandGroup("bitmap")
 
+_WINDOW_BYTES: Final = 256 * 1024  # about 1 ms
+_WINDOW_BYTES_MIN: Final = 1024  # for BITOP with many keys
+_WORK_PER_FIELD: Final = 100
 
-@command("SETBIT key offset value", "write denyoom; 2.2.0", "Set or clear a bit")
+
+@command("SETBIT key offset value", "write denyoom; 2.2.0", "Set or clear a bit", expands=always)
 def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, offset_text, bit_text = arguments
     offset = required(_read_offset(offset_text), errors.BIT_OFFSET)
     if bit_text not in {b"0", b"1"}:
         return errors.NOT_A_BIT
-    value = keyspace.get_string(key) or b""
+    value = keyspace.get_stored_string(key) or b""
     byte_index, mask = offset // 8, 0x80 >> offset % 8
-    byte = value[byte_index] if byte_index < len(value) else 0
+    byte = _read_byte(value, byte_index)
     new_byte = byte | mask if bit_text == b"1" else byte & ~mask
-    keyspace.replace(key, overwrite_range(value, byte_index, bytes((new_byte,))))
+    write_range(keyspace, key, value, byte_index, bytes((new_byte,)))
     return int(byte & mask > 0)
 
 
 @command("GETBIT key offset", "readonly fast; 2.2.0", "Return a bit")
 def getbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     offset = required(_read_offset(arguments[2]), errors.BIT_OFFSET)
-    value = keyspace.get_string(arguments[1]) or b""
-    byte_index = offset // 8
-    return value[byte_index] >> 7 - offset % 8 & 1 if byte_index < len(value) else 0
+    value = keyspace.get_stored_string(arguments[1]) or b""
+    return _read_byte(value, offset // 8) >> 7 - offset % 8 & 1
+
+
+def _read_byte(value: String, index: int) -> int:
+    return int.from_bytes(read_range(value, index, index + 1), "big")
 
 
 def _read_offset(text: bytes, unit_bits: int = 1) -> int | None:
@@ -82,33 +96,53 @@ def _read_range(args: Sequence[bytes], size_bytes: int) -> _Range:
     return start * unit_bits, stop * unit_bits
 
 
-def _extract_bits(value: bytes, bit_range: _Range) -> int:
+def _extract_bits(value: String, bit_range: _Range) -> int:
     """Return the bits of `value` in the given range as an unsigned integer."""
     start, stop = bit_range
-    number = int.from_bytes(value[start // 8 : (stop + 7) // 8], "big")
+    number = int.from_bytes(read_range(value, start // 8, (stop + 7) // 8), "big")
     return (number >> -stop % 8) & ((1 << stop - start) - 1)
 
 
+def _windows(bit_range: _Range) -> list[_Range]:
+    """Split a range into the windows that are processed in one step each."""
+    start, stop = bit_range
+    window_bits = 8 * _WINDOW_BYTES
+    return [(first, min(first + window_bits, stop)) for first in range(start, stop, window_bits)]
+
+
+def _run_over_bytes(
+    keyspace: Keyspace, steps: Steps[Reply], size_bytes: int
+) -> Reply | Incremental[Reply]:
+    """Run steps that process `size_bytes`, or return an `Incremental` if that is much."""
+    keyspace.charge_work(size_bytes // BYTES_PER_WORK_UNIT)
+    return run_steps(steps) if size_bytes <= _WINDOW_BYTES else Incremental(steps)
+
+
 @command("BITCOUNT key [start end [BYTE | BIT]]", "readonly; 2.6.0", "Count the bits that are set")
-def bitcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def bitcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     range_args = arguments[2:]
     if len(range_args) not in {0, 2, 3}:
         return errors.SYNTAX
     _read_range(range_args, 0)  # report invalid arguments before looking at the key
-    value = keyspace.get_string(arguments[1])
+    value = keyspace.get_stored_string(arguments[1])
     if value is None:
         return 0
-    keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
-    if not range_args:
-        return int.from_bytes(value, "big").bit_count()
-    first, last = int(range_args[0]), int(range_args[1])
-    if last < first < 0:
+    if range_args and int(range_args[1]) < int(range_args[0]) < 0:
         return 0  # even if both indices are before the first byte
-    return _extract_bits(value, _read_range(range_args, len(value))).bit_count()
+    start, stop = _read_range(range_args, len(value))
+    return _run_over_bytes(keyspace, _count_bits(value, (start, stop)), (stop - start) // 8)
+
+
+def _count_bits(value: String, bit_range: _Range) -> Steps[Reply]:
+    count = 0
+    for window in _windows(bit_range):
+        count += _extract_bits(value, window).bit_count()
+        yield
+    return count
 
 
 @command("BITPOS key bit [start [end [BYTE | BIT]]]", "readonly; 2.8.7", "Find a set or clear bit")
-def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     _, key, bit_text, *range_args = arguments
     bit = read_integer(bit_text)
     if bit not in {0, 1}:
@@ -116,24 +150,32 @@ def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if len(range_args) > 3:  # noqa: PLR2004 - start, end and unit
         return errors.SYNTAX
     _read_range(range_args, 0)  # report invalid arguments before looking at the key
-    value = keyspace.get_string(key)
+    value = keyspace.get_stored_string(key)
     if value is None:
         return -1 if bit else 0
     start, stop = _read_range(range_args, len(value))
-    keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
-    matching_bits = _extract_bits(value, (start, stop))
-    if not bit:
-        matching_bits ^= (1 << stop - start) - 1
-    if matching_bits:
-        return stop - matching_bits.bit_length()
     # A string counts as padded with zeros, unless the client has given an explicit end.
-    return -1 if bit or len(range_args) > 1 or start == stop else stop
+    default = -1 if bit or len(range_args) > 1 or start == stop else stop
+    steps = _find_bit(value, (start, stop), bit, default)
+    return _run_over_bytes(keyspace, steps, (stop - start) // 8)
+
+
+def _find_bit(value: String, bit_range: _Range, bit: int, default: int) -> Steps[Reply]:
+    """Return the offset of the first bit in the range that equals `bit`, or else `default`."""
+    for start, stop in _windows(bit_range):
+        matching_bits = _extract_bits(value, (start, stop))
+        if not bit:
+            matching_bits ^= (1 << stop - start) - 1
+        if matching_bits:
+            return stop - matching_bits.bit_length()
+        yield
+    return default
 
 
 _OPERATIONS: Final[dict[bytes, Callable[[int, int], int]]] = {b"AND": and_, b"OR": or_, b"XOR": xor}
 
 
-def _bits_in_exactly_one(numbers: Sequence[int]) -> int:
+def _bits_in_exactly_one(numbers: Iterable[int]) -> int:
     """Return the bits that are set in exactly one of the numbers (BITOP ONE)."""
     in_any = in_several = 0
     for number in numbers:
@@ -158,9 +200,10 @@ _OPTION_LEVELS: Final = OptionLevels(
     "BITOP (AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destination key ...",
     "write denyoom; 2.6.0",
     "Combine values by bits",
+    expands=always,
     option_levels=_OPTION_LEVELS,
 )
-def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     _, operation, destination, *keys = arguments
     name = operation.upper()
     is_known = name in {*_OPERATIONS, *_FIRST_VERSUS_REST_OPERATIONS, b"ONE", b"NOT"}
@@ -170,25 +213,42 @@ def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
         return errors.BITOP_NOT
     if name in _FIRST_VERSUS_REST_OPERATIONS and len(keys) == 1:
         return errors.bitop_needs_two_keys(name.decode())
-    values = [keyspace.get_string(key) or b"" for key in keys]
+    values = [keyspace.get_stored_string(key) or b"" for key in keys]
     length = max(map(len, values))
-    keyspace.charge_work(len(values) * length // BYTES_PER_WORK_UNIT)
     if not length:
         keyspace.remove(destination)
         return 0
-    operands = [int.from_bytes(value.ljust(length, b"\0"), "big") for value in values]
-    keyspace.put(destination, _apply_bitop(name, operands, length).to_bytes(length, "big"))
+    keyspace.check_input(len(values) * length // 16)  # far faster than the bytes of a collection
+    keyspace.meter.reserve_growth(length)
+    steps = _combine_and_store(keyspace, name, destination, values, length)
+    return _run_over_bytes(keyspace, steps, len(values) * length)
+
+
+def _combine_and_store(
+    keyspace: Keyspace, name: bytes, destination: bytes, values: list[String], length: int
+) -> Steps[Reply]:
+    """Apply the BITOP operation `name` window by window, and store the result of `length` bytes."""
+    result: String = b""
+    window_bytes = max(_WINDOW_BYTES // len(values), _WINDOW_BYTES_MIN)
+    for start in range(0, length, window_bytes):
+        stop = min(start + window_bytes, length)
+        # In little-endian order, the missing bytes of a shorter value are leading zeros.
+        operands = (int.from_bytes(read_range(value, start, stop), "little") for value in values)
+        combined = _apply_bitop(name, operands, stop - start).to_bytes(stop - start, "little")
+        result = overwrite_range(result, start, combined)
+        yield
+    keyspace.put(destination, result)
     return length
 
 
-def _apply_bitop(name: bytes, operands: list[int], length: int) -> int:
+def _apply_bitop(name: bytes, operands: Iterator[int], length: int) -> int:
     """Apply the BITOP operation `name` to values of `length` bytes, given as integers."""
     if name == b"NOT":
-        return operands[0] ^ (1 << 8 * length) - 1
+        return next(operands) ^ (1 << 8 * length) - 1
     if name == b"ONE":
         return _bits_in_exactly_one(operands)
     if name in _FIRST_VERSUS_REST_OPERATIONS:
-        return _FIRST_VERSUS_REST_OPERATIONS[name](operands[0], reduce(or_, operands[1:]))
+        return _FIRST_VERSUS_REST_OPERATIONS[name](next(operands), reduce(or_, operands))
     return reduce(_OPERATIONS[name], operands)
 
 
@@ -203,21 +263,20 @@ class _Bitfield:
     bits: int
     offset: int
 
-    def read(self, data: bytes | bytearray) -> int:
+    def read(self, data: String) -> int:
         """Return the field's value. Bits beyond the end of `data` read as 0."""
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
-        part = bytes(data[start:stop]).ljust(stop - start, b"\0")
+        part = read_range(data, start, stop).ljust(stop - start, b"\0")
         return self.wrap(_extract_bits(part, (self.offset % 8, self.offset % 8 + self.bits)))
 
-    def write(self, data: bytearray, number: int) -> None:
-        """Store the low bits of `number` in the field. `data` must already be long enough."""
+    def write(self, data: String, number: int) -> String:
+        """Return `data`, which must be long enough, with the low bits of `number` in the field."""
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
         shift = -(self.offset + self.bits) % 8
         mask = (1 << self.bits) - 1
-        surrounding_bits = int.from_bytes(data[start:stop], "big") & ~(mask << shift)
-        data[start:stop] = (surrounding_bits | (number & mask) << shift).to_bytes(
-            stop - start, "big"
-        )
+        surrounding_bits = int.from_bytes(read_range(data, start, stop), "big") & ~(mask << shift)
+        part = (surrounding_bits | (number & mask) << shift).to_bytes(stop - start, "big")
+        return overwrite_range(data, start, part)
 
     def wrap(self, number: int) -> int:
         """Truncate a number to the field's width, with two's complement wraparound."""
@@ -241,22 +300,21 @@ class _BitfieldOperation:
     number: int
     overflow: bytes  # WRAP, SAT or FAIL
 
-    def apply(self, data: bytearray) -> int | None:
-        """Apply the operation to `data`; return the new value for INCRBY, else the old value.
+    def apply(self, data: String) -> tuple[String, int | None]:
+        """Return `data` after the operation, with the new value for INCRBY, or else the old value.
 
-        Return None and change nothing if the result overflows in FAIL mode.
+        The value is None, and nothing changes, if the result overflows in FAIL mode.
         """
         old = self.field.read(data)
         if self.name == b"GET":
-            return old
+            return data, old
         number = self.number + (old if self.name == b"INCRBY" else 0)
         if self.name == b"SET" and not self.field.is_signed:
             number %= 1 << 64  # Redis treats a negative value as a huge unsigned one
         new = self.field.wrap(number) if self.overflow == b"WRAP" else self.field.saturate(number)
         if self.overflow == b"FAIL" and new != number:
-            return None
-        self.field.write(data, new)
-        return old if self.name == b"SET" else new
+            return data, None
+        return self.field.write(data, new), old if self.name == b"SET" else new
 
 
 @command(
@@ -264,11 +322,12 @@ class _BitfieldOperation:
     "write denyoom; 3.2.0",
     "Read and change integers in a value",
     writes_with="SET INCRBY",
+    expands=always,
 )
 def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     operations = _read_bitfield_operations(arguments[2:])
     key = arguments[1]
-    value = keyspace.get_string(key) or b""
+    value = keyspace.get_stored_string(key) or b""
     write_ends = [
         operation.field.offset + operation.field.bits
         for operation in operations
@@ -276,10 +335,17 @@ def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     ]
     if not write_ends:
         return tuple([operation.field.read(value) for operation in operations])
-    data = bytearray(value.ljust((max(write_ends) + 7) // 8, b"\0"))
-    replies = tuple([operation.apply(data) for operation in operations])
-    keyspace.replace(key, bytes(data))
-    return replies
+    size_bytes = (max(write_ends) + 7) // 8
+    prepare_edit(keyspace, value, size_bytes)
+    keyspace.charge_work(_WORK_PER_FIELD * len(write_ends))
+    if size_bytes > len(value):
+        value = overwrite_range(value, size_bytes - 1, b"\0")
+    replies: list[Reply] = []
+    for operation in operations:
+        value, reply = operation.apply(value)
+        replies.append(reply)
+    keyspace.replace(key, value)
+    return tuple(replies)
 
 
 @command(

@@ -154,7 +154,7 @@ def increx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     options = _Options()
     options.read(args)
     bounds, expires_at_ms = options.read_bounds(), options.read_expiry_ms(stamp_ms)
-    text = keyspace.get_string(key)
+    text = keyspace.get_short_string(key)
     number_type = options.number_type
     parse_error = errors.NOT_A_FLOAT if number_type is _DECIMALS else errors.NOT_AN_INTEGER
     old = required(number_type.parse(b"0" if text is None else text), parse_error)

@@ -10,9 +10,16 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.table import CommandGroup
-from leto.kv.digests import HAS_XXHASH, XXHASH_MISSING, xxh3_64_hexdigest
+from leto.kv.digests import HAS_XXHASH, XXHASH_MISSING, xxh3_64
 from leto.kv.errors import CommandError
-from leto.kv.storage.keyspace import BYTES_PER_WORK_UNIT, Keyspace
+from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.meter import BYTES_PER_WORK_UNIT
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    String,
+    is_equal,
+    iter_parts,
+)
 from leto.resp import Reply, Request
 
 command = CommandGroup("string", level=4)
@@ -31,27 +38,31 @@ class ValueCondition:
     option: bytes  # one of `VALUE_CONDITIONS`
     operand: bytes  # a value or a digest
 
-    def is_met_by(self, value: bytes | None) -> bool:
+    def is_met_by(self, keyspace: Keyspace, value: String | None) -> bool:
         """Return whether `value` meets the condition. A missing key meets only IFNE and IFDNE."""
         if value is None:
             return self.option in _NEGATED_CONDITIONS
         if self.option not in _DIGEST_CONDITIONS:
-            return (value == self.operand) is (self.option == b"IFEQ")
+            return is_equal(value, self.operand) is (self.option == b"IFEQ")
         if not _DIGEST.fullmatch(self.operand):
             raise CommandError(errors.NOT_A_DIGEST)
         if not HAS_XXHASH:
             raise CommandError(XXHASH_MISSING)
+        keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
         return (digest_of(value) == self.operand.lower()) is (self.option == b"IFDEQ")
 
 
-def digest_of(value: bytes) -> bytes:
+def digest_of(value: String) -> bytes:
     """Return the 64-bit XXH3 digest of a value in hexadecimal, as Redis computes it."""
-    return xxh3_64_hexdigest(value).encode()
+    hasher = xxh3_64()
+    for part in iter_parts(value):
+        hasher.update(part)
+    return hasher.hexdigest().encode()
 
 
 @command("DIGEST key", "readonly fast; 8.4.0", "Return the XXH3 digest of a value")
 def digest(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    value = keyspace.get_string(arguments[1])
+    value = keyspace.get_stored_string(arguments[1])
     if value is None:
         return None
     keyspace.charge_work(len(value) // BYTES_PER_WORK_UNIT)
@@ -72,10 +83,10 @@ def delex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     value = keyspace.get(key)
     if value is None:
         return 0
-    if not isinstance(value, bytes):
+    if not isinstance(value, STRING_TYPES):
         return errors.CONDITION_ON_NON_STRING
     condition = ValueCondition(args[0].upper(), args[1])
     if condition.option not in VALUE_CONDITIONS:
         return errors.NO_SUCH_CONDITION
-    is_met = condition.is_met_by(value)
+    is_met = condition.is_met_by(keyspace, value)
     return int(is_met and keyspace.remove(key))

@@ -6,7 +6,11 @@ from typing import ClassVar, Self
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
-from leto.kv.commands.stepwise import build_reply, build_reply_from_parts
+from leto.kv.commands.stepwise import (
+    build_reply,
+    build_reply_from_parts,
+    reserve_sample,
+)
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.generic.scan import scan_elements
@@ -247,11 +251,11 @@ def hrandfield(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | In
     if options[1:] and not with_values:
         return errors.SYNTAX
     fields = _get_fields(keyspace, key)
-
+    size = reserve_sample(keyspace, count, len(fields))
     sampled_chunks = iter_result_chunks(fields.sample(count, prng))
     if not options:
         return next(chain.from_iterable(sampled_chunks), None)
     if with_values:
         pairs = ([(field, fields.get(field)) for field in chunk] for chunk in sampled_chunks)
-        return build_reply_from_parts(keyspace, pairs, abs(count), PairsReply)
-    return build_reply_from_parts(keyspace, sampled_chunks, abs(count), tuple)
+        return build_reply_from_parts(keyspace, pairs, size, PairsReply)
+    return build_reply_from_parts(keyspace, sampled_chunks, size, tuple)

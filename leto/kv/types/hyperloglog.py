@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from typing import Final, TypeAlias, TypeGuard
 
 from leto.kv import errors
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
 from leto.resp import OK, Reply, Request
@@ -43,6 +43,8 @@ _DENSE_BYTES: Final = _HEADER_BYTES + _REGISTERS * 6 // 8
 _SPARSE_BYTES_MAX: Final = 1_000  # with Redis's limit of 3,000, an update would take a millisecond
 _SPARSE_RANK_MAX: Final = 32
 _MERGED_PER_STEP: Final = 50  # about 3 ms
+_WORK_PER_HASHED_BYTE: Final = 1
+_WORK_PER_RANK: Final = 10  # to decode and encode the sparse format
 
 _Ranks: TypeAlias = dict[int, int]
 """A mapping from register index to rank, for the registers that are not zero."""
@@ -53,13 +55,15 @@ _Ranks: TypeAlias = dict[int, int]
 )
 def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
-    value = keyspace.get_string(key)
+    value = keyspace.get_short_string(key)
     updates = [_register_and_rank(element) for element in arguments[2:]]
+    keyspace.charge_work(sum(map(len, arguments)) * _WORK_PER_HASHED_BYTE)
     if _is_dense(value):
         new_value = _update_dense(value, updates)
     else:
         ranks = _decode_sparse(value)
         new_value = _update_sparse(ranks, updates) or (_encode({}) if value is None else None)
+        keyspace.charge_work(_WORK_PER_RANK * len(ranks))
     if new_value is None:
         return 0
     keyspace.replace(key, new_value)
@@ -81,12 +85,15 @@ def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     "PFMERGE destination [key ...]",
     "write denyoom; access insert, RO access; 2.8.9",
     "Merge HyperLogLogs into one key",
+    expands=always,
 )
 def pfmerge(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     def merge() -> Steps[Reply]:
         registers = yield from _merge(keyspace, arguments[1:])
         ranks = {index: rank for index, rank in enumerate(registers) if rank}
-        keyspace.replace(arguments[1], _encode(ranks))
+        value = _encode(ranks)
+        keyspace.meter.reserve_growth(len(value) - len(keyspace.get(arguments[1]) or b""))
+        keyspace.replace(arguments[1], value)
         return OK
 
     return start_steps(merge())
@@ -99,7 +106,7 @@ def _merge(keyspace: Keyspace, keys: Request) -> Steps[bytearray]:
     for key_index, key in enumerate(keys):
         if key_index and key_index % _MERGED_PER_STEP == 0:
             yield
-        registers = _decode_registers(keyspace.get_string(key))
+        registers = _decode_registers(keyspace.get_short_string(key))
         merged = _max_registers(merged, registers) if len(keys) > 1 else registers
     return merged
 

@@ -15,6 +15,10 @@ from leto.kv import errors
 from leto.kv.commands.options import read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    read_range,
+)
 from leto.kv.types.strings import VALUE_BYTES_MAX
 from leto.resp import MapReply, Reply, Request
 
@@ -22,6 +26,8 @@ command = CommandGroup("string")
 
 _CELL_BYTES: Final = 4  # Redis's cell size; it limits its table to the maximum size of a value
 _BYTES_MAX: Final = 50_000  # for both strings together: about 50 ms
+_WORK_PER_BYTE: Final = 20
+_CELLS_PER_BYTE: Final = 7  # Python stores 30 bits in 4 bytes
 
 _Match: TypeAlias = tuple[int, int, int]
 """A common substring: its start in the first string, its start in the second, and its length."""
@@ -35,7 +41,7 @@ _Match: TypeAlias = tuple[int, int, int]
 )
 def lcs(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     first, second = [keyspace.get(key) or b"" for key in arguments[1:3]]
-    if not isinstance(first, bytes) or not isinstance(second, bytes):
+    if not isinstance(first, STRING_TYPES) or not isinstance(second, STRING_TYPES):
         return errors.NOT_STRINGS
     options = read_options(arguments)
     if "LEN" in options and "IDX" in options:
@@ -43,6 +49,9 @@ def lcs(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     cells = (len(first) + 1) * (len(second) + 1)
     if cells * _CELL_BYTES > VALUE_BYTES_MAX or len(first) + len(second) > _BYTES_MAX:
         return errors.LCS_TOO_LARGE
+    first, second = read_range(first, 0, len(first)), read_range(second, 0, len(second))
+    keyspace.meter.reserve_temporary(cells // _CELLS_PER_BYTE)
+    keyspace.charge_work(_WORK_PER_BYTE * (len(first) + len(second)))
     matches = list(_find_matches(first, second))
     length = sum([match[2] for match in matches])
     if "LEN" in options:

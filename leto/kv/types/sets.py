@@ -6,8 +6,14 @@ from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
 from leto.kv.commands.options import count_parser, read_count, read_options
-from leto.kv.commands.stepwise import build_reply, build_reply_from_parts, run_stepwise
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.stepwise import (
+    build_reply,
+    build_reply_from_parts,
+    reserve_elements,
+    reserve_sample,
+    run_stepwise,
+)
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
@@ -31,6 +37,7 @@ INTSET_MEMBERS_MAX: Final = 512
 """The size up to which Redis keeps a set of integers sorted (`set-max-intset-entries`)."""
 
 _INTEGER_BYTES_MAX: Final = 20
+_SEEN_MEMBER_BYTES: Final = 64  # a member in the temporary dictionary of a union
 
 Members: TypeAlias = BucketedDict[bytes]
 """The members of a set, stored as a dictionary that maps each member to itself."""
@@ -249,10 +256,10 @@ def srandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | I
         return errors.SYNTAX
     count = read_sample_size(options[0]) if options else 1
     members = _get_members(keyspace, key)
-
+    size = reserve_sample(keyspace, count, len(members))
     sampled_chunks = iter_result_chunks(members.sample(count, prng))
     if options:
-        return build_reply_from_parts(keyspace, sampled_chunks, abs(count), tuple)
+        return build_reply_from_parts(keyspace, sampled_chunks, size, tuple)
     return next(chain.from_iterable(sampled_chunks), None)
 
 
@@ -313,7 +320,15 @@ def _get_sets_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Me
         sets.append(_get_members(keyspace, key))
         if done_count % ELEMENTS_AT_ONCE == 0:
             yield
-    return sets, sum(map(len, sets))
+    count = sum(map(len, sets))
+    keyspace.check_input(count * ELEMENT_OVERHEAD_BYTES)
+    return sets, count
+
+
+def _reserve_for(combine: _Combine, keyspace: Keyspace, count: int) -> None:
+    """Reserve the temporary memory of a set operation on `count` members. Only a union has any."""
+    if combine is _union:
+        reserve_elements(keyspace, count, _SEEN_MEMBER_BYTES)
 
 
 def _combine_many_sets(keyspace: Keyspace, keys: Request, combine: _Combine) -> Steps[Reply]:
@@ -321,7 +336,8 @@ def _combine_many_sets(keyspace: Keyspace, keys: Request, combine: _Combine) -> 
 
     `keyspace` must be a view that does not change between steps.
     """
-    sets, _ = yield from _get_sets_in_steps(keyspace, keys)
+    sets, count = yield from _get_sets_in_steps(keyspace, keys)
+    _reserve_for(combine, keyspace, count)
     result: list[bytes] = untrack_gc([])
     for members in combine(sets):
         result += members
@@ -343,6 +359,7 @@ def reply_with_combined(
     if len(arguments) > ELEMENTS_AT_ONCE:
         return Incremental(_combine_many_sets(keyspace.view(), arguments[1:], combine))
     sets, count = _get_sets(keyspace, arguments[1:])
+    _reserve_for(combine, keyspace, count)
     return build_reply_from_parts(keyspace, combine(sets), count, _reply_builder_for(count))
 
 
@@ -350,12 +367,19 @@ def reply_with_combined(
     "SINTERSTORE destination key ...",
     "write denyoom; update, RO access; 1.0.0",
     "Store the intersection of sets",
+    expands=always,
 ).with_argument(_intersection)
 @command(
-    "SUNIONSTORE destination key ...", "write denyoom; 1.0.0", "Store the union of sets"
+    "SUNIONSTORE destination key ...",
+    "write denyoom; 1.0.0",
+    "Store the union of sets",
+    expands=always,
 ).with_argument(_union_with_duplicates)
 @command(
-    "SDIFFSTORE destination key ...", "write denyoom; 1.0.0", "Store the difference of sets"
+    "SDIFFSTORE destination key ...",
+    "write denyoom; 1.0.0",
+    "Store the difference of sets",
+    expands=always,
 ).with_argument(_difference)
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
@@ -373,7 +397,9 @@ def store_combined(
     def store(sets: list[Members]) -> "Steps[Reply]":
         result = keyspace.new_collection(Set)
         for members in combine(sets):
+            old_size_bytes = result.size_bytes
             result.load(members)
+            keyspace.reserve_collection(result.size_bytes - old_size_bytes)
             yield
         keyspace.remove(destination)
         if result:

@@ -12,10 +12,18 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import read_at_least, read_count, read_integer
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeFormat
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.meter import COPIED_BYTES_PER_WORK_UNIT
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+    PagedString,
+    String,
+    is_equal,
+    overwrite_range,
+)
 from leto.kv.types.conditions import VALUE_CONDITIONS, ValueCondition
 from leto.kv.types.floats import add_long_doubles, parse_long_double
 from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL
@@ -59,16 +67,16 @@ def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     options = _read_options(option_args, _SET_OPTIONS)
     expires_at_ms = options.read_expiry_ms(stamp_ms, "set")
     old = keyspace.get(key)
-    is_string = old is None or isinstance(old, bytes)
+    is_string = old is None or isinstance(old, STRING_TYPES)
     if not is_string and (options.get or options.value_condition is not None):
         return errors.WRONG_TYPE
     if not options.are_supported(keyspace.command_level):
         return errors.SYNTAX
-    returned_value = old if options.get and isinstance(old, bytes) else None
+    returned_value = keyspace.get_string(key) if options.get else None
     if options.condition == (b"XX" if old is None else b"NX"):
         return returned_value
     if options.value_condition is not None and not options.value_condition.is_met_by(
-        old if isinstance(old, bytes) else None
+        keyspace, old if isinstance(old, STRING_TYPES) else None
     ):
         return returned_value
     if options.expiry == b"KEEPTTL":
@@ -219,7 +227,8 @@ def getdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command("DELIFEQ key match", "write fast; 0.2.0", "Delete a key if it has this value", level=2)
 def delifeq(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, expected = arguments
-    return int(keyspace.get_string(key) == expected and keyspace.remove(key))
+    value = keyspace.get_stored_string(key)
+    return int(value is not None and is_equal(value, expected) and keyspace.remove(key))
 
 
 @command(
@@ -245,26 +254,25 @@ def getex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 @command("SUBSTR key start end", "readonly; 1.0.0", "Return a part of a value, like GETRANGE")
 def getrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     start, end = read_integer(arguments[2]), read_integer(arguments[3])
-    value = keyspace.get_string(arguments[1]) or b""
+    value = keyspace.get_stored_string(arguments[1]) or b""
     if end < start < 0:
         return b""
     first, last = (index if index >= 0 else max(0, index + len(value)) for index in (start, end))
-    # In code compiled by mypyc 2.4, a slice of bytes raises if it ends before it starts.
-    return value[first : max(first, last + 1)]
+    return keyspace.copy_range(value, first, last + 1)
 
 
 @command("STRLEN key", "readonly fast; RO; 2.2.0", "Return the length of a value")
 def strlen(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return len(keyspace.get_string(arguments[1]) or b"")
+    return len(keyspace.get_stored_string(arguments[1]) or b"")
 
 
 @command("APPEND key value", "write denyoom fast; insert; 2.0.0", "Append to the value of a key")
 def append(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, suffix = arguments
-    old = keyspace.get_string(key) or b""
+    old = keyspace.get_stored_string(key) or b""
     if len(old) + len(suffix) > VALUE_BYTES_MAX:
         return errors.STRING_TOO_BIG
-    keyspace.replace(key, old + suffix)
+    write_range(keyspace, key, old, len(old), suffix)
     return len(old) + len(suffix)
 
 
@@ -273,23 +281,31 @@ def append(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "write denyoom; update; 2.2.0",
     "Overwrite part of a value",
     level=2,
+    expands=always,
 )
 def setrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, offset_text, part = arguments
     offset = read_at_least(offset_text, 0, errors.OFFSET_OUT_OF_RANGE)
-    old = keyspace.get_string(key) or b""
+    old = keyspace.get_stored_string(key) or b""
     if not part:
         return len(old)
     if offset + len(part) > VALUE_BYTES_MAX:
         return errors.STRING_TOO_BIG
-    value = overwrite_range(old, offset, part)
-    keyspace.replace(key, value)
-    return len(value)
+    write_range(keyspace, key, old, offset, part)
+    return max(len(old), offset + len(part))
 
 
-def overwrite_range(value: bytes, offset: int, part: bytes) -> bytes:
-    """Return `value` with `part` written at `offset`, padding a short value with zero bytes."""
-    return value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
+def write_range(keyspace: Keyspace, key: bytes, old: String, offset: int, part: bytes) -> None:
+    """Write `part` at `offset` of a key's string `old`, which is padded with zeros if needed."""
+    prepare_edit(keyspace, old, offset)
+    keyspace.replace(key, overwrite_range(old, offset, part))
+
+
+def prepare_edit(keyspace: Keyspace, value: String, offset: int) -> None:
+    """Reserve the padding up to `offset`, and charge the copy that an edit of `value` makes."""
+    keyspace.meter.reserve_growth(offset - len(value))
+    if isinstance(value, bytes):
+        keyspace.charge_work(len(value) // COPIED_BYTES_PER_WORK_UNIT)
 
 
 @command("INCR key", "write denyoom fast; 1.0.0", "Increment an integer value by one")
@@ -317,7 +333,7 @@ def decrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 def _increment(keyspace: Keyspace, key: bytes, increment: int) -> Reply:
     """Add to the integer at `key` (0 if missing), keep its expiry, and return the new value."""
-    old = keyspace.get_string(key)
+    old = keyspace.get_short_string(key)
     number = 0 if old is None else parse_integer(old)
     if number is None:
         return errors.NOT_AN_INTEGER
@@ -333,7 +349,7 @@ def _increment(keyspace: Keyspace, key: bytes, increment: int) -> Reply:
 )
 def incrbyfloat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, increment_text = arguments
-    old = keyspace.get_string(key)
+    old = keyspace.get_short_string(key)
     number = parse_long_double(b"0" if old is None else old)
     increment = parse_long_double(increment_text)
     if number is None or increment is None:
@@ -346,6 +362,13 @@ def incrbyfloat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply
 @command("MGET key ...", "readonly fast; 1.0.0", "Return the values of several keys")
 def mget(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     values = [keyspace.get(key) for key in arguments[1:]]
+    if keyspace.meter.has_paged_strings:
+        paged_strings = [value for value in values if isinstance(value, PagedString)]
+        keyspace.meter.reserve_temporary(sum(map(len, paged_strings)))
+        values = [
+            keyspace.copy_range(value, 0, len(value)) if isinstance(value, PagedString) else value
+            for value in values
+        ]
     return tuple([value if isinstance(value, bytes) else None for value in values])
 
 

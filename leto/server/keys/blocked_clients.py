@@ -26,6 +26,7 @@ import attrs
 from leto.control_commands import DATABASE
 from leto.kv import BlockingCommand, KeyValueMachine, in_database, undo_with_expiry
 from leto.kv.errors import BUSY_KEY
+from leto.kv.memory_guard import needs_trial
 from leto.kv.sharding.shard_map import is_moved
 from leto.kv.sharding.slots import slot_of_request
 from leto.raft.types import Micros
@@ -479,4 +480,5 @@ class BlockedClients:
 
     def _propose(self, attempt: PopAttempt) -> None:
         """Add an attempt to the next batch for the log."""
+        attempt.needs_trial = needs_trial(self._machine.meter, attempt.requests[0])
         self._batches.add(attempt, encode_requests(attempt.requests), may_grow=False)

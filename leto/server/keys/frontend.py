@@ -131,6 +131,7 @@ class KeyValueFrontend(AdminFrontend):
         leader_proxy.send_to_leader = self.leader_commands.send_to_leader
         self.leader_commands.extra_handlers[PROXIED_REQUEST] = leader_proxy.serve
         log.admission.users_fingerprint = lambda: machine.users.fingerprint
+        machine.memory_headroom = self._memory_limit.headroom
         log.admission.available_memory_bytes = self._memory_limit.available_bytes
         log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)
         log.applier.set_empty_pop_hook(self._blocked_clients.on_remote_empty_pop)
@@ -191,6 +192,8 @@ class KeyValueFrontend(AdminFrontend):
     def on_disk_measured(self) -> None:
         """Update the memory limit, along with the other periodic checks."""
         self._memory_limit.update()
+        bytes_max = self._machine.read_bytes_max = self._memory_limit.temporary_bytes_max
+        self._log.reads.reply_bytes_max = self._log.applier.reply_bytes_max = bytes_max
         super().on_disk_measured()
 
     def wants_snapshot(self) -> bool:

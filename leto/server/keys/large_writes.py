@@ -9,19 +9,26 @@ restart. So this node measures the unpacked size of any dump that may be too lar
 from collections.abc import Sequence
 from typing import Final
 
-from leto.kv import restore_payload_of
+from leto.kv import KeyValueMachine, restore_payload_of
 from leto.kv.errors import DUMP_TOO_BIG
 from leto.kv.generic.dumps import unpacked_size, value_bytes_max
+from leto.kv.storage.databases import request_size_bytes
+from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY
 from leto.resp import ErrorReply, Reply, Request, encode_request_in_steps
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import PendingWrite
-from leto.steps import Steps
+from leto.steps import ELEMENTS_AT_ONCE, Steps
 
 _EXPANSION_FACTOR_MAX: Final = 2_300
 """The most bytes of memory that one byte of a dump can need: 3 bytes can hold 132 list elements."""
+
+# The memory that an ordinary write adds to the bytes of its arguments.
+_ARGUMENT_BYTES_MIN: Final = 60
+_ARGUMENT_BYTES_MAX: Final = 200
+_NEW_KEY_BYTES_MAX: Final = 1_500
 
 _SIZE_CHECK_TIMEOUT_US: Final = 3_000_000  # shorter than the reply deadline, which gives UNKNOWN
 
@@ -29,7 +36,8 @@ _SIZE_CHECK_TIMEOUT_US: Final = 3_000_000  # shorter than the reply deadline, wh
 class LargeWrites:
     """Background jobs that prepare large writes, and then add them to the next batch."""
 
-    def __init__(self, host: Host, log: ReplicatedLog) -> None:
+    def __init__(self, host: Host, log: ReplicatedLog, machine: KeyValueMachine) -> None:
+        self._machine = machine
         self._write_bytes_max = host.settings.limits.write_bytes_max
         self._turn = host.turn
         self._background = host.background
@@ -78,6 +86,23 @@ class LargeWrites:
         self._batches.open_batch.unpacked_bytes_max += growth_bytes  # they join this batch
         return False
 
+    def may_outgrow_memory(self, requests: Sequence[Request]) -> bool:
+        """Return whether a transaction's commands, at their worst, add more data than fits."""
+        growth_bytes = sum(
+            [_NEW_KEY_BYTES_MAX + _ARGUMENT_BYTES_MAX * len(request) for request in requests]
+        )
+        growth_bytes += sum(map(request_size_bytes, requests))
+        return growth_bytes > self._machine.memory_headroom().growth_bytes
+
+    def _reserve_elements(self, request: Request, body_bytes: int) -> ErrorReply | None:
+        """Charge the elements of a large write to the open batch, or return an error."""
+        growth_bytes = body_bytes + _ARGUMENT_BYTES_MIN * len(request)
+        bytes_left = self._machine.memory_headroom().growth_bytes - self._batches.unpacked_bytes_max
+        if growth_bytes > bytes_left:
+            return NEEDS_TOO_MUCH_MEMORY
+        self._batches.open_batch.unpacked_bytes_max += growth_bytes
+        return None
+
     def _register_and_suspend(self, connection: ClientConnection, write: PendingWrite) -> None:
         """Queue the write's pending reply, start its deadline, and suspend the client."""
         connection.add_pending(write)
@@ -119,6 +144,8 @@ class LargeWrites:
         rejection = self._admission.check_write()  # the node's state may have changed
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
+        if rejection is None and may_grow and len(request) > ELEMENTS_AT_ONCE:
+            rejection = self._reserve_elements(request, len(body))
         if rejection is not None:
             write.reject(rejection)
         elif write.encoded_reply is None:

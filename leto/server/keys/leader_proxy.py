@@ -125,8 +125,12 @@ class LeaderProxy:
             return
         pending: PendingWrite | PendingRead
         if is_write:
-            has_scripts = has_script(client_request)
-            pending = self._batches.submit([client_request], on_reply, has_scripts=has_scripts)
+            pending = self._batches.submit(
+                [client_request],
+                on_reply,
+                has_scripts=has_script(client_request),
+                needs_trial=True,  # such writes are rare, so they all get one
+            )
         else:
             reader = _ProxiedReader(self._reads)
             pending = reader.pending = PendingRead(

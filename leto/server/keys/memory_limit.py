@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto.kv.lua import Sandbox
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES
+from leto.kv.storage.meter import Headroom
 from leto.server.admin.health import is_memory_full, memory_remedy
 from leto.server.admin.status import ServerStatus
 from leto.server.host.turn import Turn
@@ -31,7 +32,15 @@ _SNAPSHOT_INTERVAL_US: Final = 10_000_000
 # An upper bound on real memory use is the baseline plus the factor times the counted bytes. It was
 # measured with values of 100 bytes to 1 MB, with overwrites during snapshots, and after a restart.
 _BASELINE_BYTES: Final = 48 << 20
+_BASELINE_BYTES_MIN: Final = 24 << 20  # a lower bound is this plus the data
 _OVERHEAD_FACTOR: Final = 1.35
+
+# Beyond `maxmemory`, commands and scripts that have been admitted may add this much data.
+_OVERDRAFT_BYTES_MIN: Final = 8 << 20
+_OVERDRAFT_SHARE: Final = 1 / 16  # of `maxmemory`
+# A reply or a temporary value may use half of what is left up to this share of the process's limit.
+_TEMPORARY_SHARE_MAX: Final = 0.95
+_TEMPORARY_BYTES_MIN: Final = 16 << 20
 
 _RECOVERED_SHARE: Final = 0.95  # of `maxmemory`; below this, the recovery is logged
 _RESIDUAL_LOG_BYTES: Final = 32 << 20  # a snapshot would free little of a smaller log
@@ -47,6 +56,9 @@ class MemoryLimit:
         self._is_full = False  # "memory full" has been logged, and no recovery since
         self._snapshot_requested_at: Micros = -_SNAPSHOT_INTERVAL_US
         self._used_share = 0.0
+        self.temporary_bytes_max = Headroom().temporary_bytes  # for one reply or temporary value
+        # While the data is above `maxmemory`, its smallest size since it got there.
+        self._lowest_full_bytes: int | None = None
 
     def update(self) -> None:
         """Recompute the automatic limits, and log when memory becomes full or free."""
@@ -75,6 +87,25 @@ class MemoryLimit:
             else None
         )
 
+    def headroom(self) -> Headroom:
+        """Return the memory that the next log entry may use.
+
+        As in Redis, an admitted command or a script that deletes first may take the data past
+        `maxmemory`. The hard limit is an overdraft above that. If the limit was lowered below the
+        data, the overdraft counts from the smallest size that the data has had since.
+        """
+        limit_bytes = self._status.runtime_config.memory_max_bytes
+        data_bytes = self._status.machine.memory_bytes
+        if not limit_bytes or data_bytes <= limit_bytes:
+            self._lowest_full_bytes = None
+        elif self._lowest_full_bytes is None or data_bytes < self._lowest_full_bytes:
+            self._lowest_full_bytes = data_bytes
+        if not limit_bytes:
+            return Headroom(temporary_bytes=self.temporary_bytes_max)
+        overdraft_bytes = max(_OVERDRAFT_BYTES_MIN, int(_OVERDRAFT_SHARE * limit_bytes))
+        hard_limit_bytes = (self._lowest_full_bytes or limit_bytes) + overdraft_bytes
+        return Headroom(max(0, hard_limit_bytes - data_bytes), self.temporary_bytes_max)
+
     # --- internals ---
 
     def _derive_limits(self, resident_bytes: int, process_max_bytes: int) -> None:
@@ -89,6 +120,10 @@ class MemoryLimit:
         clients = status.clients.memory
         counted_bytes = data_bytes + log_bytes + clients.total_bytes + self._sandbox.memory_bytes
         used_bytes = min(resident_bytes, _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes))
+        # Copies share memory with their originals, but only until the next restart.
+        used_bytes = max(used_bytes, _BASELINE_BYTES_MIN + data_bytes)
+        temporary_bytes = (int(_TEMPORARY_SHARE_MAX * process_max_bytes) - used_bytes) // 2
+        self.temporary_bytes_max = max(temporary_bytes, _TEMPORARY_BYTES_MIN)
         free_bytes = int(_USABLE_SHARE_MAX * process_max_bytes) - used_bytes
         self._sandbox.set_free_memory(free_bytes)
         # Clients get half of what is free, because the data may grow at the same time.

@@ -30,7 +30,7 @@ from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
 from leto.server.host.host import Host
 from leto.server.keys.admission import Detour, RequestAdmission
-from leto.server.keys.submission import Submitter, may_run_script
+from leto.server.keys.submission import Submitter
 from leto.server.keys.transaction_queue import TransactionQueuer, is_queued
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
@@ -55,17 +55,21 @@ class _RunBuilder:
         self._requests: list[Request] = []
         self._kind = Kind.READ
         # Runs are also split by these two properties: a full disk rejects only runs that may add
-        # data, and the leader executes scripts before it proposes them.
+        # data, and the leader runs scripts and trials before it proposes them.
         self._may_grow = False
-        self._has_scripts = False
+        self._is_prepared = False
 
     def add(self, command: Command, request: Request) -> None:
         """Append a read or a write, after submitting the current run if the request differs."""
         kind = self._submitter.kind_of(self._connection, command, request)
-        grows, has_scripts = kind is Kind.WRITE and may_grow(request), may_run_script(command)
-        if kind is not self._kind or grows != self._may_grow or has_scripts != self._has_scripts:
+        is_write = kind is Kind.WRITE
+        grows = is_write and may_grow(request)
+        is_prepared = command.group == "scripting" or (
+            is_write and self._submitter.may_need_preparation(command)
+        )
+        if kind is not self._kind or grows != self._may_grow or is_prepared != self._is_prepared:
             self.submit()
-            self._kind, self._may_grow, self._has_scripts = kind, grows, has_scripts
+            self._kind, self._may_grow, self._is_prepared = kind, grows, is_prepared
         self._requests.append(request)
 
     def submit(self) -> None:

@@ -25,6 +25,7 @@ from leto.kv import (
     required_command_level,
     unwrap_envelope,
 )
+from leto.kv.memory_guard import needs_trial, returns_string
 from leto.kv.script_effects import has_script
 from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.resp import (
@@ -73,13 +74,14 @@ class Submitter:
         self._write_bytes_max = host.settings.limits.write_bytes_max
         self._reads_locally = host.settings.reads is ReadMode.LOCAL
         self._machine = machine
+        self._meter = machine.meter
         self._admission = log.admission
         self._batches = log.batches
         self._deadlines = log.deadlines
         self._reads = log.reads
         self._upgrade = log.upgrade
         self._blocked_clients = blocked_clients
-        self._large_writes = LargeWrites(host, log)
+        self._large_writes = LargeWrites(host, log, machine)
         self._leader_proxy = leader_proxy
 
     def submit_read(
@@ -146,6 +148,9 @@ class Submitter:
         write = PendingWrite(connection, [request], self._turn.now)
         write.transform, write.is_tracked = transform, is_tracked
         write.has_scripts = any(map(has_script, inner_requests or [request]))
+        write.needs_trial = self._large_writes.may_outgrow_memory(inner_requests) or any(
+            needs_trial(self._meter, queued, is_queued=True) for queued in inner_requests
+        )
         if self._large_writes.may_exceed_memory(inner_requests):
             self._large_writes.add_restore(connection, write, inner_requests)
             return
@@ -167,6 +172,12 @@ class Submitter:
             ):
                 return Kind.READ
         return kind
+
+    def may_need_preparation(self, command: Command) -> bool:
+        """Return whether the leader may have to run this write before it proposes it."""
+        return command.may_need_preparation or (
+            self._meter.has_paged_strings and returns_string(command)
+        )
 
     def submit_internal_write(self, request: Request) -> None:
         """Propose a write on the node's own behalf, or drop it if writes are not accepted now."""
@@ -292,9 +303,10 @@ class Submitter:
     def _new_pending_write(self, connection: ClientConnection, run: list[Request]) -> PendingWrite:
         """Create the pending reply for a run of writes, marking scripts and tracked reads."""
         write = PendingWrite(connection, run, self._turn.now)
-        command = command_for(unwrap_envelope(run[0]))  # a run is all scripts, or has none
-        if isinstance(command, Command) and may_run_script(command):
+        command = command_for(unwrap_envelope(run[0]))  # runs are split by this property
+        if isinstance(command, Command) and self.may_need_preparation(command):
             write.has_scripts = any(map(has_script, run))
+            write.needs_trial = any(needs_trial(self._meter, request) for request in run)
         if connection.tracking is not None:
             # A script may read keys.
             write.is_tracked = connection.tracking.consume_tracking_decision()
@@ -393,11 +405,6 @@ def _translate_to_readonly(reply: Reply) -> Reply:
         reason in reply.message for reason in _SCRIPT_WRITE_ERRORS
     )
     return READ_ONLY if is_write_error else reply
-
-
-def may_run_script(command: Command) -> bool:
-    """Return whether the command is a script, or a SESSION command that may wrap one."""
-    return command.group == "scripting" or command.name == "session"
 
 
 def _reject_all(connection: ClientConnection, run: list[Request], rejection: ErrorReply) -> None:

@@ -16,7 +16,17 @@ from typing import Final, Protocol, TypeAlias
 from leto.raft.entries import Command, Entry
 from leto.raft.errors import LetoError
 from leto.raft.types import Index, Term
-from leto.resp import NULL_ARRAY, Reply, Request, RequestParser, is_large_reply
+from leto.resp import (
+    NULL_ARRAY,
+    OK,
+    REPLY_TOO_LARGE,
+    Reply,
+    Request,
+    RequestParser,
+    is_large_reply,
+    reply_size_bytes,
+)
+from leto.ropes import LONG_BYTES
 from leto.server.compat.unticketed_batches import UnticketedBatches
 from leto.server.log.batches import Batch, WriteBatcher
 from leto.server.log.entries import PARSE_CHUNK_BYTES, batch_spans, decode_requests, decode_stamp
@@ -28,6 +38,7 @@ from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 ReplyObserver: TypeAlias = Callable[[Request, Reply], None]
 """A callback that receives each applied request and the state machine's reply."""
 
+_SHORT_REPLY_BYTES: Final = 16 * 1024  # such a reply is kept even if memory is short
 _UNLIMITED_COUNT: Final = 1 << 30
 _ARGS_PER_STEP: Final = 8 * ELEMENTS_AT_ONCE  # more arguments than a typical batch has
 
@@ -62,6 +73,7 @@ class Applier:
         self.unticketed_batches = UnticketedBatches(batches)
         # Entries that the operator has configured all nodes to skip.
         self._skipped_indexes = skipped_indexes
+        self.reply_bytes_max = 1 << 62  # the memory for the replies to a batch; set by the frontend
         self.commands_applied = 0  # since startup; reported by INFO
         self._steps: Steps[None] | None = None  # the remaining work of the current entry
         self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
@@ -146,7 +158,7 @@ class Applier:
             if batch is None:
                 yield from self._apply_encoded_batch(data, start, end, stamp_ms)
                 continue
-            logged_requests = decode_requests(data, start, end) if batch.has_scripts else None
+            logged_requests = decode_requests(data, start, end) if batch.needs_preparation else None
             yield from self._apply_own_batch(batch, logged_requests, stamp_ms)
 
     def _apply_own_batch(
@@ -154,10 +166,11 @@ class Applier:
     ) -> Steps[None]:
         """Execute a batch from this node's own clients, and resolve its pending replies.
 
-        If the batch has scripts, the leader may have rewritten its writes. `logged_requests` then
-        yields the requests in the log, which are executed instead of the original ones.
+        If the leader has prepared the batch, it may have rewritten its writes. `logged_requests`
+        then yields the requests in the log, which are executed instead of the original ones.
         """
         arg_count = 0  # arguments processed since the last yield
+        reply_bytes = 0  # of the whole batch
         for pending in batch.pending_replies:
             self.current_requester = pending.connection
             is_read = isinstance(pending, PendingRead)
@@ -167,20 +180,30 @@ class Applier:
             if isinstance(pending, PendingRead) and pending.needs_acl_recheck:
                 execute = with_acl_recheck(pending, execute)
             replies: list[Reply] = []
+            is_large, old_reply_bytes = False, reply_bytes
             requests: Iterable[Request] = pending.requests
             if logged_requests is not None and not is_read:
                 requests = islice(logged_requests, len(pending.requests))
             for request in requests:
-                reply = execute(request, stamp_ms)
-                replies.append(
-                    (yield from reply.steps) if isinstance(reply, Incremental) else reply
-                )
+                started = execute(request, stamp_ms)
+                reply = (yield from started.steps) if isinstance(started, Incremental) else started
+                if reply is not OK:
+                    size_bytes = reply_size_bytes(reply)
+                    if reply_bytes > self.reply_bytes_max and size_bytes > _SHORT_REPLY_BYTES:
+                        reply, size_bytes = REPLY_TOO_LARGE, 0
+                    reply_bytes += size_bytes
+                    is_large = (
+                        is_large
+                        or is_large_reply(reply)
+                        or reply_bytes - old_reply_bytes > LONG_BYTES
+                    )
+                replies.append(reply)
                 arg_count += len(request)
                 if arg_count > _ARGS_PER_STEP:
                     arg_count = 0
                     yield
-            if any(map(is_large_reply, replies)):
-                yield from pending.resolve_in_steps(replies)
+            if is_large:
+                yield from pending.resolve_in_steps(replies, self.reply_bytes_max)
             else:
                 pending.resolve(replies)
             if self._dirty_keys:

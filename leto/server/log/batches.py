@@ -88,8 +88,8 @@ class Batch:
         "bodies",
         "closed_loop_count",
         "command_count",
-        "has_scripts",
         "may_grow",
+        "needs_preparation",
         "pending_replies",
         "sent_at",
         "size_bytes",
@@ -103,9 +103,11 @@ class Batch:
         self.size_bytes = 0
         self.command_count = 0
         self.may_grow = False  # some command may increase the size of the data
-        self.has_scripts = False  # if so, the leader may rewrite the requests
+        self.needs_preparation = False  # the leader must run the requests, and may rewrite them
         self.closed_loop_count = 0  # the number of runs from closed-loop clients
-        self.unpacked_bytes_max = 0  # an upper bound on the data that its DUMP payloads add
+        self.unpacked_bytes_max = (
+            0  # an upper bound on the data that its dumps and large writes add
+        )
         # `WriteBatcher.seal` sets the next three attributes.
         self.batch_id = 0
         self.term: Term = 0  # the only term in which the batch may be proposed
@@ -120,7 +122,8 @@ class Batch:
             self.command_count += len(pending.requests)
             self.closed_loop_count += pending.connection.is_closed_loop[WRITES]
             self.may_grow = self.may_grow or pending.may_grow
-            self.has_scripts = self.has_scripts or pending.has_scripts
+            if pending.has_scripts or pending.needs_trial:
+                self.needs_preparation = True
 
     def split_off(self, bytes_max: int) -> "Batch":
         """Shorten this batch to about `bytes_max`, and return the excess runs as a new batch.
@@ -132,7 +135,7 @@ class Batch:
             return rest
         all_pending, bodies = self.pending_replies, self.bodies
         self.pending_replies, self.bodies, self.size_bytes, self.command_count = [], [], 0, 0
-        self.may_grow = self.has_scripts = False
+        self.may_grow = self.needs_preparation = False
         self.closed_loop_count = 0
         for pending, body in zip(all_pending, bodies, strict=True):
             batch = self if self.size_bytes < bytes_max and not rest.pending_replies else rest
@@ -200,6 +203,7 @@ class WriteBatcher:
         first: bool = False,
         may_grow: bool = False,
         has_scripts: bool = False,
+        needs_trial: bool = False,
         can_time_out: bool = True,
     ) -> PendingWrite:
         """Add writes on the node's own behalf to the open batch, and return their pending reply.
@@ -210,11 +214,12 @@ class WriteBatcher:
             first: Put the writes ahead of those that are already queued.
             may_grow: Whether they may add data, so that a full disk rejects them.
             has_scripts: Whether the leader must run scripts in them before it proposes them.
+            needs_trial: Whether the leader must check that they fit in memory.
             can_time_out: Whether they are rejected if they are not sent within the reply timeout.
         """
         received_at = self._turn.now if can_time_out else FAR_FUTURE_US
         write = PendingWrite(InternalRequester(), requests, received_at)
-        write.may_grow, write.has_scripts = may_grow, has_scripts
+        write.may_grow, write.has_scripts, write.needs_trial = may_grow, has_scripts, needs_trial
         if on_reply is not None:
             write.transform = partial(report_reply, on_reply)
         body = encode_requests(requests)

@@ -173,7 +173,7 @@ class Forwarder:
             batch_id=batch.batch_id,
             acl_fingerprint=self._users_fingerprint,
             may_grow=batch.may_grow,
-            has_scripts=batch.has_scripts,
+            has_scripts=batch.needs_preparation,
             until_ms=self._append_deadline_ms,
             is_withdrawn=is_withdrawn,
             data=data.data if isinstance(data, Checksummed) else data,

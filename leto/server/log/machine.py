@@ -31,11 +31,12 @@ class Preparation(Protocol):
     """The leader's rewriting of one entry's requests, such as scripts, before it proposes them."""
 
     def rewrite_requests(
-        self, requests: Iterable[Request], growth_error: ErrorReply | None, /
+        self, requests: Iterable[Request], growth_error: ErrorReply | None, /, *, may_reject: bool
     ) -> Steps[list[Request]]:
         """Return the requests to store in the entry instead of `requests`, working in steps.
 
-        If `growth_error` is given, the commands of scripts that may add data fail with it.
+        If `growth_error` is given, the commands of scripts that may add data fail with it. Requests
+        without scripts may be replaced with an error only if `may_reject` is set.
         """
         ...
 

@@ -19,11 +19,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from leto.resp import (
+    REPLY_TOO_LARGE,
     RESP2,
     ErrorReply,
     Protocol,
     Reply,
     Request,
+    chunk_memory_bytes,
     encode_in_steps,
     encode_parts,
     encode_reply,
@@ -52,6 +54,9 @@ def report_reply(on_reply: Callable[[Reply], None], reply: Reply) -> Reply:
     """Pass the reply to `on_reply`, and return it. With `partial`, this is a `ReplyTransform`."""
     on_reply(reply)
     return reply
+
+
+_SHORT_REPLY_BYTES: Final = 1024  # such a reply is always sent
 
 
 class Requester(typing.Protocol):
@@ -246,8 +251,11 @@ class PendingReply:
                 self._track_reads()
             self.connection.schedule_flush()
 
-    def resolve_in_steps(self, replies: Sequence[Reply]) -> Steps[None]:
-        """Resolve with large replies, encoding one chunk per step so that other clients can run."""
+    def resolve_in_steps(self, replies: Sequence[Reply], bytes_max: int = 1 << 62) -> Steps[None]:
+        """Resolve with large replies, encoding one chunk per step so that other clients can run.
+
+        A reply that would bring their memory above `bytes_max` is replaced with an error.
+        """
         if self.is_tracked:
             self._track_reads()
         # Invariant 2: the request may time out between two steps.
@@ -259,14 +267,21 @@ class PendingReply:
             replies = [transform(reply) for reply in replies]
         chunks: list[bytes] = []
         for reply in replies:
+            first_index, bytes_left = len(chunks), bytes_max
             for chunk in encode_in_steps(reply, self.protocol):
                 chunks.append(chunk)
+                bytes_left -= chunk_memory_bytes(chunk)
+                if bytes_left < 0 and len(chunk) > _SHORT_REPLY_BYTES:
+                    chunks[first_index:] = [encode_reply(REPLY_TOO_LARGE, self.protocol)]
+                    break
                 yield
+            else:
+                bytes_max = bytes_left
         self._store_chunks(chunks)
 
-    def resolve_with_parts(self, parts: Iterable[Reply]) -> Steps[None]:
+    def resolve_with_parts(self, parts: Iterable[Reply], bytes_max: int) -> Steps[None]:
         """Resolve a single request with an array that is produced and encoded in parts."""
-        self._store_chunks((yield from encode_parts(parts, self.protocol)))
+        self._store_chunks((yield from encode_parts(parts, self.protocol, bytes_max)))
 
     def _track_reads(self) -> None:
         """Register the keys that were read for client-side caching.
@@ -311,14 +326,15 @@ class PendingWrite(PendingReply):
     Attributes:
         may_grow: True if some request may increase the size of the data.
         has_scripts: True if some request is or contains a script.
+        needs_trial: True if the leader must check that the requests fit in memory.
     """
 
-    __slots__ = ("has_scripts", "may_grow")
+    __slots__ = ("has_scripts", "may_grow", "needs_trial")
 
     def __init__(self, connection: Requester, requests: list[Request], received_at: Micros) -> None:
         super().__init__(connection, requests, received_at)
         self.may_grow = True
-        self.has_scripts = False
+        self.has_scripts = self.needs_trial = False
 
 
 class PendingRead(PendingReply):

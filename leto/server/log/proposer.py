@@ -54,10 +54,17 @@ class EntryDraft(NamedTuple):
     forwarded_batches: list[tuple[NodeId, ForwardedBatch]]
 
     @property
-    def has_scripts(self) -> bool:
-        """True if any of the batches contains a script."""
-        own_has_scripts = self.own_batch is not None and self.own_batch.has_scripts
-        return own_has_scripts or any(batch.has_scripts for _, batch in self.forwarded_batches)
+    def needs_preparation(self) -> bool:
+        """True if the leader must run any of the batches before it proposes them."""
+        if self.own_batch is not None and self.own_batch.needs_preparation:
+            return True
+        return any(batch.has_scripts for _, batch in self.forwarded_batches)
+
+    @property
+    def preparation_flags(self) -> list[bool]:
+        """For each batch in entry order, whether its sender expects it to be rewritten."""
+        flags = [batch.has_scripts for _, batch in self.forwarded_batches]
+        return flags if self.own_batch is None else [*flags, self.own_batch.needs_preparation]
 
     @property
     def may_grow(self) -> bool:
@@ -147,7 +154,7 @@ class Proposer:
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # leadership is being transferred; the next leader will propose the batches
         if (
-            self._has_scripts_to_prepare
+            self._has_batch_to_prepare
             and self._raft_driver.applied_index < self._raft_driver.status.last_log.index
         ):
             return  # scripts must see all earlier entries (invariant 4)
@@ -155,9 +162,7 @@ class Proposer:
         if (has_batches and self._may_propose() and not self._linger_if_useful()) or (
             self._log_clock.needs_time_entry
         ):
-            if has_batches:
-                self._upgrade.raise_if_automatic()
-            self._propose()
+            self._propose(raises_level=bool(has_batches) and self._upgrade.raise_if_automatic())
 
     def _reject_overdue(self) -> None:
         """Reject the queued batches that are past their deadline or come from splitting members."""
@@ -172,12 +177,12 @@ class Proposer:
                     self._forwarded.append((sender, batch))
 
     @property
-    def _has_scripts_to_prepare(self) -> bool:
-        """True if a queued batch has scripts that the leader must run before proposing it."""
-        if self._batches.open_batch.has_scripts or (
+    def _has_batch_to_prepare(self) -> bool:
+        """True if the leader must run a queued batch before proposing it."""
+        if self._batches.open_batch.needs_preparation or (
             self._forwarded and any(batch.has_scripts for _, batch in self._forwarded)
         ):
-            return self._machine.needs_preparation
+            return self._machine.needs_preparation or not self._machine.stamp_ms  # or a new log
         return False
 
     def _may_propose(self) -> bool:
@@ -197,10 +202,11 @@ class Proposer:
             self._linger_timer.set_earlier(deadline)
         return deadline is not None
 
-    def _propose(self) -> None:
+    def _propose(self, *, raises_level: bool) -> None:
         """Build the next entry from the queued batches, and propose it.
 
-        An entry that is large or has scripts is built in steps, over several turns.
+        An entry that is large or has scripts is built in steps, over several turns. If it raises
+        the command level, it is prepared already as the new level requires.
         """
         draft = self._collect_batches()
         batches: list[Body] = [batch.data for _, batch in draft.forwarded_batches]
@@ -210,8 +216,8 @@ class Proposer:
             else:
                 batches.append(self._unticketed_batches.encode(draft.own_batch))
         stamp_ms = self._log_clock.begin_entry()
-        if draft.has_scripts and self._machine.needs_preparation:
-            self._build_steps = self._run_scripts_and_propose(draft, batches, stamp_ms)
+        if draft.needs_preparation and (raises_level or self._machine.needs_preparation):
+            self._build_steps = self._prepare_and_propose(draft, batches, stamp_ms)
         elif (entry := encode_entry(stamp_ms, batches)).is_long:
             self._build_steps = self._assemble_and_propose(draft, entry, stamp_ms)
         else:
@@ -234,34 +240,49 @@ class Proposer:
         self._forwarded_first = bool(self._forwarded)
         return EntryDraft(term, own_batch, forwarded)
 
-    def _run_scripts_and_propose(
+    def _prepare_and_propose(
         self, draft: EntryDraft, batches: list[Body], stamp_ms: int
     ) -> Steps[None]:
-        """Run the entry's scripts, replace them with the writes that they made, and propose it.
+        """Rewrite the entry's batches and propose it, but give up as soon as it is too late."""
+        rewritten: list[Rope] = []
+        for _ in self._rewrite_batches(draft, batches, stamp_ms, rewritten):
+            if self._requeue_if_overdue(draft, stamp_ms):
+                return
+            yield
+        yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, rewritten), stamp_ms)
+
+    def _rewrite_batches(
+        self, draft: EntryDraft, batches: list[Body], stamp_ms: int, rewritten: list[Rope]
+    ) -> Steps[None]:
+        """Run the scripts and trials of the batches, and append each result to `rewritten`.
 
         The forwarded batches come first. Their senders may not know that this node is out of space.
         """
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
-        rewritten: list[Rope] = []
-        for position, batch in enumerate(batches):
+        for position, is_expected in enumerate(draft.preparation_flags):
+            batch = batches[position]
             is_forwarded = position < len(draft.forwarded_batches)
             growth_error = self._admission.check_space() if is_forwarded else None
             data = batch.joined() if isinstance(batch, Rope) else batch
-            requests = yield from preparation.rewrite_requests(decode_requests(data), growth_error)
+            requests = yield from preparation.rewrite_requests(
+                decode_requests(data), growth_error, may_reject=is_expected
+            )
             rewritten.append(replace_requests(data, requests))
-        yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, rewritten), stamp_ms)
 
     def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
         """Join the entry's bytes in steps and propose it, or requeue it if that took too long."""
         data = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
-        deadlines_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
-        if self._log_clock.stamp_ms() > min([stamp_ms + APPEND_TIMEOUT_MS, *deadlines_ms]):
-            self._log_clock.on_entry_lost(stamp_ms)
-            self._requeue_or_reject(
-                draft, errors.NOT_PROPOSED, RejectionCode.LATER, is_transient=True
-            )
-        else:
+        if not self._requeue_if_overdue(draft, stamp_ms):
             self._submit_to_raft(draft, data, stamp_ms)
+
+    def _requeue_if_overdue(self, draft: EntryDraft, stamp_ms: int) -> bool:
+        """Give up on an entry if one of its batches is past its deadline; return whether so."""
+        deadlines_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
+        if self._log_clock.stamp_ms() <= min([stamp_ms + APPEND_TIMEOUT_MS, *deadlines_ms]):
+            return False
+        self._log_clock.on_entry_lost(stamp_ms)
+        self._requeue_or_reject(draft, errors.NOT_PROPOSED, RejectionCode.LATER, is_transient=True)
+        return True
 
     def _run_build_step(self) -> None:
         """Run one step of building the entry, and schedule another turn if work remains."""

@@ -53,6 +53,7 @@ class ReadBatcher:
         policy: ReadPolicy,
     ) -> None:
         self.is_suspended = False  # true while the state machine is partly updated
+        self.reply_bytes_max = 1 << 62  # the memory for one large reply; set by the frontend
         self._turn = turn
         self._read, self._read_stale = machine.begin_read, machine.begin_stale_read
         self._background = background
@@ -180,7 +181,8 @@ class ReadBatcher:
         if len(pending.requests) > 1:
             pending.split_off(1, self._turn.now)
         pending.fix_result()
-        self._background.add(_resolve_in_steps(pending, reply), pending.is_unresolved)
+        steps = _resolve_in_steps(pending, reply, self.reply_bytes_max)
+        self._background.add(steps, pending.is_unresolved)
 
     def set_suspended(self, *, is_suspended: bool) -> None:
         """Suspend or resume all reads. They must not run while the state is partly updated."""
@@ -249,10 +251,12 @@ def _is_in_write_batch(pending: PendingRead) -> bool:
     return not unbatched_reads or unbatched_reads[0] is not pending
 
 
-def _resolve_in_steps(pending: PendingRead, reply: Reply | Incremental[Reply]) -> Steps[None]:
+def _resolve_in_steps(
+    pending: PendingRead, reply: Reply | Incremental[Reply], bytes_max: int
+) -> Steps[None]:
     """Finish computing a large reply and encode it, in steps, to resolve `pending`."""
     if isinstance(reply, IncrementalAggregate) and pending.transform is None:
-        yield from pending.resolve_with_parts(reply.parts)
+        yield from pending.resolve_with_parts(reply.parts, bytes_max)
         return
     complete_reply = (yield from reply.steps) if isinstance(reply, Incremental) else reply
-    yield from pending.resolve_in_steps([complete_reply])
+    yield from pending.resolve_in_steps([complete_reply], bytes_max)

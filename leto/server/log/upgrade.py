@@ -81,22 +81,24 @@ class Upgrade:
         is_new = self._can_start_at_newest_level(view)
         return level_command(self._machine.newest_level if is_new else level)
 
-    def raise_if_automatic(self) -> None:
+    def raise_if_automatic(self) -> bool:
         """Put a switch to the newest level ahead of the queued writes, if it needs no operator.
 
         The leader calls this before it proposes an entry, because the nodes may not have known that
-        the cluster was new when the writes arrived.
+        the cluster was new when the writes arrived. Return whether the level is raised.
         """
         machine = self._machine
         if machine.stamp_ms and not self._upgrades_itself:
-            return  # the common case
+            return False  # the common case
         view = self._admission.cluster_view
         if view is None or machine.command_level >= machine.newest_level:
-            return
+            return False
         if self._can_start_at_newest_level(view) or (
             self._upgrades_itself and not view.members_below(machine.newest_level)
         ):
             self._batches.submit([level_command(machine.newest_level)], first=True)
+            return True
+        return False
 
     def raise_to_newest(self, on_reply: Callable[[Reply], None]) -> None:
         """Serve RAFT UPGRADE: raise the log to the newest level if all members support it."""

@@ -8,6 +8,9 @@ from typing import Final
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import slot_of
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES
+from leto.kv.storage.paged_string import (
+    STRING_TYPES,
+)
 from leto.resp import MapReply, Reply
 from leto.steps import ELEMENTS_PER_STEP, Steps
 
@@ -30,7 +33,11 @@ def find_split_point(machine: KeyValueMachine, slots: range) -> Steps[Reply]:
             for key in keys:
                 value, slot = keyspace.get(key), slot_of(key)
                 size_bytes = (
-                    len(value) if isinstance(value, bytes) else value.size_bytes if value else 0
+                    len(value)
+                    if isinstance(value, STRING_TYPES)
+                    else value.size_bytes
+                    if value
+                    else 0
                 )
                 sampled_bytes[slot] = (
                     sampled_bytes.get(slot, 0) + len(key) + size_bytes + KEY_OVERHEAD_BYTES

@@ -10,8 +10,8 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import option_arg_counts, read_count, read_integer
-from leto.kv.commands.stepwise import run_stepwise
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.stepwise import reserve_elements, run_stepwise
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.storage.keyspace import Keyspace
@@ -35,6 +35,10 @@ from leto.steps import (
 )
 
 command = CommandGroup("sorted-set")
+
+# The temporary memory for each member: while a result is sorted, and while a union adds scores.
+_SORTED_ENTRY_BYTES: Final = 120
+_SUM_BYTES: Final = 80
 
 
 def _nan_to_zero(score: float) -> float:
@@ -133,6 +137,12 @@ class _Operation:
     def entry_count(self) -> int:
         """The total number of members in all inputs."""
         return sum([len(source.value) for source in self.inputs])
+
+    def result_count_max(self, combine: "_Combine") -> int:
+        """Return the largest number of members that the result of `combine` can have."""
+        if combine is _union:
+            return self.entry_count
+        return len((self.inputs_by_size() if combine is _intersect else self.inputs)[0].value)
 
     def inputs_by_size(self) -> list[_Input]:
         """Return the inputs from smallest to largest.
@@ -260,6 +270,7 @@ def reply_with_combined(
 ) -> Reply | Incremental[Reply]:
     """Execute ZUNION, ZINTER or ZDIFF: apply `combine`, and reply with the sorted result."""
     operation = _read_operation(keyspace, arguments)
+    reserve_elements(keyspace, operation.result_count_max(combine), _SORTED_ENTRY_BYTES)
     chunks = iter_result_chunks(sort_chunks(combine(operation)))
     count, with_scores = operation.entry_count, operation.with_scores
     return members_reply_from_parts(keyspace, chunks, count, with_scores=with_scores)
@@ -287,21 +298,31 @@ def zintercard(
     "ZUNIONSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the union of sorted sets",
+    expands=always,
     option_levels=_OPTION_LEVELS,
 ).with_argument(_union)
 @command(
     "ZINTERSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the intersection of sorted sets",
+    expands=always,
     option_levels=_OPTION_LEVELS,
 ).with_argument(_intersect)
 @command(
-    "ZDIFFSTORE destination numkeys key ...", "write denyoom; 6.2.0", "Store a difference of sets"
+    "ZDIFFSTORE destination numkeys key ...",
+    "write denyoom; 6.2.0",
+    "Store a difference of sets",
+    expands=always,
 ).with_argument(_subtract)
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
     """Execute ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE: store the result of `combine`."""
     operation = _read_operation(keyspace, arguments)
+    if combine is _union:
+        smaller_inputs = operation.inputs_by_size()[:-1]
+        reserve_elements(
+            keyspace, sum([len(source.value) for source in smaller_inputs]), _SUM_BYTES
+        )
     steps = store_sorted_set(keyspace, arguments[1], combine(operation))
     return run_stepwise(keyspace, steps, operation.entry_count)

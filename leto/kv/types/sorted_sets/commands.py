@@ -12,7 +12,12 @@ from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
 from leto.kv.commands.options import read_count, read_multi_pop
-from leto.kv.commands.stepwise import build_reply, build_reply_from_parts, run_stepwise
+from leto.kv.commands.stepwise import (
+    build_reply,
+    build_reply_from_parts,
+    reserve_sample,
+    run_stepwise,
+)
 from leto.kv.commands.table import CommandGroup
 from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
@@ -216,7 +221,14 @@ def store_sorted_set(keyspace: Keyspace, key: bytes, chunks: Iterable[list[Entry
     The members must be unique. If there are none, the key is deleted.
     """
     sorted_set = SortedSet()
-    sorted_entries = yield from sort_chunks(map(sorted_set.add_unordered, chunks))
+
+    def add(entries: list[Entry]) -> list[Entry]:
+        old_size_bytes = sorted_set.size_bytes
+        sorted_set.add_unordered(entries)
+        keyspace.reserve_collection(sorted_set.size_bytes - old_size_bytes)
+        return entries
+
+    sorted_entries = yield from sort_chunks(map(add, chunks))
     for entries in iter_chunks(release(sorted_entries)):
         sorted_set.order.extend_sorted(entries)
         yield
@@ -470,13 +482,14 @@ def zrandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | I
     if options[1:] and not with_scores:
         return errors.SYNTAX
     entries = get_sorted_set(keyspace, key).entries
+    size = reserve_sample(keyspace, count, len(entries))
     sampled_chunks = iter_result_chunks(entries.sample(count, prng))
     if not options:
         return next(chain.from_iterable(sampled_chunks), None)
     if not with_scores:
-        return build_reply_from_parts(keyspace, sampled_chunks, abs(count), tuple)
+        return build_reply_from_parts(keyspace, sampled_chunks, size, tuple)
     entry_chunks = (
         [entry for entry in map(entries.get, chunk) if entry is not None]
         for chunk in sampled_chunks
     )
-    return members_reply_from_parts(keyspace, entry_chunks, abs(count), with_scores=True)
+    return members_reply_from_parts(keyspace, entry_chunks, size, with_scores=True)

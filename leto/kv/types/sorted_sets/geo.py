@@ -14,8 +14,8 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import option_arg_counts, read_at_least, read_count
-from leto.kv.commands.stepwise import run_stepwise
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.stepwise import reserve_elements, run_stepwise
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sorted_sets.commands import (
@@ -47,6 +47,7 @@ command = CommandGroup("geo")
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"CH")
+_MATCH_BYTES: Final = 200  # the temporary memory for a match, and for each WITH option
 _POLYGON: Final = b"BYPOLYGON"
 _OPTION_LEVELS: Final = OptionLevels(
     {_POLYGON: REDIS_8_LEVEL}, lambda request: map(bytes.upper, request[3:])
@@ -326,6 +327,7 @@ def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
     "GEOSEARCHSTORE destination source [FROMMEMBER member | FROMLONLAT longitude latitude] (BYRADIUS radius (M | KM | FT | MI) | BYBOX width height (M | KM | FT | MI) | BYPOLYGON num-vertices (longitude latitude) ...) [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
     "write denyoom; 6.2.0",
     "Store the places in a circle, a box or a polygon",
+    expands=always,
     option_levels=_OPTION_LEVELS,
     arity=-8,
 )
@@ -339,6 +341,7 @@ def geosearchstore(
     "GEORADIUS key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
     "write denyoom; 3.2.0",
     "Find or store the places in a circle",
+    expands=always,
     writes_with="STORE STOREDIST",
 )
 @command(
@@ -355,6 +358,7 @@ def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
     "GEORADIUSBYMEMBER key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
     "write denyoom; 3.2.0",
     "Find or store the places around a member",
+    expands=always,
     writes_with="STORE STOREDIST",
 )
 @command(
@@ -402,6 +406,7 @@ def _search(
     search.read(option_args, option_arg_counts(arguments[0]))
     search.validate(arguments[0])
     candidates, candidate_count = search.candidates()
+    reserve_elements(keyspace, candidate_count, _MATCH_BYTES * (1 + len(search.with_options)))
 
     def search_in_steps() -> Steps[Reply]:
         matches = yield from search.find_matches(candidates)

@@ -17,7 +17,7 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.options import read_integer
 from leto.kv.commands.stepwise import run_stepwise
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sorted_sets.commands import (
@@ -219,6 +219,7 @@ def _range_reply(
     "ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
     "write denyoom; 6.2.0",
     "Store a range of members",
+    expands=always,
 )
 def zrangestore(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int

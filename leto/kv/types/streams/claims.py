@@ -12,10 +12,14 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.options import count_parser, read_at_least, read_count, read_options
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.commands import entry_reply, read_start
+from leto.kv.types.streams.commands import (
+    entry_reply,
+    read_start,
+    reserve_entries,
+)
 from leto.kv.types.streams.consumer_groups import find_delivery, require_group
 from leto.kv.types.streams.records import (
     AFTER_LAST_ID,
@@ -42,6 +46,7 @@ _READ_COUNT: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CLAIM_COU
     "XCLAIM key group consumer min-idle-time id ... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
     "write fast; update; 5.0.0",
     "Hand pending entries to another consumer",
+    expands=always,
 )
 def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     key, group_name, consumer, min_idle_text = arguments[1:5]
@@ -56,6 +61,8 @@ def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     claim = _Claim(consumer, min_idle_ms, stamp_ms)
     claim.read(arguments[5 + len(ids) :])
     stream = keyspace.get_for_update(key, Stream)
+    if not claim.is_just_id:  # an id may be repeated, and its entry is copied each time
+        keyspace.meter.reserve_temporary(sum([len(stream.entries.get(id_) or b"") for id_ in ids]))
     group = stream.groups[group_name]
     group.last_id = max(group.last_id, claim.last_id)
     stream.touch_consumer(group, consumer, stamp_ms)
@@ -152,25 +159,31 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]",
     "write fast; delete; 6.2.0",
     "Hand entries that were pending for long to another consumer",
+    expands=always,
 )
-def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     key, group_name, consumer, min_idle_text, start_text = arguments[1:6]
     min_idle_ms = _read_number(min_idle_text, "min-idle-time", "XAUTOCLAIM")
     first_id = read_start(start_text)
     claim = _Claim(consumer, min_idle_ms, stamp_ms)
     options = read_options(arguments, COUNT=_READ_COUNT)
     claim.is_just_id, count = "JUSTID" in options, options.get_int("COUNT", _DEFAULT_CLAIM_COUNT)
-    require_group(keyspace, key, group_name)
+    pending_count = len(require_group(keyspace, key, group_name).pending)
     stream = keyspace.get_for_update(key, Stream)
-    stream.touch_consumer(stream.groups[group_name], consumer, stamp_ms)
-    reply = _claim_from(stream, stream.groups[group_name], claim, first_id, count)
-    keyspace.save_collection(key, stream)
-    return reply
+    reserve_entries(keyspace, stream, min(count, pending_count))
+
+    def claim_in_steps() -> "Steps[Reply]":
+        stream.touch_consumer(stream.groups[group_name], consumer, stamp_ms)
+        reply = yield from _claim_from(stream, stream.groups[group_name], claim, first_id, count)
+        keyspace.save_collection(key, stream)
+        return reply
+
+    return run_or_defer(claim_in_steps(), min(count * _SCANNED_PER_CLAIM, pending_count))
 
 
 def _claim_from(
     stream: Stream, group: ConsumerGroup, claim: _Claim, first_id: StreamId, count: int
-) -> Reply:
+) -> Steps[Reply]:
     """Scan the pending entries from `first_id`, and claim those that are idle, for XAUTOCLAIM.
 
     Stop after `count` claimed or deleted entries, or after scanning `_SCANNED_PER_CLAIM` times that
@@ -184,6 +197,8 @@ def _claim_from(
     for scanned_count, record in enumerate(records):
         if scanned_count == scanned_max or len(claimed) + len(deleted) == count:
             return format_id(record), tuple(claimed), tuple(deleted)
+        if scanned_count and scanned_count % ELEMENTS_PER_STEP == 0:
+            yield
         delivery = Delivery.decode(record)
         if stream.entries.get(delivery.stream_id) is None:
             stream.acknowledge(group, delivery.stream_id)

@@ -38,6 +38,8 @@ from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or
 
 command = CommandGroup("stream")
 
+_ENTRY_REPLY_BYTES: Final = 300  # the tuples and string objects of one entry in a reply
+_WORK_PER_ENTRY: Final = 100
 _APPROXIMATE_TRIM_ENTRIES: Final = 100  # `~` trims in multiples of this many entries
 _APPROXIMATE_TRIM_LIMIT: Final = 100 * _APPROXIMATE_TRIM_ENTRIES
 # The idempotency options of XADD, and the number of arguments that each takes.
@@ -390,7 +392,20 @@ def _xrange(
     records = entries.between_reversed(*bounds) if is_reversed else entries.between(*bounds)
     selected = islice(records, count)
     prefix = list(islice(selected, ELEMENTS_AT_ONCE + 1))
+    keyspace.meter.reserve_temporary(sum(map(len, prefix)))
     return build_reply(keyspace, map(entry_reply, chain(prefix, selected)), len(prefix), tuple)
+
+
+def reserve_entries(keyspace: Keyspace, stream: Stream, count: int | None) -> None:
+    """Reserve memory and charge the work for a reply with `count` entries, or with all if None."""
+    count = len(stream) if count is None else min(count, len(stream))
+    keyspace.meter.reserve_temporary(entries_reply_bytes(stream, count))
+    keyspace.charge_work(_WORK_PER_ENTRY * count)
+
+
+def entries_reply_bytes(stream: Stream, count: int) -> int:
+    """Estimate the memory of a reply with `count` entries, which are copies of the stored ones."""
+    return count * (_ENTRY_REPLY_BYTES + stream.size_bytes // max(len(stream), 1))
 
 
 def read_bounds(first: bytes, last: bytes) -> tuple[StreamId, StreamId]:

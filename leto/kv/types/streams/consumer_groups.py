@@ -13,9 +13,14 @@ from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import read_at_least, read_integer
 from leto.kv.commands.table import CommandGroup
-from leto.kv.errors import CommandError, required
+from leto.kv.errors import CommandError, call_or_error_reply, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.commands import apply_to_ids, entry_reply, read_bounds
+from leto.kv.types.streams.commands import (
+    apply_to_ids,
+    entries_reply_bytes,
+    entry_reply,
+    read_bounds,
+)
 from leto.kv.types.streams.records import (
     AFTER_LAST_ID,
     FIRST_ID,
@@ -27,12 +32,22 @@ from leto.kv.types.streams.records import (
     read_id,
 )
 from leto.kv.types.streams.value import UNKNOWN, ConsumerGroup, Delivery, Stream
-from leto.kv.types.streams.xread import XreadOptions
+from leto.kv.types.streams.xread import XreadOptions, count_after
 from leto.levels import REDIS_8_LEVEL
-from leto.resp import NULL_ARRAY, OK, MapReply, Reply, Request
-from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, collect, run_or_defer
+from leto.resp import NULL_ARRAY, OK, ErrorReply, MapReply, Reply, Request
+from leto.steps import (
+    ELEMENTS_AT_ONCE,
+    ELEMENTS_PER_STEP,
+    Incremental,
+    Steps,
+    collect,
+    run_or_defer,
+)
 
 command = CommandGroup("stream")
+
+_DELIVERY_BYTES: Final = 200  # a pending entry, in its group and in its consumer
+_WORK_PER_DELIVERY: Final = 100
 
 _RANGE_ARGUMENTS: Final = 3  # XPENDING's start, end and count
 
@@ -133,6 +148,7 @@ def _xgroup_delconsumer(keyspace: Keyspace, arguments: Request, _stamp_ms: int) 
     if arguments[4] not in group.consumers:
         return 0
     pending_count = stream.remove_consumer(group, arguments[4])
+    keyspace.charge_work(_WORK_PER_DELIVERY * pending_count)
     keyspace.save_collection(arguments[2], stream)
     return pending_count
 
@@ -159,6 +175,16 @@ def _find_read_options(request: Request) -> Request:
     return () if options.claim_min_idle_ms is None else (b"CLAIM",)
 
 
+def _delivers_many(request: Request) -> bool:
+    """Return whether an XREADGROUP request may deliver very many entries, or one repeatedly."""
+    options = XreadOptions()
+    if isinstance(call_or_error_reply(options.read, request, is_group=True), ErrorReply):
+        return False
+    if options.count is None or len(dict(options.streams)) < len(options.streams):
+        return True
+    return options.count * len(options.streams) > ELEMENTS_AT_ONCE
+
+
 _READ_OPTION_LEVELS: Final = OptionLevels({b"CLAIM": REDIS_8_LEVEL}, _find_read_options)
 
 
@@ -168,6 +194,7 @@ _READ_OPTION_LEVELS: Final = OptionLevels({b"CLAIM": REDIS_8_LEVEL}, _find_read_
     "Deliver entries to a consumer of a group, or wait for new ones",
     differs="A client that waits with `CLAIM` gets new entries, but no entries that become idle while it waits.",
     option_levels=_READ_OPTION_LEVELS,
+    expands=_delivers_many,
 )
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     options = XreadOptions(keyspace.command_level)
@@ -185,9 +212,33 @@ def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply |
             return errors.PLUS_WITH_GROUP
         # `LAST_ID` stands for `>`, even if it was given explicitly.
         after_ids.append(LAST_ID if id_text == b">" else read_id(id_text))
+    _reserve_deliveries(keyspace, options, after_ids)
     entry_count = sum([len(keyspace.get(key) or ()) for key, _ in options.streams])
     count = entry_count if options.count is None else min(options.count, entry_count)
     return run_or_defer(_deliver(keyspace, options, after_ids, stamp_ms), count)
+
+
+def _reserve_deliveries(
+    keyspace: Keyspace, options: XreadOptions, after_ids: list[StreamId]
+) -> None:
+    """Reserve memory and charge the work for the entries that XREADGROUP may deliver."""
+    reply_bytes = 0
+    for (key, _), after_id in zip(options.streams, after_ids, strict=True):
+        stream = required(keyspace.get_collection(key, Stream), errors.NO_SUCH_KEY)
+        group = stream.groups[options.group or b""]
+        if after_id != LAST_ID:
+            consumer = group.consumers.get(options.consumer)
+            count = 0 if consumer is None else len(consumer.pending)
+        else:
+            count = 0 if options.claim_min_idle_ms is None else len(group.pending)
+            keyspace.charge_work(_WORK_PER_DELIVERY * count)  # CLAIM examines them all
+            if stream.entries.last_id > group.last_id:
+                is_few = options.count is not None and options.count <= ELEMENTS_AT_ONCE
+                count += len(stream) if is_few else count_after(stream, group.last_id)
+        count = min(count, options.count or count)
+        reply_bytes += entries_reply_bytes(stream, count) + _DELIVERY_BYTES * count
+        keyspace.charge_work(_WORK_PER_DELIVERY * count)
+    keyspace.meter.reserve_temporary(reply_bytes)
 
 
 def _deliver(
@@ -359,6 +410,9 @@ def xpending(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
         if consumer is None:
             return ()
         pending = consumer.pending
+    row_count = min(max(count, 0), len(pending))
+    keyspace.meter.reserve_temporary(_DELIVERY_BYTES * row_count)
+    keyspace.charge_work(_WORK_PER_DELIVERY * (len(pending) if min_idle_ms > 0 else row_count))
     replies = _pending_replies(group, pending.between(*bounds), min_idle_ms, stamp_ms)
     return tuple(islice(replies, max(count, 0)))
 

@@ -14,7 +14,7 @@ from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.commands import entry_reply
+from leto.kv.types.streams.commands import entries_reply_bytes, entry_reply
 from leto.kv.types.streams.records import (
     AFTER_LAST_ID,
     FIRST_ID,
@@ -47,6 +47,7 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
     # For each stream: the key, a prefix of its records, and the rest.
     results: list[tuple[bytes, list[bytes], Iterator[bytes]]] = []
     count = 0  # counts only the prefixes, which is enough to decide whether the reply is large
+    reply_bytes = 0
     for key, id_text in options.streams:
         stream = keyspace.get_collection(key, Stream)
         if id_text == b">":
@@ -58,6 +59,10 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
             )
             prefix = list(islice(records, ELEMENTS_AT_ONCE + 1))
             count += len(prefix)
+            rest_count = 0 if len(prefix) <= ELEMENTS_AT_ONCE else count_after(stream, after_id)
+            rest_count = min(rest_count, options.count or rest_count)
+            reply_bytes += entries_reply_bytes(stream, max(len(prefix), rest_count))
+            keyspace.meter.reserve_temporary(reply_bytes)
             results.append((key, prefix, records))
     if not results:
         return NULL_ARRAY
@@ -74,6 +79,11 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
         return MapReply(tuple(replies), is_nested=True)
 
     return run_stepwise(keyspace, reply_in_steps(), count)
+
+
+def count_after(stream: Stream, after_id: StreamId) -> int:
+    """Count the entries whose id is above `after_id`."""
+    return len(stream) - stream.entries.count_before(next_id(after_id))
 
 
 def _read_start_id(stream: Stream | None, text: bytes) -> StreamId | None:

@@ -1,0 +1,131 @@
+"""The count of the work that commands do, and the limits on the memory that they may allocate.
+
+A command *charges* the work that its number of arguments does not explain. Whoever runs many
+commands yields to other clients when enough work has accumulated.
+
+A command also *reserves* memory that is much larger than its arguments, before it allocates that
+memory or changes anything. Limits are set only where a refusal cannot make nodes diverge: for
+reads, and on the leader's fork (`leto.kv.memory_guard`).
+
+Invariant: there are no limits while a log entry is applied.
+"""
+
+from typing import Final, NamedTuple, NoReturn
+
+from leto.kv.errors import CommandError
+from leto.resp import ErrorReply, MapReply, PairsReply, Reply, SetReply
+
+# A unit of work takes about 50 ns.
+BYTES_PER_WORK_UNIT: Final = 10  # for commands that process strings
+COPIED_BYTES_PER_WORK_UNIT: Final = 200  # for commands that only copy them
+WORK_PER_STEP: Final = 200_000
+
+NEEDS_TOO_MUCH_MEMORY: Final = ErrorReply(
+    "OOM command not allowed because it needs more memory than is available."
+)
+REPEATS_TOO_MUCH: Final = ErrorReply("ERR the command would read the same data too many times")
+
+# A command can name a key many times. It may read this much, plus a multiple of its database.
+_INPUT_BYTES_MIN: Final = 64 * 1024 * 1024
+_INPUT_REPEATS_MAX: Final = 2
+
+_REFERENCE_BYTES: Final = 16  # in a list, and in the tuple that is built from it
+_OBJECT_BYTES: Final = 56
+
+
+class Headroom(NamedTuple):
+    """The memory that one log entry may use: for new data, and for replies and temporary values."""
+
+    growth_bytes: int = 1 << 62
+    temporary_bytes: int = 1 << 62
+
+
+class Meter:
+    """The work counter and the memory limits that all databases of a machine share.
+
+    Attributes:
+        work_done: The units of work so far.
+        is_step_full: True if so much work was done since `end_step` that the caller must yield.
+        temporary_bytes_left: The limit for replies and temporary values, or None if there are no
+            limits at all.
+        data_bytes_max: The limit for all data.
+        growth_bytes_left: The part of that limit which the current command has left.
+        refusal: The error for the last reservation that failed.
+        has_paged_strings: True once a `PagedString` was stored, which a reply has to copy.
+    """
+
+    def __init__(self) -> None:
+        self.work_done = 0
+        self.is_step_full = False
+        self._step_end = WORK_PER_STEP
+        self.temporary_bytes_left: int | None = None
+        self.data_bytes_max = 0
+        self.growth_bytes_left = 0
+        self.refusal: ErrorReply | None = None
+        self.has_paged_strings = False
+
+    def copy(self) -> "Meter":
+        """Return a meter with the current limits for reads, for work that continues later."""
+        copy = Meter()
+        copy.temporary_bytes_left = self.temporary_bytes_left
+        copy.has_paged_strings = self.has_paged_strings
+        return copy
+
+    def charge(self, work: int) -> None:
+        """Count units of work."""
+        self.work_done += work
+        if self.work_done >= self._step_end:
+            self.is_step_full = True
+
+    def end_step(self) -> None:
+        """Start to count the work of the next step. Call this before yielding."""
+        self.is_step_full, self._step_end = False, self.work_done + WORK_PER_STEP
+
+    def check_data(self, data_bytes: int) -> None:
+        """Take the new size of the data into account, and set `refusal` if it is too large."""
+        self.growth_bytes_left = self.data_bytes_max - data_bytes
+        if self.temporary_bytes_left is not None and self.growth_bytes_left < 0:
+            self.refusal = NEEDS_TOO_MUCH_MEMORY
+
+    def reserve_growth(self, size_bytes: int) -> None:
+        """Reserve memory for data that the command will store, or raise `CommandError`."""
+        if self.temporary_bytes_left is not None and size_bytes > 0:
+            if size_bytes > self.growth_bytes_left:
+                self._refuse(NEEDS_TOO_MUCH_MEMORY)
+            self.growth_bytes_left -= size_bytes
+
+    def reserve_temporary(self, size_bytes: int) -> None:
+        """Reserve memory for a reply or a temporary value, or raise `CommandError`."""
+        if self.temporary_bytes_left is not None and size_bytes > self.temporary_bytes_left:
+            self._refuse(NEEDS_TOO_MUCH_MEMORY)
+
+    def keep_reply(self, reply: Reply) -> None:
+        """Count a reply that is kept until its transaction ends, or raise `CommandError`."""
+        if self.temporary_bytes_left is not None:
+            size_bytes = reply_memory_bytes(reply)
+            self.reserve_temporary(size_bytes)
+            self.temporary_bytes_left -= size_bytes
+
+    def check_input(self, size_bytes: int, database_bytes: int) -> None:
+        """Raise `CommandError` if a command would read far more than its database holds."""
+        bytes_max = _INPUT_BYTES_MIN + _INPUT_REPEATS_MAX * database_bytes
+        if self.temporary_bytes_left is not None and size_bytes > bytes_max:
+            self._refuse(REPEATS_TOO_MUCH)
+
+    def _refuse(self, error: ErrorReply) -> NoReturn:
+        self.refusal = error
+        raise CommandError(error)
+
+
+def reply_memory_bytes(reply: Reply) -> int:
+    """Estimate the memory of a reply, as if it shared no strings with the data."""
+    if isinstance(reply, bytes):
+        return _REFERENCE_BYTES + len(reply)
+    members: tuple[Reply, ...] = ()
+    if isinstance(reply, tuple):
+        members = reply
+    elif isinstance(reply, SetReply):
+        members = reply.members
+    elif isinstance(reply, MapReply | PairsReply):
+        members = reply.pairs
+    return _OBJECT_BYTES + sum(map(reply_memory_bytes, members))
