@@ -40,7 +40,7 @@ def replaced_constants(values: Mapping[str, int]) -> Generator[None]:
         KeyError: No module has a constant with one of the names.
     """
     places = [(module, name) for name in values for module in modules_by_constant()[name]]
-    if places and _is_compiled():
+    if places and is_compiled():
         # Replacing them only in the interpreted modules would make the modules disagree.
         warnings.warn(
             "Leto is compiled, so walks cannot shrink its constants: they reach less code, and a"
@@ -89,7 +89,7 @@ def modules_by_constant() -> Mapping[str, list[ModuleType]]:
 
 
 @cache
-def _is_compiled() -> bool:
+def is_compiled() -> bool:
     suffixes = tuple(EXTENSION_SUFFIXES)
     return any((module.__file__ or "").endswith(suffixes) for module in _leto_modules())
 

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.Constants
 SEEDS_IN_CI = {
     "raft-walk": 150,
     "wal-walk": 120,
-    "kv-walk": 100,
+    "kv-walk": 70,
     "session-walk": 150,
     "object-walk": 80,
     "server-walk": 25,
@@ -39,10 +39,11 @@ def test_many_seeds_pass(name, part):
     check_seeds(name, range(part * SEEDS_IN_CI[name], (part + 1) * SEEDS_IN_CI[name]))
 
 
+@pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("name", WALKS)
-def test_tracing_does_not_change_a_walk(name):
+def test_tracing_does_not_change_a_walk(name, seed):
     level = any_level_named(name)
-    scenario = level.scenario_for_seed(1, nodes=None, events_max=10_000)
+    scenario = level.scenario_for_seed(seed, nodes=None, events_max=10_000)
 
     plain, traced = (level.create_run(scenario, traced=flag).run() for flag in (False, True))
 

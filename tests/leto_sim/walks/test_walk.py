@@ -60,7 +60,7 @@ def test_an_exception_is_a_violation_that_shrinks_to_its_cause():
     assert shrunk.limits == (Limit("capacity", 3),)
 
 
-@pytest.mark.skipif(limits._is_compiled(), reason="compiled constants cannot be replaced")
+@pytest.mark.skipif(limits.is_compiled(), reason="compiled constants cannot be replaced")
 def test_constants_are_replaced_only_during_the_walk():
     seen, usual = [], table.SESSIONS_MAX
 
@@ -74,7 +74,7 @@ def test_constants_are_replaced_only_during_the_walk():
 
 
 def test_the_compiled_build_warns_and_keeps_its_constants(monkeypatch):
-    monkeypatch.setattr(limits, "_is_compiled", lambda: True)
+    monkeypatch.setattr(limits, "is_compiled", lambda: True)
 
     with pytest.warns(limits.ConstantsAreCompiled), limits.replaced_constants({"SESSIONS_MAX": 2}):
         assert table.SESSIONS_MAX > 2

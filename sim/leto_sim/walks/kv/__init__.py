@@ -2,6 +2,7 @@
 
 - `commands`: where the commands come from: the grammar, or a session recorded from redis-server.
 - `twin`: the plain machine that gives the expected replies, and the rules for any single command.
+- `replay`: a quick replay of a recorded session, without a twin.
 - `replicas`: a leader and a follower that apply a log, and exchange snapshots.
 - `calls`: the ways to send commands: alone, in scripts, in transactions and in sessions.
 - `walk`: the actions.

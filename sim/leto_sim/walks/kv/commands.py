@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from leto.kv import Command, command_for, find_command
+from leto.kv import Command, Kind, command_for, find_command
 from leto.resp import Request
 from leto_sim.server_level.applications.grammar import (
     KEY_TYPES,
@@ -37,6 +37,10 @@ class ClientCommand:
         assert isinstance(command, Command), "a server rejects all others before they are logged"
         return command
 
+    @property
+    def is_read(self) -> bool:
+        return self.definition.kind_of(self.request) is Kind.READ
+
     def __str__(self) -> str:
         return f"{b' '.join(self.request)!r:.150} in database {self.db_index}"
 
@@ -48,18 +52,12 @@ class CommandSource:
         texts = load_transcripts()
         steps = () if transcript is None else parse_transcript(texts[transcript % len(texts)])
         self.recorded = deque(steps)
-        self.used_words: set[bytes] = set()  # all arguments of the commands that were drawn
         self._rng = Random(0)  # seeded anew for each command
         self.generator = RequestGenerator(self._rng, now_ms, (b"",))
         self._db_indexes = rng.choice(((0,), (0,), (1,), (0, 0, 0, 1)))
         self._syntaxes = _draw_syntaxes(rng)
 
     def draw(self, rng: Random) -> ClientCommand:
-        command = self._next_command(rng)
-        self.used_words.update(command.request)
-        return command
-
-    def _next_command(self, rng: Random) -> ClientCommand:
         if self.recorded:
             step = self.recorded.popleft()
             return ClientCommand(self._db_indexes[0], step.request, step)

@@ -51,7 +51,7 @@ class Replicas:
     """Two replicas, their log, and the snapshot that is being written, if any."""
 
     def __init__(self, now_ms: int, *, notifies: bool) -> None:
-        sandbox = Sandbox()
+        sandbox = self.sandbox = Sandbox()
         self.leader = Replica(sandbox, notifies=notifies)
         self._follower = Replica(sandbox, notifies=False)
         self._log: list[_Entry] = []

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, TypeAlias
 
 from leto.control_commands import level_command
-from leto.kv import KeyValueMachine, Kind, in_database
+from leto.kv import KeyValueMachine, in_database
 from leto.kv.commands.key_specs import keys_with_access
 from leto.kv.script_effects import has_script
 from leto.levels import COMMAND_LEVEL
@@ -79,19 +79,11 @@ class Twin:
 
     def execute(self, command: ClientCommand) -> Reply:
         """Execute a command, check the rules for all commands, and return its reply."""
-        request, before = in_database(command.db_index, command.request), self.contents
+        before = self.contents
         with usual_constants():
-            if command.definition.kind_of(command.request) is Kind.READ:
-                reply = self._machine.read(request, self.now_ms)
-            else:
-                if has_script(request):  # a transcript's own script
-                    effects = self._machine.prepare(self.now_ms, ENTRY_BYTES_MAX)
-                    [request] = run_steps(effects.rewrite_requests([request]))
-                reply = self._machine.apply(request, self.now_ms)
+            reply = execute_alone(self._machine, command, self.now_ms)
+            if not command.is_read:
                 self._read_contents()
-        if command.recorded is not None and not command.recorded.accepts(_as_resp2(reply)):
-            explanation = f"{command} returns {reply!r}; Redis returns {command.recorded.reply!r}"
-            raise PropertyViolated(REPLIES_MATCH_REDIS, explanation)
         _check_changes(command, reply, before, self.contents)
         return reply
 
@@ -106,6 +98,22 @@ class Twin:
 
     def _read_contents(self) -> None:
         self.contents = contents_of(self._machine, self.now_ms)
+
+
+def execute_alone(machine: KeyValueMachine, command: ClientCommand, now_ms: int) -> Reply:
+    """Execute a command in the simplest way, and compare its reply with any recorded one."""
+    request = in_database(command.db_index, command.request)
+    if command.is_read:
+        reply = machine.read(request, now_ms)
+    else:
+        if has_script(request):  # a transcript's own script
+            effects = machine.prepare(now_ms, ENTRY_BYTES_MAX)
+            [request] = run_steps(effects.rewrite_requests([request]))
+        reply = machine.apply(request, now_ms)
+    if command.recorded is not None and not command.recorded.accepts(_as_resp2(reply)):
+        explanation = f"{command} returns {reply!r}; Redis returns {command.recorded.reply!r}"
+        raise PropertyViolated(REPLIES_MATCH_REDIS, explanation)
+    return reply
 
 
 def check_reply(

@@ -22,6 +22,7 @@ from leto_sim.server_level.redis_client import strings_in
 from leto_sim.walks.kv import calls
 from leto_sim.walks.kv.calls import Call, ClientSession
 from leto_sim.walks.kv.commands import ClientCommand, CommandSource
+from leto_sim.walks.kv.replay import replay_any_transcript
 from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, Replicas
 from leto_sim.walks.kv.twin import (
     MATCHES_TWIN,
@@ -32,6 +33,7 @@ from leto_sim.walks.kv.twin import (
     check_reply,
     contents_of,
 )
+from leto_sim.walks.limits import usual_constants
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
@@ -50,7 +52,7 @@ class KeyValueWalk(Walk):
     level = "kv-walk"
     step_counts = (15, 40, 80)
     limit_choices = {  # noqa: RUF012 - never changed
-        "transcript": (*[None] * 2_000, *range(1, 1_000)),
+        "transcript": (*[None] * 3_000, *range(1, 1_000)),
         "notifies": (None, None, 1),
         "ELEMENTS_AT_ONCE": (None, 4, 6),
         "ELEMENTS_PER_STEP": (2, 4),
@@ -100,7 +102,7 @@ class KeyValueWalk(Walk):
     def send(self, rng: Random) -> None:
         """Send one command. A read does not enter the log, and may finish after later writes."""
         command = self._draw(rng)
-        if command.definition.kind_of(command.request) is not Kind.READ:
+        if not command.is_read:
             self._commit([calls.alone(self._twin, command)])
             return
         request = in_database(command.db_index, command.request)
@@ -153,6 +155,23 @@ class KeyValueWalk(Walk):
             session.active_ms = now_ms if is_write else session.active_ms
             self._commit([session.perform(call) if is_write else call])
 
+    @action(share=0.5, weight=2)
+    def set_expiry(self, rng: Random) -> None:
+        """Let any key or hash field expire soon, so that every command meets expiry times."""
+        if self._twin.contents and not self._commands.recorded:
+            db_index, name = key = rng.choice(list(self._twin.contents))
+            ttl = b"%d" % rng.choice((5, 40, 4_000))
+            request: Request = (b"PEXPIRE", name, ttl)
+            if self._twin.contents[key][3] == "hash" and rng.randrange(2):
+                request = (b"HPEXPIRE", name, ttl, b"FIELDS", b"1", self._elements_of(key)[0])
+            self.journal.log_event(str(command := ClientCommand(db_index, request)))
+            self._commit([calls.alone(self._twin, command)])
+
+    @action(share=0.7, weight=5)
+    def replay_transcript(self, rng: Random) -> None:
+        with usual_constants():  # tiny buckets would change the order of replies
+            replay_any_transcript(rng, self._replicas.sandbox, _START_MS, self.journal)
+
     def _draw(self, rng: Random) -> ClientCommand:
         command = self._commands.draw(rng)
         self.journal.log_event(str(command))
@@ -185,12 +204,16 @@ class KeyValueWalk(Walk):
         here, payload = b"%d" % db_index, self._read(db_index, b"DUMP", key)
         assert isinstance(payload, bytes), payload
         ways: list[Sequence[tuple[int, Request]]] = [
-            [(db_index, (b"RENAME", key, _SPARE_KEY)), (db_index, (b"RENAME", _SPARE_KEY, key))],
+            [
+                (db_index, (b"SET", _SPARE_KEY, b"overwritten", b"PX", b"7")),
+                (db_index, (b"RENAME", key, _SPARE_KEY)),
+                (db_index, (b"RENAME", _SPARE_KEY, key)),
+            ],
             [(db_index, (b"COPY", key, _SPARE_KEY)), (db_index, (b"RENAME", _SPARE_KEY, key))],
             [(db_index, (b"MOVE", key, b"9")), (9, (b"MOVE", key, here))],
             [(0, (b"SWAPDB", here, b"9"))] * 2,
         ]
-        if self._commands.used_words.isdisjoint(_NOT_IN_DUMPS):
+        if type_name != "stream":  # dumped for older servers, without some details of consumers
             ttl = b"%a" % (expires_at_ms or 0)
             ways.append([(db_index, (b"RESTORE", key, ttl, payload, b"REPLACE", b"ABSTTL"))])
         requests = [in_database(*step) for step in rng.choice(ways)]
@@ -308,8 +331,6 @@ class KeyValueWalk(Walk):
                 self._scans[key] = cursor, [item for item in missing if item in remaining]
 
 
-# DUMP writes a format that older servers can read, which has no place for what these store.
-_NOT_IN_DUMPS: Final = (b"XNACK", b"XCFGSET", b"IDMP", b"IDMPAUTO")
 # For each type: its scan command, and a read of all elements that the scan must return.
 _SCANS: Final[dict[object, tuple[bytes, Request]]] = {
     "hash": (b"HSCAN", (b"HKEYS",)),

@@ -1,1 +1,6 @@
-"""The walk over Raft cores: `walk` takes the steps, and `ending` demands progress afterwards."""
+"""The walk over Raft cores.
+
+- `walk`: the requests and faults.
+- `membership`: the reckless operator.
+- `ending`: what the cluster must achieve once it is healed.
+"""

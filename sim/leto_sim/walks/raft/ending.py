@@ -1,14 +1,15 @@
 """The end of a walk over Raft cores: whatever state the steps have left, the cluster must recover.
 
 First a bare quorum may have to commit a write while the other nodes stay faulty. Then everything is
-healed: a write must be committed, every request answered, and all members must converge.
+healed: a write must be committed, every request answered, and all members must converge, serve
+reads and free their disks.
 """
 
 from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from leto.raft.actions import Committed, Outcome, RoleName
+from leto.raft.actions import Committed, Outcome, Readable, RoleName
 from leto.raft.events import CommandsProposed, Proposal, ReadRequested
 from leto_sim.checkers.liveness import has_converged
 from leto_sim.checkers.memory import IdleMemoryCheck, make_idle_check
@@ -24,9 +25,12 @@ class WalkedCluster(NodeLevelRun):
     """A node-level run without clients, whose fault phase is replaced by a walk's steps."""
 
     def propose_drawn(
-        self, process: Process, rng: Random, listener: OutcomeListener, *, may_grow: bool = True
+        self, process: Process, rng: Random, listener: OutcomeListener, *, is_reckless: bool = False
     ) -> None:
-        """Propose a batch of the workload's commands, and pass each outcome to `listener`."""
+        """Propose a batch of the workload's commands, and pass each outcome to `listener`.
+
+        If `is_reckless`, also draw the options of the request, which may get it rejected.
+        """
         cluster, workload = self.cluster, self.system.workload
         proposals = tuple(
             Proposal(request_id := cluster.new_request_id(), workload.encode(request, request_id))
@@ -34,8 +38,13 @@ class WalkedCluster(NodeLevelRun):
             if isinstance(request, Propose)
         )
         listeners = dict.fromkeys([proposal.request_id for proposal in proposals], listener)
+        event, term = CommandsProposed(proposals), process.status.current_term
+        if is_reckless:
+            event.may_grow = bool(rng.randrange(4))
+            event.term = rng.choice((0, 0, 0, 0, term, term, term, max(term - 1, 0)))
+            event.awaited_by = tuple(host.node_id for host in cluster.hosts if not rng.randrange(4))
         if proposals:
-            process.request(CommandsProposed(proposals, may_grow), listeners)
+            process.request(event, listeners)
 
     def wait_until(self, is_reached: Callable[[], bool], failure_text: str) -> None:
         """Like `run_until`, but stop exactly at the event that reaches the condition."""
@@ -62,6 +71,8 @@ class WalkedCluster(NodeLevelRun):
             lambda: has_converged(cluster.leader, cluster.live_processes),
             "the members do not converge",
         )
+        self._demand_read(rng.choice(self._members() or cluster.running))
+        self.wait_until(self._have_members_compacted, "the members do not compact their logs")
         for process in self._members():
             index, content = process.machine_runner.index, process.machine.snapshot()
             cluster.checker_set.safety.check_content(process, index, content)
@@ -91,6 +102,25 @@ class WalkedCluster(NodeLevelRun):
 
         self.wait_until(is_committed, "no write is committed")
 
+    def _demand_read(self, process: Process) -> None:
+        """Keep reading at a node until it may serve a read, or is no longer a member."""
+        outcomes: list[Outcome | None] = []
+
+        def is_served() -> bool:
+            if outcomes and type(outcomes.pop()) is Readable:
+                return True
+            if not self.cluster.checker_set.requests.open_requests and not outcomes:
+                request_id = self.cluster.new_request_id()
+                process.request(ReadRequested(request_id), {request_id: outcomes.append})
+            return self.cluster.leader is not None and process not in self._members()
+
+        self.wait_until(is_served, f"{process.name} serves no read")
+
+    def _have_members_compacted(self) -> bool:
+        """Return whether each member has deleted the entries that its snapshot replaces."""
+        disks = [process.durable_state for process in self._members()]
+        return all(d.snapshot is None or d.log.before_log >= d.snapshot.before_log for d in disks)
+
     def _members(self) -> list[Process]:
         """Return the running nodes that belong to the leader's configuration."""
         leader = self.cluster.leader
@@ -99,6 +129,10 @@ class WalkedCluster(NodeLevelRun):
             for process in self.cluster.running
             if leader is not None and leader.status.configuration.member(process.node_id)
         ]
+
+    def _await_catch_up(self) -> bool:
+        """Wait for nothing: the members have converged, and other nodes never will."""
+        return True
 
     def _make_idle_check(self) -> IdleMemoryCheck:
         return make_idle_check(self._members)

@@ -3,9 +3,6 @@
 Each step makes one request or injects one fault, and then lets the cluster run. It most likely
 stops after an event of a kind that this walk has seldom seen, and the next step most likely hits
 the node that handled that event. So faults strike in the short windows where the bugs are.
-
-The operator requests any membership change at any time. It holds back only changes after which no
-leader could be elected.
 """
 
 from collections import Counter
@@ -17,14 +14,11 @@ from typing import Final
 import attrs
 
 from leto.raft import Config
-from leto.raft import configuration as changes
 from leto.raft import events as ev
-from leto.raft.actions import RoleName
-from leto.raft.configuration import Configuration, ConfigurationChange, MemberRole
-from leto.raft.types import Micros
+from leto.raft.actions import RoleName, Send, Trace
+from leto.raft.types import Micros, NodeId
 from leto_sim import faults
-from leto_sim.nemesis.operator import can_lead
-from leto_sim.node_level.cluster import Host, make_member
+from leto_sim.node_level.cluster import Host
 from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.process import Process, ignore_outcome
@@ -32,6 +26,7 @@ from leto_sim.node_level.scenario import LEASE_DRIFT_MAX, Scenario
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.raft.ending import WalkedCluster
+from leto_sim.walks.raft.membership import request_changes
 from leto_sim.walks.scenario import Step, WalkScenario
 from leto_sim.walks.walk import Walk, action
 from leto_sim.workloads.profile import ClientProfile
@@ -45,7 +40,6 @@ _CONFIG: Final = Config(
     election_timeout_min_us=2 * HEARTBEAT_US,
     election_timeout_max_us=4 * HEARTBEAT_US,
 )
-_HOSTS_MAX: Final = 6
 _EVENTS_PER_STEP_MAX: Final = 40
 
 
@@ -54,7 +48,7 @@ class RaftWalk(Walk):
 
     level = "raft-walk"
     node_counts = (1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5)
-    step_counts = (10, 15, 25, 50)
+    step_counts = (8, 12, 20, 40)
     limit_choices = {  # noqa: RUF012 - never changed
         "raft.append_bytes_max": (None, 1, 200),
         "raft.appends_in_flight_max": (None, None, 1, 2),
@@ -91,11 +85,12 @@ class RaftWalk(Walk):
         self._cluster, self._nemesis = self._run.cluster, self._run.view
         self.scheduler, self.journal = self._run.scheduler, self._run.journal
         self._seen = Counter[tuple[object, ...]]()  # how often each kind of event has happened
+        self._sent: dict[type, list[tuple[NodeId, Send]]] = {}  # by the type of message
 
     def start(self) -> None:
         """In most walks, let a leader be elected first."""
         if stream(self.scenario.seed, "start").random() < 0.8:  # noqa: PLR2004 - a probability
-            self._run.wait_until(lambda: self._cluster.leader is not None, "no leader is elected")
+            self._wait_until(lambda: self._cluster.leader is not None)
 
     def take(self, step: Step, rng: Random) -> None:
         """Perform the step's action, and let the cluster run until something rare happens."""
@@ -115,9 +110,15 @@ class RaftWalk(Walk):
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
             self.scheduler.step()
             if (turn := cluster.last_turn) is not before and turn is not None:
-                _, event, actions = turn
+                process, event, actions = turn
+                for send in actions:
+                    if type(send) is Send:
+                        self._sent.setdefault(type(send.message), []).append(
+                            (process.node_id, send)
+                        )
                 cause = event.message if type(event) is ev.MessageReceived else event
-                return type(cause), *map(type, actions)
+                # Tracing must not change the walk.
+                return type(cause), *[kind for kind in map(type, actions) if kind is not Trace]
         return ()
 
     def finish(self) -> None:
@@ -155,7 +156,7 @@ class RaftWalk(Walk):
     @action(share=0.95, weight=5)
     def write(self, rng: Random) -> None:
         if process := self._server(rng):
-            self._run.propose_drawn(process, rng, ignore_outcome, may_grow=bool(rng.randrange(4)))
+            self._run.propose_drawn(process, rng, ignore_outcome, is_reckless=True)
 
     @action(share=0.6, weight=3)
     def read(self, rng: Random) -> None:
@@ -174,34 +175,10 @@ class RaftWalk(Walk):
 
     @action(share=0.5, weight=3)
     def change_members(self, rng: Random) -> None:
-        """Request up to three changes at once, of which some may be invalid."""
         process = self._server(rng)
-        if process is None or process.processor.is_deferring or self._run.operator.is_recovering:
-            return  # the request might be applied to another configuration than the one checked
-        configuration = result = process.status.configuration
-        drawn = [self._draw_change(rng, configuration) for _ in range(rng.choice((1, 1, 2, 3)))]
-        for change in drawn:
-            result = result.with_change(change)
-        alive = [host.node_id for host in self._nemesis.machines]
-        if can_lead(result, alive.__contains__) or not result.voters:
-            self._request(process, partial(ev.ChangeRequested, changes=tuple(drawn)))
-
-    def _draw_change(self, rng: Random, configuration: Configuration) -> ConfigurationChange:
-        role = rng.choice((MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING))
-        is_new = len(self._cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
-        host = self._cluster.add_blank_host() if is_new else self._host(rng)
-        node_id, addition = host.node_id, make_member(host.node_id, host.name, role)
-        if configuration.member(node_id) is None and rng.randrange(8):
-            return changes.AddMember(addition)
-        candidates: Sequence[ConfigurationChange] = (
-            changes.RemoveMember(node_id),
-            changes.ChangeRole(node_id, role),
-            changes.AddMember(addition),
-            changes.ChangePriority(node_id, rng.randrange(3)),
-            changes.ChangeAddress(node_id, f"address {rng.randrange(3)}"),
-            changes.ChangeLease(rng.choice((0, 2, 8, 10_000)) * HEARTBEAT_US),
-        )
-        return rng.choices(candidates, (3, 3, 1, 1, 1, 1))[0]
+        # A paused node might apply the request to another configuration than the one checked.
+        if process and not (process.processor.is_deferring or self._run.operator.is_recovering):
+            request_changes(self._cluster, process, partial(self._host, rng), rng)
 
     @action(share=0.1, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
@@ -295,12 +272,52 @@ class RaftWalk(Walk):
             rate = rng.choice((0, TRUE_RATE // 3, 3 * TRUE_RATE))
             self._inject(self._host(rng), faults.DriftClock, rate, _duration_us(rng))
 
+    @action(share=0.5, weight=3)
+    def repeat_message(self, rng: Random) -> None:
+        """Send any earlier message again. Each type of message is equally likely."""
+        if self._sent:
+            messages = rng.choice(list(self._sent.values()))
+            source, send = rng.choice(rng.choice((messages, messages[-4:])))
+            self.journal.log_event(f"an earlier {type(send.message).__name__} is sent again")
+            self._cluster.network.send(source, send.to, send.message)
+
+    @action(share=0.6, weight=3)
+    def depose_leader(self, rng: Random) -> None:
+        """Cut off the leader, let it take some requests, and wait for an election."""
+        leader, cluster = self._cluster.leader, self._cluster
+        if leader is None:
+            self._wait_until(lambda: cluster.leader is not None)
+            return
+        self.journal.log_event(f"{leader.name} is cut off")
+        if rng.randrange(2):
+            self._nemesis.heal_links()
+        self._nemesis.isolate(leader.name)
+        self._nemesis.after(_duration_us(rng) + 8 * HEARTBEAT_US, self._nemesis.heal_links)
+        for _ in range(rng.randrange(3)):
+            rng.choice((self.write, self.write, self.read, self.change_members))(rng)
+        self._wait_until(lambda: cluster.leader not in (None, leader))
+
+    @action(share=0.8, weight=2)
+    def heal(self, rng: Random) -> None:
+        """End the faults of the links or of one node before their time."""
+        if rng.randrange(2):
+            self.journal.log_event("the links are healed")
+            self._nemesis.heal_links()
+            self._nemesis.clear_links()
+        else:
+            name = rng.choice(self._nemesis.machines).name
+            self.journal.log_event(f"{name} is healed")
+            self._nemesis.heal_node(name)
+
     @action(share=0.6)
     def wait(self, rng: Random) -> None:
         """Let up to two election timeouts pass."""
         until = self.scheduler.now + rng.randrange(2 * _CONFIG.election_timeout_max_us)
+        self._wait_until(lambda: self.scheduler.now >= until)
+
+    def _wait_until(self, is_reached: Callable[[], bool]) -> None:
         for _ in range(_EVENTS_PER_STEP_MAX):
-            if self.scheduler.now < until:
+            if not is_reached():
                 self._next_event()
 
     # --- Inspection ---

@@ -17,6 +17,7 @@ from leto_sim.checkers.state_machine import (
     RESTORE_ROUND_TRIPS,
     SAME_CONTENT,
     call_checked,
+    content_checked,
     format_bytes_diff,
 )
 from leto_sim.runs.system_under_test import SystemUnderTest
@@ -162,7 +163,8 @@ class SessionWalk(SessionClients):
         )
 
     def finish(self) -> None:
-        check_equal(SAME_CONTENT, self._machine.snapshot(), self._twin.snapshot())
+        actual = content_checked("the node", self._machine)
+        check_equal(SAME_CONTENT, actual, content_checked("the twin", self._twin))
 
     @action(share=0.4)
     def close_session(self, rng: Random) -> None:
@@ -177,7 +179,8 @@ class SessionWalk(SessionClients):
         self.journal.log_event("another node restores a snapshot")
         content = self._sessions.snapshot()
         self._spare_sessions.restore(content)
-        check_equal(RESTORE_ROUND_TRIPS, self._spare_sessions.snapshot(), content)
+        if not self.system.has_user_machine:  # whose snapshots may differ for equal states
+            check_equal(RESTORE_ROUND_TRIPS, self._spare_sessions.snapshot(), content)
         self._sessions, self._spare_sessions = self._spare_sessions, self._sessions
         self._machine, self._spare = self._spare, self._machine
         self.finish()

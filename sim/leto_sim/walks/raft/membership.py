@@ -1,0 +1,92 @@
+"""A reckless operator, which requests any membership change at any time.
+
+It holds back only changes after which no leader could be elected. A plain model of the members
+checks that an accepted request does what was asked, and nothing else.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final, assert_never
+
+import attrs
+
+from leto.raft.configuration import (
+    AddMember,
+    ChangeAddress,
+    ChangeLease,
+    ChangePriority,
+    ChangeRole,
+    Configuration,
+    ConfigurationChange,
+    MemberRole,
+    RemoveMember,
+)
+from leto.raft.events import ChangeRequested
+from leto_sim.checkers.observed_node import node_violation
+from leto_sim.nemesis.operator import can_lead
+from leto_sim.node_level.cluster import Cluster, Host, make_member
+from leto_sim.node_level.process import Process, ignore_outcome
+
+CHANGED_AS_REQUESTED: Final = "a membership change does what was requested, and nothing else"
+_HOSTS_MAX: Final = 6
+
+
+def request_changes(
+    cluster: Cluster, process: Process, choose_host: Callable[[], Host], rng: Random
+) -> None:
+    """Request up to three changes at once from a node. Some of them may be invalid."""
+    before, changes = process.status.configuration, list[ConfigurationChange]()
+    for _ in range(rng.choice((1, 1, 2, 3))):
+        is_new = len(cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
+        host = cluster.add_blank_host() if is_new else choose_host()
+        changes.append(_draw_change(host, before, cluster, rng))
+    expected = _changed_plainly(before, changes)
+    alive = [host.node_id for host in cluster.hosts if not host.is_gone]
+    could_lead = any(member.is_voter and member.priority for member in expected.members)
+    if could_lead and not can_lead(expected, alive.__contains__):
+        return
+    request_id = cluster.new_request_id()
+    process.request(ChangeRequested(request_id, tuple(changes)), {request_id: ignore_outcome})
+    after = process.status.configuration
+    if after != before and (after.members, after.lease_us) != (expected.members, expected.lease_us):
+        raise node_violation(CHANGED_AS_REQUESTED, process, f"has {after} after {changes}")
+
+
+def _draw_change(
+    host: Host, configuration: Configuration, cluster: Cluster, rng: Random
+) -> ConfigurationChange:
+    role = rng.choice((MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING))
+    node_id, addition = host.node_id, AddMember(make_member(host.node_id, host.name, role))
+    if configuration.member(node_id) is None and rng.randrange(8):
+        return addition
+    candidates: Sequence[ConfigurationChange] = (
+        RemoveMember(node_id),
+        ChangeRole(node_id, role),
+        ChangePriority(node_id, rng.randrange(3)),
+        ChangeLease(rng.choice((0, 2, 8, 10_000)) * cluster.scenario.config.heartbeat_interval_us),
+        ChangeAddress(node_id, f"address {rng.randrange(3)}"),
+        addition,
+    )
+    return rng.choices(candidates, (6, 6, 3, 2, 2, 1))[0]
+
+
+def _changed_plainly(
+    before: Configuration, changes: Sequence[ConfigurationChange]
+) -> Configuration:
+    """Return the configuration that valid changes lead to."""
+    members, lease_us = {member.node_id: member for member in before.members}, before.lease_us
+    for change in changes:
+        match change:
+            case AddMember(member):
+                members[member.node_id] = member
+            case RemoveMember(node_id):
+                members.pop(node_id, None)
+            case ChangeLease():
+                lease_us = change.lease_us
+            case ChangeRole() | ChangePriority() | ChangeAddress():
+                if change.node_id in members:  # the change's fields are named like the member's
+                    fields = attrs.asdict(change, recurse=False)
+                    members[change.node_id] = attrs.evolve(members[change.node_id], **fields)
+            case _:
+                assert_never(change)
+    return Configuration(tuple(members.values()), lease_us=lease_us)
