@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from leto_sim.api.simulated_cluster import Attempt, DidNotHappen, Pending, SimulatedCluster
     from leto_sim.api.simulation import SimulatedResult, simulate
     from leto_sim.api.stateful import ClusterStateMachine
+    from leto_sim.api.walks import walk_machine
     from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
     from leto_sim.node_level.scenario import Scenario, draw_scenario
     from leto_sim.reports.text import render
@@ -42,6 +43,7 @@ _MODULES = {
     "runs.answers": "MaybeApplied NotApplied",
     "api.simulation": "SimulatedResult simulate",
     "api.stateful": "ClusterStateMachine",
+    "api.walks": "walk_machine",
     "workloads": "CommandWorkload HistoryEntry Propose Query Seen Workload",
 }
 _MODULE_BY_NAME = {name: module for module, names in _MODULES.items() for name in names.split()}
@@ -85,6 +87,7 @@ __all__ = [
     "encoded_calls",
     "render",
     "simulate",
+    "walk_machine",
 ]
 
 

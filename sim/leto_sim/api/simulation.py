@@ -84,7 +84,7 @@ def simulate(
         UnknownLevel: There is no level of that name.
     """
     if machine is not None and workload is None:
-        workload = _generate_workload(machine, seed if scenario is None else scenario.seed)
+        workload = generate_workload(machine, seed if scenario is None else scenario.seed)
     uses_defaults = machine is None and workload is None
     if scenario is None:
         selected_level, tests_only_leto = (
@@ -116,7 +116,7 @@ def simulate(
     return SimulatedResult.of(result, scenario, system)
 
 
-def _generate_workload(machine: AnyFactory, seed: int) -> CommandWorkload:
+def generate_workload(machine: AnyFactory, seed: int) -> CommandWorkload:
     """Return a workload of random calls for a class with `@command`, or raise `ValueError`."""
     table = command_table_of(machine)
     if table is None:

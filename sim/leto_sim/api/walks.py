@@ -1,0 +1,54 @@
+"""`walk_machine`, which tests a user's state machine in many short random walks."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from leto_sim.api.simulation import EVENTS_MAX, generate_workload
+from leto_sim.levels import any_level_named, run_scenario
+from leto_sim.runs.invariants import Invariant
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.search.shrinking import shrink
+from leto_sim.workloads import Workload
+from leto_sim.workloads.classes import AnyFactory
+
+_WALKS: Final = ("session-walk", "raft-walk")
+_SHRINK_ATTEMPTS_MAX: Final = 100
+
+
+def walk_machine(
+    machine: AnyFactory,
+    *,
+    workload: Workload | None = None,
+    invariants: Sequence[Invariant] = (),
+    seeds: Sequence[int] = range(100),
+) -> None:
+    """Test a state machine in short random walks: against a plain twin, and in a Raft cluster.
+
+    Args:
+        machine: A factory of state machines, such as the class.
+        workload: The clients' commands, as for `simulate`. Its queries and its model are not used.
+        invariants: Your own properties, checked in the cluster in addition to Leto's.
+        seeds: The seeds. Each one gives a walk of both kinds.
+
+    Raises:
+        SimulationFailed: A property was violated. Its `result` is that of the shrunk walk.
+        ValueError: There is no `workload`, and none can be generated for `machine`.
+    """
+    system = SystemUnderTest(
+        machine=machine,
+        workload=workload or generate_workload(machine, 0),
+        invariants=tuple(invariants),
+    )
+    for name in _WALKS:
+        level = any_level_named(name).with_system(system)
+        for seed in seeds:
+            scenario = level.scenario_for_seed(seed, nodes=None, events_max=EVENTS_MAX)
+            violation = level.create_run(scenario).run().violation
+            if violation is not None:
+                shrunk = shrink(
+                    level,
+                    scenario,
+                    violation.property_name,
+                    is_over=lambda attempts: attempts >= _SHRINK_ATTEMPTS_MAX,
+                )
+                run_scenario(level, shrunk.scenario).raise_if_violated()
