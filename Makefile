@@ -50,6 +50,7 @@ thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug
 		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire \
 		$(addprefix tests/leto/server/,clients sharding host keys log)"
 	$(BIN)/leto-sim mutants --time-each 5m --jobs 2
+	$(BIN)/leto-sim campaign --for 1h --seeds 100000..99999999
 	$(BIN)/leto-sim campaign --seeds 1..10000 --enforce-sometimes
 	$(BIN)/leto-sim campaign --seeds 1..1000 --level server
 

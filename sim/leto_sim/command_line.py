@@ -37,6 +37,7 @@ COMMANDS: Final[Mapping[str, str]] = {
     "lincheck": "check whether a history is linearizable",
     "drift": "measure the clock drift at which leases break",
     "mutants": "plant bugs, and check that each is found",
+    "branches": "list the branches of Leto that the walks never execute",
     "proxy": "break connections between clients and a real server",
     "view": "write a page that shows a run step by step",
 }

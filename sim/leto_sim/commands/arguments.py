@@ -89,6 +89,11 @@ def add_time_flag(parser: ArgumentParser) -> None:
     parser.add_argument("--time", type=parse_duration, metavar="T", help=description)
 
 
+def add_budget_flag(parser: ArgumentParser) -> None:
+    description = "use this much processor time, shared among all walks unless --level is given"
+    parser.add_argument("--for", type=parse_duration, dest="budget", metavar="T", help=description)
+
+
 def add_executor_flag(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--executor",
@@ -244,7 +249,9 @@ class _ProgressBar(tqdm):  # type: ignore[type-arg]  # tqdm is not generic at ru
             self.close()
 
 
-def progress_bar(total: int, unit: str, *, done: int = 0, delay: float = 0) -> "tqdm[NoReturn]":
+def progress_bar(
+    total: int | None, unit: str, *, done: int = 0, delay: float = 0
+) -> "tqdm[NoReturn]":
     """Return a progress bar on stderr; if that is not a terminal, it prints occasional lines."""
     return _ProgressBar(
         total=total,

@@ -8,16 +8,20 @@ import sys
 import time
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from collections.abc import Iterable
-from concurrent.futures import BrokenExecutor
+from concurrent.futures import BrokenExecutor, Executor
+from math import inf
 from pathlib import Path
+from typing import TypeAlias
 
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
+from leto_sim.levels import WALKS
 from leto_sim.search.campaign import (
     Campaign,
     CampaignTotals,
     ExecutorFailed,
     InvalidStateFile,
+    SeedFailure,
     SeedOutcome,
     build_report,
     load_state,
@@ -29,6 +33,9 @@ from leto_sim.search.process_pool import WorkerPool, sigterm_as_interrupt
 EXIT_INTERRUPTED = 130
 SAVE_EVERY_SECONDS = 10.0
 _LISTED_MAX = 20
+_LAST_SEED = 10**15  # without `--seeds`
+
+Progress: TypeAlias = dict[Campaign, CampaignTotals]
 
 
 def add_flags(parser: ArgumentParser) -> None:
@@ -36,11 +43,12 @@ def add_flags(parser: ArgumentParser) -> None:
     add(
         "--seeds",
         type=parse_seed_range,
-        required=True,
         metavar="A..B",
-        help="the first and the last seed",
+        help="the first and the last seed; optional with --for, which starts at 1",
     )
+    shared.add_budget_flag(parser)
     shared.add_size_flags(parser)
+    parser.set_defaults(level=None)  # so that `--for` can tell whether it was given
     shared.add_time_flag(parser)
     shared.add_count_flag(parser, "--jobs", "how many seeds to run at once", 2)
     shared.add_executor_flag(parser)
@@ -58,27 +66,15 @@ def add_flags(parser: ArgumentParser) -> None:
 
 def run(arguments: Namespace) -> int:
     """Run or resume the campaign, print its report, and return the exit code."""
-    campaign = Campaign(
-        level=shared.selected_level(arguments).name,
-        first_seed=arguments.seeds[0],
-        last_seed=arguments.seeds[1],
-        nodes=arguments.nodes,
-        events_max=arguments.events,
-        divides=arguments.split,
-    )
+    campaigns = _select_campaigns(arguments)
     for flag, file in (("--json", arguments.json), ("--state", arguments.state)):
         if file not in (None, "-"):
             shared.check_writable(flag, Path(file))
-    try:
-        totals = (
-            CampaignTotals() if arguments.state is None else load_state(arguments.state, campaign)
-        )
-    except (OSError, InvalidStateFile) as error:
-        raise CommandLineError(str(error)) from error
+    progress = {campaign: _load_progress(campaign, arguments) for campaign in campaigns}
     was_interrupted = False
     try:
         with sigterm_as_interrupt():
-            _run_remaining_seeds(campaign, totals, arguments)
+            _run_campaigns(progress, arguments)
     except KeyboardInterrupt:
         was_interrupted = True
     except BrokenExecutor as error:
@@ -86,14 +82,44 @@ def run(arguments: Namespace) -> int:
     except ExecutorFailed as error:
         raise CommandLineError(f"no seed can be run there: {error}") from error
     finally:
-        _save_progress(campaign, totals, arguments)
-    _print_report(campaign, totals, arguments)
-    has_coverage_gaps = totals.missed_coverage(campaign.level) or totals.missed_commands(
-        campaign.level
-    )
-    if totals.violations or (arguments.enforce_sometimes and has_coverage_gaps):
-        return 1
+        _save_progress(campaigns[0], progress[campaigns[0]], arguments)
+    _print_report(progress, arguments)
+    for campaign, totals in progress.items():
+        has_gaps = totals.missed_coverage(campaign.level) or totals.missed_commands(campaign.level)
+        if totals.violations or (arguments.enforce_sometimes and has_gaps):
+            return 1
     return EXIT_INTERRUPTED if was_interrupted else 0
+
+
+def _select_campaigns(arguments: Namespace) -> list[Campaign]:
+    """Return one campaign; or for `--for` without a level, one for each walk."""
+    if arguments.seeds is None and arguments.budget is None:
+        raise CommandLineError("--seeds or --for is required")
+    level = shared.selected_level(arguments).name
+    is_spread = arguments.budget is not None and arguments.level is None
+    if is_spread and arguments.state is not None:
+        raise CommandLineError("--state with --for needs --level")
+    first_seed, last_seed = arguments.seeds or (1, _LAST_SEED)
+    return [
+        Campaign(
+            level=name,
+            first_seed=first_seed,
+            last_seed=last_seed,
+            nodes=arguments.nodes,
+            events_max=arguments.events,
+            divides=arguments.split,
+        )
+        for name in (WALKS if is_spread else (level,))
+    ]
+
+
+def _load_progress(campaign: Campaign, arguments: Namespace) -> CampaignTotals:
+    if arguments.state is None:
+        return CampaignTotals()
+    try:
+        return load_state(arguments.state, campaign)
+    except (OSError, InvalidStateFile) as error:
+        raise CommandLineError(str(error)) from error
 
 
 def parse_seed_range(text: str) -> tuple[int, int]:
@@ -114,26 +140,46 @@ def _save_progress(campaign: Campaign, totals: CampaignTotals, arguments: Namesp
             raise CommandLineError(f"--state: {shared.describe_os_error(error)}") from error
 
 
-def _run_remaining_seeds(campaign: Campaign, totals: CampaignTotals, arguments: Namespace) -> None:
+def _run_campaigns(progress: Progress, arguments: Namespace) -> None:
+    """Run the campaigns in turn, each with an equal share of `--for` and of `--time`."""
+    jobs = arguments.jobs
+    executor = shared.load_executor(arguments.executor) if arguments.executor else WorkerPool(jobs)
+    try:
+        for campaign, totals in progress.items():
+            _run_remaining_seeds(campaign, totals, executor, arguments, share=1 / len(progress))
+    finally:
+        if isinstance(executor, WorkerPool):
+            executor.terminate()
+        else:
+            executor.shutdown(wait=False)
+
+
+def _run_remaining_seeds(
+    campaign: Campaign,
+    totals: CampaignTotals,
+    executor: Executor,
+    arguments: Namespace,
+    *,
+    share: float,
+) -> None:
     """Run the unfinished seeds with a progress bar, and save the state periodically.
 
-    Stop early at the limits of `--time` and `--maxfail`.
+    Stop early at `--maxfail`, or when this `share` of `--time` or `--for` is used up.
     """
     started, earlier_seconds = time.monotonic(), totals.seconds
     saved_at, earlier_failures = started, len(totals.violations)
-    seed_count, jobs = campaign.last_seed - campaign.first_seed + 1, arguments.jobs
-    executor = shared.load_executor(arguments.executor) if arguments.executor else WorkerPool(jobs)
+    cpu_seconds_max = totals.cpu_seconds + share * (arguments.budget or inf)
+    seed_count = None if arguments.budget else campaign.last_seed - campaign.first_seed + 1
 
     def is_over() -> bool:
         """Update the elapsed time in `totals`, and return whether a limit has been reached."""
         elapsed = time.monotonic() - started
         totals.seconds = earlier_seconds + elapsed
-        if (
-            arguments.maxfail is not None
-            and len(totals.violations) - earlier_failures >= arguments.maxfail
-        ):
-            return True
-        return arguments.time is not None and elapsed >= arguments.time
+        return (
+            len(totals.violations) - earlier_failures >= (arguments.maxfail or inf)
+            or elapsed >= share * (arguments.time or inf)
+            or totals.cpu_seconds >= cpu_seconds_max
+        )
 
     def on_outcome(outcome: SeedOutcome) -> None:
         nonlocal saved_at
@@ -147,26 +193,46 @@ def _run_remaining_seeds(campaign: Campaign, totals: CampaignTotals, arguments: 
             _save_progress(campaign, totals, arguments)
             saved_at = time.monotonic()
 
-    try:
-        with shared.progress_bar(seed_count, "seed", done=len(totals.done)) as bar:
-            run_campaign(
-                campaign, executor, totals, jobs=jobs, is_over=is_over, on_outcome=on_outcome
-            )
-    finally:
-        if isinstance(executor, WorkerPool):
-            executor.terminate()
-        else:
-            executor.shutdown(wait=False)
+    with shared.progress_bar(seed_count, "seed", done=len(totals.done)) as bar:
+        run_campaign(
+            campaign, executor, totals, jobs=arguments.jobs, is_over=is_over, on_outcome=on_outcome
+        )
 
 
-def _print_report(campaign: Campaign, totals: CampaignTotals, arguments: Namespace) -> None:
-    report_json = json.dumps(build_report(campaign, totals, jobs=arguments.jobs), indent=2)
+def _print_report(progress: Progress, arguments: Namespace) -> None:
+    """Print the report as text, as JSON or both. For several levels, the JSON is a list."""
+    reports = [build_report(*item, jobs=arguments.jobs) for item in progress.items()]
+    report_json = json.dumps(reports if len(reports) > 1 else reports[0], indent=2)
     if arguments.json == "-":
         print(report_json)
         return
-    print("\n".join(_report_lines(campaign, totals)))
+    for campaign, totals in progress.items():
+        format_lines = _walk_report_lines if campaign.level in WALKS else _report_lines
+        print("\n".join(format_lines(campaign, totals)))
     if arguments.json is not None:
         shared.write_file("--json", Path(arguments.json), report_json + "\n")
+
+
+def _walk_report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
+    """Yield a line of totals, and the first failure for each violated property."""
+    seeds, seconds = len(totals.done), max(totals.cpu_seconds, 1e-9)
+    yield (
+        f"{campaign.level}: {seeds} seeds in {seconds:.1f} s of processor time"
+        f" ({seeds / seconds:.0f} per second), {len(totals.violations)} violations"
+    )
+    first = {failure.property_name: failure for failure in reversed(totals.violations)}
+    yield from _failure_lines(first.values())
+
+
+def _failure_lines(failures: Iterable[SeedFailure]) -> Iterable[str]:
+    for failure in failures:
+        label = "FAILED" if failure.traceback else "VIOLATED"
+        yield f"\n{label}: {failure.property_name} (seed {failure.seed})"
+        yield f"  {failure.explanation}"
+        yield f"  {failure.command_line('replay')}"
+        if not failure.traceback:  # only a violation can be shrunk
+            yield f"  {failure.command_line('shrink')}"
+        yield from (f"    {line}" for line in failure.traceback.splitlines())
 
 
 def _report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
@@ -177,14 +243,7 @@ def _report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
     yield f"speed       {totals.events / seconds:,.0f} events/s, {seeds / seconds:.1f} seeds/s"
     yield f"elections   {totals.elections}"
     yield f"commits     {totals.commits}"
-    for failure in totals.violations:
-        label = "FAILED" if failure.traceback else "VIOLATED"
-        yield f"\n{label}: {failure.property_name} (seed {failure.seed})"
-        yield f"  {failure.explanation}"
-        yield f"  {failure.command_line('replay')}"
-        if not failure.traceback:  # only a violation can be shrunk
-            yield f"  {failure.command_line('shrink')}"
-        yield from (f"    {line}" for line in failure.traceback.splitlines())
+    yield from _failure_lines(totals.violations)
     yield "\nsometimes"
     for title, count in totals.sometimes.items():
         yield f"  {count:>10}  {title}"

@@ -27,8 +27,8 @@ MATRIX_BEGIN: Final = "<!-- the kill matrix begins -->"
 MATRIX_END: Final = "<!-- the kill matrix ends -->"
 DEFAULT_SETTINGS_PATH = Path("tests", "mutants", "settings.toml")
 _TABLE_HEADER: Final = """\
-| Id | Planted bug | Level | In | Killed by | Expected | Seeds | CPU s |
-| --- | --- | --- | --- | --- | --- | --- | --- |"""
+| Id | Planted bug | Level | In | Killed by | Expected | Seeds | CPU s | Replay, with the bug |
+| --- | --- | --- | --- | --- | --- | --- | --- | --- |"""
 
 
 def add_flags(parser: ArgumentParser) -> None:
@@ -41,7 +41,7 @@ def add_flags(parser: ArgumentParser) -> None:
         "--time-each",
         type=shared.parse_duration,
         metavar="T",
-        help="search at most this long for each bug",
+        help="use at most this much processor time for each bug",
     )
     shared.add_count_flag(parser, "--jobs", "how many searches to run at once", 1)
     shared.add_executor_flag(parser)
@@ -149,14 +149,25 @@ def _format_row(outcome: MutantOutcome) -> str:
     cells = (
         bug.id,
         f"`{outcome.bug.name}`",
-        bug.level,
+        outcome.finding.level or bug.level,
         ", ".join(f"`{file}`" for file in outcome.bug.changed_files),
         killers + caveat if outcome.was_run else "not hunted: there was no time",
         "yes" if outcome.is_expected else "NO",
         " + ".join(str(finding.seeds) for finding in findings),
         " + ".join(f"{finding.cpu_seconds:.1f}" for finding in findings),
+        f"`{command}`" if (command := _replay_command(outcome.bug, outcome.finding)) else "",
     )
     return f"| {' | '.join(cells)} |"
+
+
+def _replay_command(bug: Mutant, finding: SearchResult) -> str | None:
+    """Return the command that repeats a failure once the bug is planted, if `leto-sim` has one."""
+    for level in (bug.level, *bug.covering_levels):
+        if level.name == finding.level and not level.run:
+            nodes = f" --nodes {finding.nodes}" if finding.nodes else ""
+            flags = f"--level {level.name}{nodes} --events {level.events}"
+            return f"leto-sim replay {finding.seed} {flags}"
+    return None
 
 
 def _as_json(outcome: MutantOutcome) -> JsonObject:
@@ -171,6 +182,7 @@ def _as_json(outcome: MutantOutcome) -> JsonObject:
         "killed": int(outcome.is_killed),
         "expected": int(outcome.is_expected),
         "is_red_without_bug": int(outcome.fails_without_mutant),
+        "replay": _replay_command(outcome.bug, outcome.finding),
         "finding": _finding_as_json(outcome.finding),
         "without_asserts": None if without is None else _finding_as_json(without),
     }

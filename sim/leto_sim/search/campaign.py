@@ -5,6 +5,7 @@ lost, its seed is retried. A state file lets an interrupted campaign resume.
 """
 
 import json
+import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
@@ -18,7 +19,7 @@ from cattrs.errors import BaseValidationError
 from cattrs.preconf.json import make_converter
 
 from leto_sim.checkers.coverage import coverage_points_of
-from leto_sim.levels import any_level_named, run_seed
+from leto_sim.levels import WALKS, any_level_named, run_seed
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import RunResult
 
@@ -51,14 +52,15 @@ class SeedFailure:
     explanation: str
     level: str
     seed: int
-    nodes: int
+    nodes: int | None  # None for a walk whose seed has chosen the size
     events_max: int
     divides: bool = False  # whether to split a shard; state files use this name
     traceback: str = ""  # set if the run ended with an exception
 
     def command_line(self, name: str) -> str:
         """Return the command line that runs subcommand `name`, such as `replay`, on this seed."""
-        flags = f"--level {self.level} --nodes {self.nodes} --events {self.events_max}"
+        nodes = "" if self.nodes is None else f" --nodes {self.nodes}"
+        flags = f"--level {self.level}{nodes} --events {self.events_max}"
         return f"leto-sim {name} {self.seed} {flags}{' --split' if self.divides else ''}"
 
 
@@ -69,6 +71,7 @@ class SeedOutcome:
     seed: int
     result: RunResult | None = None  # None if the run raised an exception or its worker was lost
     failure: SeedFailure | None = None
+    cpu_seconds: float = attrs.field(default=0.0, eq=False)
 
 
 @attrs.define(kw_only=True)
@@ -81,6 +84,7 @@ class CampaignTotals:
     elections: int = 0
     commits: int = 0
     seconds: float = 0.0  # wall-clock time; updated by the caller of `run_campaign`
+    cpu_seconds: float = attrs.field(default=0.0, eq=False)  # of the finished seeds
     violations: list[SeedFailure] = attrs.field(factory=list[SeedFailure])
     sometimes: Counter[str] = attrs.field(factory=Counter[str])
     commands: Counter[str] = attrs.field(factory=Counter[str])  # see `RunResult.commands`
@@ -88,6 +92,7 @@ class CampaignTotals:
     def add(self, outcome: SeedOutcome) -> None:
         """Mark a seed as done, and add its counts and its failure to the totals."""
         self.done.add(outcome.seed)
+        self.cpu_seconds += outcome.cpu_seconds
         if result := outcome.result:
             self.events += result.events
             self.virtual_time_us += result.virtual_time_us
@@ -115,6 +120,12 @@ class CampaignTotals:
 
 def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
     """Run one seed, usually in a worker process. An exception is returned as a failure."""
+    started = time.thread_time()
+    outcome = _outcome_of(campaign, seed)
+    return attrs.evolve(outcome, cpu_seconds=time.thread_time() - started)
+
+
+def _outcome_of(campaign: Campaign, seed: int) -> SeedOutcome:
     result, traceback_text = None, ""
     try:
         result = run_seed(
@@ -134,8 +145,10 @@ def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
     return SeedOutcome(seed=seed, result=result, failure=failure)
 
 
-def _node_count_for(campaign: Campaign, seed: int) -> int:
+def _node_count_for(campaign: Campaign, seed: int) -> int | None:
     """Return the campaign's fixed cluster size, or else a size derived from the seed."""
+    if campaign.level in WALKS:
+        return campaign.nodes  # a walk chooses among its own sizes
     sizes = _SIZES_BEFORE_SPLIT if campaign.divides else CLUSTER_SIZES
     return campaign.nodes or stream(seed, "cluster size").choice(sizes)
 
@@ -289,6 +302,7 @@ def build_report(campaign: Campaign, totals: CampaignTotals, *, jobs: int) -> di
         "events_max": campaign.events_max,
         "jobs": jobs,
         "seconds": round(totals.seconds, 3),
+        "cpu_seconds": round(totals.cpu_seconds, 3),
         "events": totals.events,
         "events_per_s": round(totals.events / totals.seconds) if totals.seconds else 0,
         "seeds_per_s": round(seeds / totals.seconds, 3) if totals.seconds else 0,

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import BrokenExecutor, Future, ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 
 import attrs
@@ -202,3 +203,20 @@ def test_seeds_run_in_an_executor_that_the_user_makes(tmp_path, monkeypatch, cap
 def test_what_makes_no_executor_is_named(name, complaint, capsys):
     assert 2 == main([*SMALL, "--executor", name])
     assert f"leto-sim campaign: --executor {name}: {complaint}" in capsys.readouterr().err
+
+
+@pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
+def test_a_budget_of_processor_time_is_shared_among_the_walks(monkeypatch, capsys):
+    monkeypatch.setattr(campaign, "WALKS", ["session-walk", "object-walk"])
+    monkeypatch.setattr("leto_sim.search.campaign.time.thread_time", count().__next__)
+
+    assert 0 == main(["campaign", "--for", "8s", "--jobs", "1", "--json"])
+
+    reports = json.loads(capsys.readouterr().out)
+    assert ["session-walk", "object-walk"] == [report["level"] for report in reports]
+    assert all(4 <= report["seeds"] == report["cpu_seconds"] < 8 for report in reports)
+
+
+def test_seeds_or_a_budget_are_required(capsys):
+    assert 2 == main(["campaign"])
+    assert "--seeds or --for is required" in capsys.readouterr().err

@@ -1,8 +1,8 @@
 """`leto-sim mutants`: bugs are planted in a copy of the source, and hunted in other processes."""
 
 import json
-import time
 from importlib.machinery import EXTENSION_SUFFIXES
+from itertools import count
 
 import attrs
 import pytest
@@ -197,7 +197,8 @@ def dawdle(seed, nodes, events):
     if seed == 2:
         raise KeyError(seed + nodes + events)
     if seed == 5:
-        time.sleep(60)
+        for _ in count():
+            pass
     violation = Violation(property_name="small", explanation=str(seed), event=1, time_us=0)
     return RunResult(
         seed=seed,
@@ -228,6 +229,19 @@ def test_a_hunt_ends_with_the_first_red_seed_or_in_time(first_seed, seconds, see
     )
 
     assert (seeds, violated) == (finding.seeds, finding.violated)
+
+
+def test_a_level_that_covers_the_changed_file_hunts_first_and_with_any_property(folder):
+    settings = folder / "settings.toml"
+    own = settings.read_text().partition("[levels.counter]")[2]
+    settings.write_text(f'{settings.read_text()}\n[levels.quick]\ncovers = ["counting/"]{own}')
+    collection = read_catalog(folder)
+    bug = next(bug for bug in collection.mutants if bug.name == "lost")
+    bug = attrs.evolve(bug, description=attrs.evolve(bug.description, caught_by=("another",)))
+
+    outcome = run_mutant(collection, bug)
+
+    assert ("quick", True) == (outcome.finding.level, outcome.is_expected)
 
 
 @pytest.mark.parametrize("package", ["leto", "no_such_package"])

@@ -25,10 +25,12 @@ class MutantError(Exception):
 
 @attrs.frozen(kw_only=True)
 class LevelSettings:
-    """The way to run seeds at one level. `run` is a `module:function(seed, nodes, events)`."""
+    """The way to run seeds at one level."""
 
-    run: str
-    nodes: tuple[int, ...] = (3,)  # cluster sizes, used in rotation
+    name: str = ""  # set from the level's key in the settings
+    run: str = ""  # `module:function(seed, nodes, events)`; by default `leto-sim`'s level `name`
+    covers: tuple[str, ...] = ()  # it also hunts all bugs in files whose paths start like this
+    nodes: tuple[int, ...] = (3,)  # cluster sizes, used in rotation; 0 lets the seed choose
     events: int = 3_000
     seeds: int = 2_000  # the most seeds to try
 
@@ -72,6 +74,7 @@ class Mutant:
     name: str  # the stem of its file's name
     description: MutantSpec
     level: LevelSettings
+    covering_levels: tuple[LevelSettings, ...] = ()  # the other levels that cover its files
 
     @property
     def changed_files(self) -> tuple[str, ...]:
@@ -100,6 +103,8 @@ class MutantCatalog:
             file = target / change.file
             text = file.read_text(encoding="utf-8")
             file.write_text(text.replace(change.old, change.new), encoding="utf-8")
+            for cached in file.parent.glob(f"__pycache__/{file.stem}.*"):
+                cached.unlink()
 
 
 def read_catalog(folder: Path) -> MutantCatalog:
@@ -108,16 +113,23 @@ def read_catalog(folder: Path) -> MutantCatalog:
     if not path.is_file():
         raise MutantError(f"{folder} has no {SETTINGS}: no planted bugs live there")
     settings = _read_toml(path, Settings)
+    levels = {name: attrs.evolve(level, name=name) for name, level in settings.levels.items()}
     bugs: list[Mutant] = []
     for file in sorted(file for file in folder.rglob("*.toml") if file.name != SETTINGS):
         bug = _read_toml(file, MutantSpec)
         if bug.level not in settings.levels:
             raise MutantError(f"{file}: there is no level {bug.level!r} in {SETTINGS}")
-        level = settings.levels[bug.level]
+        level = levels[bug.level]
         level = attrs.evolve(
             level, nodes=bug.nodes or level.nodes, events=bug.events or level.events
         )
-        bugs.append(Mutant(name=file.stem, description=bug, level=level))
+        covering = tuple(
+            other
+            for other in levels.values()
+            if other.name != bug.level
+            and any(change.file.startswith(other.covers) for change in bug.replacements)
+        )
+        bugs.append(Mutant(name=file.stem, description=bug, level=level, covering_levels=covering))
     root = (folder / settings.root).resolve()
     return MutantCatalog(root=root, packages=settings.packages, mutants=tuple(bugs))
 
@@ -134,10 +146,13 @@ def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:
 
 
 def _build_artifacts(_folder: str, names: list[str]) -> set[str]:
-    """Return the names not to copy: caches, and compiled modules that would shadow the source."""
+    """Return the names not to copy: compiled modules that would shadow the source.
+
+    Bytecode is copied, because compiling all of it takes longer than many hunts.
+    """
     sources = {name.removesuffix(".py") for name in names if name.endswith(".py")}
     compiled = {name for name in names if name.endswith(tuple(EXTENSION_SUFFIXES))}
-    return {name for name in compiled if name.partition(".")[0] in sources} | {"__pycache__"}
+    return {name for name in compiled if name.partition(".")[0] in sources}
 
 
 def _find_mismatches(root: Path, bug: Mutant) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """The search for a seed that kills a mutant.
 
 1. The bug is planted in a copy of the source, where a subprocess runs seeds until a property is
-   violated.
+   violated. The seeds are those of the bug's own level, and of each level that covers its files.
 2. That seed is rerun without the bug, and must pass.
 3. If an assertion of the mutated code failed, the search is repeated without assertions (`python
    -O`), because the checkers should also catch the bug from outside.
@@ -18,8 +18,9 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from importlib.util import find_spec
-from itertools import cycle, islice
+from operator import attrgetter
 from pathlib import Path
 from pkgutil import resolve_name
 from tempfile import TemporaryDirectory
@@ -30,12 +31,13 @@ import attrs
 import cattrs
 
 from leto_sim.search.mutants.catalog import LevelSettings, Mutant, MutantCatalog, MutantError
-from leto_sim.world.result import Violation
+from leto_sim.search.mutants.seeds import run_level_seed
 from leto_sim.world.time import signal_timer
 
 CORE_ASSERTION_PROPERTY: Final = "the core keeps its own invariants"
 # Violated if the mutated code makes the simulator itself raise an exception.
 RUN_COMPLETES: Final = "the run itself comes to an end"
+_HEAD_START_SECONDS: Final = 3.0  # a walk finds most of its bugs before one long seed would end
 _SECONDS_MAX: Final = 1_800.0
 _SECONDS_MIN: Final = 1e-6  # a timeout of 0 would disable the timer
 
@@ -44,10 +46,11 @@ _SECONDS_MIN: Final = 1e-6  # a timeout of 0 would disable the timer
 class SearchResult:
     """The result of a search for a failing seed. `violated` is None if all seeds passed."""
 
-    seeds: int  # the number of seeds that ran to completion
-    cpu_seconds: float
+    seeds: int = 0  # the number of seeds that ran to completion
+    cpu_seconds: float = 0.0
     violated: str | None = None
     explanation: str = ""
+    level: str = ""  # the level of the failing seed
     seed: int | None = None  # the failing seed; `nodes` is its cluster size
     nodes: int | None = None
 
@@ -71,9 +74,13 @@ class MutantOutcome:
 
     @property
     def is_expected(self) -> bool:
-        """True if the mutant was killed by one of the properties that its file lists."""
+        """True if the mutant was killed by one of the properties that its file lists.
+
+        The list is for the mutant's own level. At a covering level, any property counts.
+        """
         violated = {finding.violated for finding in self.findings}
-        return self.is_killed and not violated.isdisjoint(self.bug.description.caught_by)
+        is_listed = not violated.isdisjoint(self.bug.description.caught_by)
+        return self.is_killed and (is_listed or self.finding.level != self.bug.level.name)
 
     @property
     def findings(self) -> Sequence[SearchResult]:
@@ -91,26 +98,39 @@ def run_mutant(
 ) -> MutantOutcome:
     """Plant a bug, search for a failing seed, and check that the seed passes without the bug.
 
-    The search ends after `seconds`, or at the Unix time `until`. Raise `MutantError` if the bug
-    cannot be planted or its seeds cannot be run.
+    The search ends after `seconds` of processor time, or at the Unix time `until`. Raise
+    `MutantError` if the bug cannot be planted or its seeds cannot be run.
     """
-    deadline = min(time.time() + seconds, until)
-    if time.time() > deadline:
-        return MutantOutcome(bug=bug, finding=SearchResult(seeds=0, cpu_seconds=0.0))
-    level = attrs.evolve(bug.level, seeds=bug.level.seeds if seeds is None else seeds)
+    if seconds <= 0 or time.time() > until:
+        return MutantOutcome(bug=bug, finding=SearchResult())
+    own, *covering = (
+        attrs.evolve(level, seeds=seeds or level.seeds)
+        for level in (bug.level, *bug.covering_levels)
+    )
     fails_without_mutant, without_asserts = False, None
     with TemporaryDirectory(prefix="leto-mutant-") as directory:
         source = Path(directory).resolve()
         catalog.copy_with_mutant(bug, source)
-        job = SearchJob(level=level, packages=catalog.packages, within=str(source))
-        finding = _run_in_subprocess(job, deadline, asserts=asserts)
+        job = SearchJob(
+            level=own,
+            covering_levels=tuple(covering),
+            packages=catalog.packages,
+            within=str(source),
+        )
+        finding = _run_in_subprocess(job, seconds, until, asserts=asserts)
         if asserts and finding.violated == CORE_ASSERTION_PROPERTY:
-            without_asserts = _run_in_subprocess(job, deadline, asserts=False)
+            seconds -= finding.cpu_seconds
+            without_asserts = _run_in_subprocess(job, seconds, until, asserts=False)
     if finding.seed is not None and finding.nodes is not None:
-        level = attrs.evolve(level, nodes=(finding.nodes,), seeds=1)
-        job = attrs.evolve(job, level=level, within=str(catalog.root), first_seed=finding.seed)
-        # This confirmation ignores the deadline.
-        fails_without_mutant = _run_in_subprocess(job, math.inf).violated is not None
+        level = next(level for level in (own, *covering) if level.name == finding.level)
+        job = SearchJob(
+            level=attrs.evolve(level, nodes=(finding.nodes,), seeds=1),
+            packages=catalog.packages,
+            within=str(catalog.root),
+            first_seed=finding.seed,
+        )
+        # This confirmation ignores the time limits.
+        fails_without_mutant = _run_in_subprocess(job, math.inf, math.inf).violated is not None
     return MutantOutcome(
         bug=bug,
         finding=finding,
@@ -127,19 +147,28 @@ class SearchJob:
     """The parameters of a search, as passed to the subprocess."""
 
     level: LevelSettings
+    covering_levels: tuple[LevelSettings, ...] = ()
     packages: tuple[str, ...]  # must be imported from the directory `within`
     within: str
     first_seed: int = 0
-    seconds: float = _SECONDS_MAX  # wall-clock limit, above 0; interrupts the current seed
+    # The limits on processor time and on real time. Both are above 0, and interrupt a seed.
+    seconds: float = _SECONDS_MAX
+    wall_seconds: float = _SECONDS_MAX
 
 
-def _run_in_subprocess(job: SearchJob, deadline: float, *, asserts: bool = True) -> SearchResult:
-    """Run a search in a subprocess that imports from `job.within`, until Unix time `deadline`."""
-    seconds = max(_SECONDS_MIN, min(_SECONDS_MAX, deadline - time.time()))
+def _run_in_subprocess(
+    job: SearchJob, seconds: float, until: float, *, asserts: bool = True
+) -> SearchResult:
+    """Run a search in a subprocess that imports from `job.within`, within both time limits."""
+    seconds, wall_seconds = (
+        max(_SECONDS_MIN, min(_SECONDS_MAX, limit)) for limit in (seconds, until - time.time())
+    )
     # -P keeps the working directory, which has the unmodified code, off `sys.path`.
     flags = ["-P"] if asserts else ["-P", "-O"]
     path = os.pathsep.join(filter(None, (job.within, os.environ.get("PYTHONPATH"))))
-    job_json = json.dumps(attrs.asdict(attrs.evolve(job, seconds=seconds)))
+    job_json = json.dumps(
+        attrs.asdict(attrs.evolve(job, seconds=seconds, wall_seconds=wall_seconds))
+    )
     process = subprocess.run(  # noqa: S603 - runs this module
         [sys.executable, *flags, "-m", "leto_sim.search.mutants.runner", job_json],
         env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": "0"},
@@ -157,34 +186,57 @@ class _TimeIsUp(BaseException):
     """A timeout raised from a signal handler. The simulation must not catch it."""
 
 
+@attrs.define
+class _LevelSearch:
+    """The progress of a search at one level."""
+
+    level: LevelSettings
+    cpu_seconds: float  # the level that has had the least runs the next seed
+    seeds: int = 0
+
+    def run_next(self, first_seed: int) -> SearchResult | None:
+        """Run one more seed. If it fails, return a result that lacks only the totals."""
+        level, seed = self.level, first_seed + self.seeds
+        run = resolve_name(level.run) if level.run else partial(run_level_seed, level.name)
+        nodes, started = level.nodes[self.seeds % len(level.nodes)], time.process_time()
+        try:
+            violation = run(seed, nodes, level.events).violation
+            failure = (
+                None if violation is None else (violation.property_name, violation.explanation)
+            )
+        except Exception as error:  # noqa: BLE001 - mutated code can raise anything
+            failure = RUN_COMPLETES, f"{type(error).__name__}: {error}"
+        self.seeds += 1
+        self.cpu_seconds += time.process_time() - started
+        if failure is None:
+            return None
+        name, explanation = failure
+        return SearchResult(
+            violated=name, explanation=explanation, level=level.name, seed=seed, nodes=nodes
+        )
+
+
 def run_seeds(job: SearchJob) -> SearchResult:
-    """Run consecutive seeds until a property is violated, or the seeds or the time run out."""
-    level, cpu_start, result = (
-        job.level,
-        time.process_time(),
-        SearchResult(seeds=0, cpu_seconds=0.0),
-    )
-    run = resolve_name(level.run)
+    """Run seeds until a property is violated, or the seeds or the time run out.
+
+    The job's levels share the processor time equally, after a head start for the covering ones.
+    """
+    searches = [_LevelSearch(level, -_HEAD_START_SECONDS) for level in job.covering_levels]
+    searches.append(_LevelSearch(job.level, 0))
+    cpu_start, found = time.process_time(), None
     # With mutated code, a single seed may take minutes or never end.
-    time_limit = signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, job.seconds)
-    with suppress(_TimeIsUp), time_limit:
-        for nodes in islice(cycle(level.nodes), level.seeds):
-            seed = job.first_seed + result.seeds
-            try:
-                violation = run(seed, nodes, level.events).violation
-            except Exception as error:  # noqa: BLE001 - mutated code can raise anything
-                explanation = f"{type(error).__name__}: {error}"
-                violation = Violation(
-                    property_name=RUN_COMPLETES, explanation=explanation, event=0, time_us=0
-                )
-            result = attrs.evolve(result, seeds=result.seeds + 1)
-            if violation is not None:
-                name, explanation = violation.property_name, violation.explanation
-                result = attrs.evolve(
-                    result, violated=name, explanation=explanation, seed=seed, nodes=nodes
-                )
-                break
-    return attrs.evolve(result, cpu_seconds=round(time.process_time() - cpu_start, 2))
+    with (
+        suppress(_TimeIsUp),
+        signal_timer(signal.ITIMER_PROF, signal.SIGPROF, _raise_time_is_up, job.seconds),
+        signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, job.wall_seconds),
+    ):
+        while found is None and (left := [s for s in searches if s.seeds < s.level.seeds]):
+            found = min(left, key=attrgetter("cpu_seconds")).run_next(job.first_seed)
+    return attrs.evolve(
+        found or SearchResult(),
+        seeds=sum(search.seeds for search in searches),
+        cpu_seconds=round(time.process_time() - cpu_start, 2),
+    )
 
 
 def _raise_time_is_up(signal_number: int, frame: FrameType | None) -> None:

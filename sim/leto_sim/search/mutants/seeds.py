@@ -8,21 +8,21 @@ from functools import partial
 
 import attrs
 
-from leto_sim.levels import level_named
+from leto_sim.levels import any_level_named
 from leto_sim.world.result import RunResult
 
 
-def _run(name: str, seed: int, nodes: int, events: int, **overrides: bool) -> RunResult:
+def run_level_seed(name: str, seed: int, nodes: int, events: int, **overrides: bool) -> RunResult:
     """Run one seed at a level, with some fields of its scenario overridden."""
-    level = level_named(name)
+    level = any_level_named(name)
     splits = overrides.pop("splits", False)
-    scenario = level.scenario_for_seed(seed, nodes=nodes, events_max=events, splits=splits)
+    scenario = level.scenario_for_seed(seed, nodes=nodes or None, events_max=events, splits=splits)
     return level.create_run(attrs.evolve(scenario, **overrides)).run()
 
 
-run_node_seed = partial(_run, "node")
-run_server_seed = partial(_run, "server")
-run_split_seed = partial(_run, "server", splits=True)
+run_node_seed = partial(run_level_seed, "node")
+run_server_seed = partial(run_level_seed, "server")
+run_split_seed = partial(run_level_seed, "server", splits=True)
 # Servers that are embedded in programs, and replicate those programs' state.
-run_program_seed = partial(_run, "server", replicates_registers=True, calls_object=False)
-run_object_seed = partial(_run, "server", replicates_registers=True, calls_object=True)
+run_program_seed = partial(run_level_seed, "server", replicates_registers=True, calls_object=False)
+run_object_seed = partial(run_level_seed, "server", replicates_registers=True, calls_object=True)

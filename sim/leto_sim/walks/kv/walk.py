@@ -71,7 +71,7 @@ class KeyValueWalk(Walk):
         "_REQUESTS_PER_STEP": (None, 1),
         "_ARGS_PER_STEP": (None, 1),
         "_WRITES_AT_ONCE_BYTES": (None, 20),
-        "_DIRECT_VALUES_MAX": (None, 3),
+        "DIRECT_VALUES_MAX": (None, 3),
         "CHUNK_BYTES": (None, 20),
     }
 

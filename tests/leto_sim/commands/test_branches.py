@@ -1,0 +1,29 @@
+"""`leto-sim branches`, as its users see it."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from leto_sim.command_line import main
+from leto_sim.walks.limits import is_compiled
+
+pytestmark = pytest.mark.skipif(is_compiled(), reason="compiled code cannot be measured")
+
+
+@pytest.mark.thorough
+def test_it_lists_the_missed_branches_and_the_share_of_each_package():
+    # In a process of its own, because this one may be measured too.
+    arguments = ["branches", "leto/wal/chain.py", "--level", "session-walk", "--for", "1s"]
+    command = [sys.executable, "-m", "leto_sim.command_line", *arguments]
+
+    printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    assert re.search(r"^leto/wal/chain.py:\d+ to \d+: if ", printed, re.MULTILINE)
+    assert re.search(r"^leto/sessions +[1-9]\d\.\d%", printed, re.MULTILINE)
+
+
+def test_a_path_outside_leto_is_an_error(capsys):
+    assert 2 == main(["branches", "leto/nothing"])
+    assert "leto/nothing is not a folder or file of Leto" in capsys.readouterr().err
