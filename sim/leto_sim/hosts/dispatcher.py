@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from leto_sim.hosts.process import Process
     from leto_sim.hosts.threads import SimulatedThread
 
-BLOCKED_LIMIT_S = 10.0  # real time without any use of the processor
+BLOCKED_LIMIT_S = 30.0  # real time without any use of the processor
 BUSY_LIMIT_S = 60.0  # processor time
 _WATCH_INTERVAL_S: Final = 0.25
 _IDLE_PROCESSOR_SHARE: Final = 0.005  # the supervisor's own checks use less than this

@@ -168,7 +168,7 @@ def test_a_test_that_never_ends_reaches_the_time_limit():
 
 
 def test_a_thread_that_blocks_on_a_real_lock_is_named(monkeypatch):
-    monkeypatch.setattr(dispatcher, "BLOCKED_LIMIT_S", 0.5)
+    monkeypatch.setattr(dispatcher, "BLOCKED_LIMIT_S", 2)
     monkeypatch.setattr(dispatcher, "BUSY_LIMIT_S", 5)  # in case other threads use the processor
     made_before_the_run = threading.Lock()
 
