@@ -20,9 +20,9 @@ from typing import Final
 import attrs
 
 from benchmarks.support.client import HOST
-from benchmarks.support.cluster import Cluster, Node, scratch_directory, three_nodes
+from benchmarks.support.cluster import READY_WITHIN_S, Cluster, Node, scratch_directory, three_nodes
 from benchmarks.support.extreme_requests import RequestGenerator, data_commands, fill_requests
-from benchmarks.support.processes import Failure
+from benchmarks.support.processes import Failure, wait_until
 from benchmarks.support.report import mebibytes, parser, run, table
 from leto.resp import Request, encode_requests
 from leto.steps import iter_chunks
@@ -30,7 +30,7 @@ from leto.steps import iter_chunks
 _ELEMENT_COUNT: Final = 20_000
 _STRING_BYTES: Final = 20_000_000
 _REFILL_EVERY_S: Final = 60.0
-_REPLY_TIMEOUT_S: Final = 60.0
+_REPLY_TIMEOUT_S: Final = 15.0  # for a whole pipeline; the client then disconnects
 _REPEATS_MAX: Final = 300
 _SLOWEST_COUNT: Final = 10
 _FILL_BATCH: Final = 500  # requests
@@ -47,6 +47,7 @@ class Extremes:
     slowest: Sequence[tuple[float, str]]  # pipelines, with their seconds
     counts: dict[str, int]  # of some error codes, and of connections that were lost
     peak_bytes: dict[str, int]  # the largest resident size of each node
+    restart_s: float
     violations: Sequence[str]
 
     def lines(self) -> Sequence[str]:
@@ -54,6 +55,7 @@ class Extremes:
         rows = [["pipelines", str(self.pipeline_count)]]
         rows += [[name, str(count)] for name, count in sorted(self.counts.items())]
         rows += [[f"peak of {name}", mebibytes(size)] for name, size in self.peak_bytes.items()]
+        rows.append(["restart", f"{self.restart_s:.0f} s"])
         slowest = [f"{seconds:5} s  {pipeline}" for seconds, pipeline in self.slowest]
         return [*table(["", "total"], rows), "The slowest:", *slowest]
 
@@ -88,16 +90,16 @@ class _Sender:
                 connection.sendall(encode_requests([*requests, (b"ECHO", _END)]))
                 self._read_replies(connection)
         except OSError:
-            self.counts["connections lost"] += 1
+            self.counts["connections lost or given up"] += 1
             time.sleep(0.5)
         self._node.program.check_alive()
 
     def _read_replies(self, connection: socket.socket) -> None:
         """Read up to the reply to the final ECHO, without keeping or parsing the replies."""
-        tail = b""
+        tail, deadline_s = b"", time.monotonic() + _REPLY_TIMEOUT_S
         while _END not in tail:
             data = connection.recv(1 << 20)
-            if not data:
+            if not data or time.monotonic() > deadline_s:
                 raise ConnectionResetError
             for code in _ERROR_CODES:
                 self.counts[code] += data.count(f"-{code} ".encode())
@@ -131,12 +133,15 @@ def measure(seconds: float, memory_mb: int, seed: int) -> Extremes:
         senders = [_Sender(node, seed) for node in cluster.nodes]
         violations: list[str] = []
         peak_bytes: dict[str, int] = {}
+        restart_s = 0.0
         try:
             _send_for(seconds, senders)
-            cluster.wait_ready()
+            _wait_until_serving(cluster, seconds)
             peak_bytes = _peak_bytes(cluster)
             cluster.kill()
-            cluster.start()
+            for node in cluster.nodes:
+                node.program.start()
+            restart_s = _wait_until_serving(cluster, seconds)
         except Failure as failure:
             recent = [f"    {line}" for sender in senders for line in sender.recent]
             violations.append("\n".join([str(failure), "The last requests:", *recent]))
@@ -146,6 +151,7 @@ def measure(seconds: float, memory_mb: int, seed: int) -> Extremes:
         slowest=sorted(durations, reverse=True)[:_SLOWEST_COUNT],
         counts=dict(sum([sender.counts for sender in senders], Counter[str]())),
         peak_bytes=peak_bytes,
+        restart_s=restart_s,
         violations=violations,
     )
 
@@ -162,6 +168,19 @@ def _send_for(seconds: float, senders: Sequence[_Sender]) -> None:
         with ThreadPoolExecutor(len(senders)) as pool:
             for future in [pool.submit(sender.send_until, round_end_s) for sender in senders]:
                 future.result()
+
+
+def _wait_until_serving(cluster: Cluster, run_s: float) -> float:
+    """Wait until all nodes serve, and return the seconds. Replaying may take as long as the run."""
+
+    def all_serve() -> bool:
+        for node in cluster.nodes:
+            node.program.check_alive()
+        return all(node.serves for node in cluster.nodes)
+
+    started_s = time.monotonic()
+    wait_until("three nodes that serve", all_serve, timeout_s=run_s + READY_WITHIN_S)
+    return time.monotonic() - started_s
 
 
 def _peak_bytes(cluster: Cluster) -> dict[str, int]:
@@ -183,7 +202,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return run(
         lambda: measure(given.seconds, given.memory_mb, given.seed),
         as_json=given.json,
-        within_s=int(given.seconds) + 600,
+        within_s=3 * int(given.seconds) + 600,
     )
 
 

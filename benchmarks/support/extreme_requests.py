@@ -45,6 +45,7 @@ _WORDS: Final = {
     "field": "1 2 new",
     "cursor": "0",
     "timeout": "0.001",
+    "stream milliseconds": "1",  # BLOCK
     "longitude": "0 1",
     "latitude": "0 1",
     "radius": "1 20000000",
