@@ -94,7 +94,8 @@ imports:
 # What meets most of the compiled modules in half a minute; the examples are those of the manual, in one loop.
 ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
-	tests/leto/kv/lua/test_numbers.py tests/leto/resp/test_requests.py \
+	tests/leto/kv/lua/test_numbers.py tests/leto/kv/lua/test_sandbox.py \
+	tests/leto/resp/test_requests.py \
 	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
 	tests/leto_sim/hosts/test_services.py::test_the_nodes_of_replicate_are_checked \
 	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \

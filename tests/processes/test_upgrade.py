@@ -24,6 +24,7 @@ FORWARD = ("-writes", "forward")
 FIRST = "86aae7d1e6f8c062b10674922ae689b53683361c"
 SECOND = "3536cb0be3e425efbce679fb3da05e395654217f"
 THIRD = "3a5db37dec870ed359c67581ff12c24ca49928fa"
+FOURTH = "a3ce46c8c06afecb2c2d43194bb43480ea635998"
 PASSING = (  # what a client of a node that is restarted hears with every release
     "Connection",
     "Error while reading",
@@ -190,6 +191,30 @@ def test_new_commands_wait_until_all_nodes_know_them(new_node, earlier, monkeypa
     assert (1,) == nodes[2].execute(*expire)
 
 
+def test_sessions_get_owners_only_when_all_nodes_know_them(new_node, earlier, monkeypatch):
+    earlier(FOURTH)
+    nodes = cluster(new_node, *FORWARD)
+    assert OK == nodes[0].execute("ACL", "SETUSER", "ann", "on", ">secret", "~*", "+@all")
+    monkeypatch.delenv("PYTHONPATH")
+    restart(nodes[:2])
+    assert wait_until(lambda: [n.execute("RAFT", "TRANSFER", "id1") for n in nodes].count(OK), 20)
+    ann = redis.Redis(port=nodes[1].port, username="ann", password="secret")
+
+    shared = ann.execute_command("SESSION", "REGISTER")
+    increment = ("SESSION", "PERFORM", str(shared), "1", "1", "INCR", "counter")
+    assert [1, 1, 1] == [node.execute(*increment) for node in nodes]
+    assert 0 == ann.setbit("bits", 8_000_000, 1)
+    assert [1_000_001] * 3 == [node.execute("STRLEN", "bits") for node in nodes]
+    assert isinstance(nodes[0].execute("RAFT", "UPGRADE"), ErrorReply)
+
+    restart(nodes[2:])
+    assert wait_until(lambda: OK == nodes[0].execute("RAFT", "UPGRADE"), timeout_s=60)
+    owned = ann.execute_command("SESSION", "REGISTER")
+
+    assert 1 == nodes[2].execute(*increment)
+    assert nodes[2].execute("SESSION", "CLOSE", str(owned)).message.startswith("NOSESSION")
+
+
 def test_the_first_release_goes_on_with_copies_of_its_data(new_node, earlier, monkeypatch):
     earlier(FIRST)
     nodes = cluster(new_node)
@@ -237,6 +262,8 @@ def test_the_state_of_a_half_upgraded_cluster_is_found_at_any_address(
         ),
         (SECOND, FORWARD, "RPUSH", ()),
         (THIRD, FORWARD, "RPUSH", ()),
+        # Its followers reject a forwarded script if the leader changes before it is logged.
+        (FOURTH, FORWARD, "RPUSH", ("the leader was lost while it had this script",)),
     ],
 )
 def test_an_upgrade_loses_nothing_and_does_nothing_twice(
