@@ -417,7 +417,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
                 self.drop_pending()  # as Redis does: the client has probably disconnected
             elif self.is_serving and not self._has_more_requests:
                 self.closing = Closing.AFTER_REPLY
-        elif not self._has_more_requests:
+        elif not self._has_more_requests and (self.is_serving or self.blocked is not None):
+            # While suspended, a long request may be in preparation, without a pending reply yet.
             self.closing = Closing.AFTER_REPLY
         return self.close_after_reply and not self.pending
 

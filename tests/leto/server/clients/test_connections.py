@@ -466,3 +466,18 @@ def test_large_reads_are_refused_while_others_replies_are_unread(world):
     assert 600_000 == other.execute("STRLEN a")
     machine.tell(OutputBacklog(slow.connection, 0))
     assert 600_000 == len(other.execute("GET a"))
+
+
+def test_a_draining_connection_waits_for_a_long_exec(world):
+    machine = world.founded()
+    client = world.client(machine)
+    client.send("MULTI", *[f"SET key{number} value" for number in range(3_000)])
+    world.run(10)
+    client.received()
+    machine.handle(BytesReceived(client.connection, encode_request((b"EXEC",))))
+    (connection,) = machine.node.status.clients.connected.values()
+
+    connection.drain_and_close()
+    world.run_until(lambda: client.is_closed)
+
+    assert [(OK,) * 3_000] == client.received()
