@@ -186,6 +186,11 @@ class ClientConnectionChecker:
                 READS_WORK_WHEN_FULL, self._node, f"answers {name!r} of {commands} with {reply!r}"
             )
 
+    def on_restored(self) -> None:
+        """Note that the server closes its subscribers, after answering what has arrived."""
+        for client in self._clients.values():
+            client.has_quit |= client.has_subscribed
+
     def on_close(self, connection: world.ConnectionId) -> None:
         """Check that the server had a valid reason to close a client connection."""
         client = self._clients.pop(connection, None)

@@ -220,6 +220,7 @@ class ServerIncarnation:
             if is_restored and self.user_machine is None:
                 self._restored_until = self.status.last_applied
                 self._cluster.journal.on_restored(self.name)
+                self.connection_checker.on_restored()
         self.connection_checker.after_turn(self._now)
         if self._machine.damages and self.has_started:
             check_damage_detected(self._machine, self.status)
@@ -305,6 +306,8 @@ class ServerIncarnation:
             is_latest_snapshot = index == snapshot.last_included.index
             content = self.durable_state.snapshot_content(snapshot) if is_latest_snapshot else None
             self._checkers.safety.on_restored(self, index, content)
+            if index > self._restored_until:  # in this turn
+                self.connection_checker.on_restored()
         self._checkers.safety.on_applied(self, entries)
         self._applied_until = entries[-1].id.index
         self._cluster.reply_checker.on_applied(entries)

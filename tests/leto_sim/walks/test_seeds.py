@@ -14,9 +14,9 @@ SEEDS_IN_CI = {
     "kv-walk": 70,
     "session-walk": 150,
     "object-walk": 80,
-    "server-walk": 25,
-    "shard-walk": 8,
-    "program-walk": 10,
+    "server-walk": 14,
+    "shard-walk": 3,
+    "program-walk": 6,
 }
 """How many seeds each walk runs: up to three seconds of processor time."""
 

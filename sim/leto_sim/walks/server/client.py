@@ -6,12 +6,14 @@ Invariants:
        committed when the read was sent.
     3. A connection's operations take effect in the order in which they were sent. Those that
        a split overtakes keep their order only within their hash slot.
-    4. A transaction is executed only if the key that it watches still has the value that was read.
+    4. A transaction is executed only if the key that it watches has the same value as at WATCH.
     5. The guest user is served only if it had access while its operation was under way.
     6. A subscriber receives the channel's messages in order, without gaps.
+    7. A read does not see a key that had expired when the read was sent.
+    8. A cached value that its node has changed is invalidated before any later request is answered.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import Enum
 from functools import partial
 from typing import Final
@@ -20,6 +22,7 @@ import attrs
 
 from leto.kv.sharding.shard_map import ShardMap
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
+from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.redis_client import request_outcome_of
 from leto_sim.server_level.reply_checker import (
@@ -30,13 +33,14 @@ from leto_sim.server_level.reply_checker import (
 )
 from leto_sim.walks.server.connection import Call, Connection, words
 from leto_sim.walks.server.operations import CHANNEL, Operation, Wrapping
-from leto_sim.walks.server.twin import Twin
+from leto_sim.walks.server.twin import TIME_SLACK_MS, Twin
 from leto_sim.world.result import PropertyViolated
 
 REPLY_MATCHES_TWIN: Final = "each reply is what a plain machine answers at that place in the log"
 READS_ARE_CURRENT: Final = "a read sees all that was committed before it was sent"
 WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
 ACCESS_CONTROLLED: Final = "a user is served only while its rules allow it"
+PUSHES_ARRIVE: Final = "a cache is invalidated, and a subscriber gets every message"
 MESSAGES_IN_ORDER: Final = "a subscriber receives every message once, in order"
 _PENDING_MAX: Final = 12  # unanswered calls
 # Errors that a correct server may give, although the cluster is healthy. They have no effect.
@@ -63,6 +67,8 @@ class Feature(Enum):
 
 def outcome_of(reply: Reply) -> RequestOutcome:
     """Classify a reply. An error that no correct server gives counts as the operation's result."""
+    if type(reply) is tuple and reply and isinstance(reply[0], ErrorReply):
+        reply = reply[0]  # EXEC denies each command if the user has lost access since MULTI
     is_refusal = isinstance(reply, ErrorReply) and any(part in reply.message for part in _REFUSALS)
     return RequestOutcome.REJECTED if is_refusal else request_outcome_of(reply)
 
@@ -76,6 +82,8 @@ class _Attempt:
     is_watched: bool = False
     committed_position: int = 0
     node_position: int = 0  # what the client's node had applied
+    outdated: Sequence[tuple[Request, Reply]] = ()  # cached, but changed at that node
+    true_time_ms: int = 0  # a lower bound of the log's time; 0 if there is none
     shard_map: ShardMap | None = None  # of the client's node
 
 
@@ -94,10 +102,11 @@ class Client:
         self.db_index = db_index
         self.features = features
         self.result_count = 0
-        self._twin = twin
+        self._cluster, self._twin = cluster, twin
         self._position = 0  # the oldest state that it can have seen last
         self._position_by_key: dict[bytes, int] = {}  # of operations that a split overtook
-        self._last_read: tuple[Request, Reply] | None = None  # since WATCH
+        # A read of the watched key, and the replies that it may have had at the time of WATCH.
+        self._watched: tuple[Request, Sequence[Reply]] | None = None
         self._cache: dict[Request, Reply] = {}
         self._next_message: int | None = None  # an index into the twin's messages
         self._subscribed_at: int | None = None  # the number of messages at that time
@@ -121,6 +130,7 @@ class Client:
             self.connection.close()
             return
         self.is_ready = True
+        self.connection.flush()
         if Feature.SUBSCRIPTION in self.features:
             self._subscribed_at = len(self._twin.messages)
 
@@ -139,21 +149,42 @@ class Client:
         on_replies = partial(self._on_replies, attempt)
         self.connection.queue(Call(requests, on_replies, partial(self._on_sent, attempt)))
 
+    def flush(self, *, keep: int = 0) -> None:
+        """Send the queued requests except for the last `keep`, once the features are enabled."""
+        if self.is_ready:
+            self.connection.flush(keep=keep)
+
     def queue_watch(self, read: Operation) -> None:
         """Queue WATCH and a read of the same key. A transaction must follow."""
+        attempt, command = _Attempt(read), read.commands[0]
 
         def on_replies(replies: Sequence[Reply]) -> None:
-            is_read = replies[0] == OK and not isinstance(replies[1], ErrorReply)
-            self._last_read = (read.commands[0], replies[1]) if is_read else None
+            states = self._twin.states[attempt.committed_position :]
+            values = [state.replies[self.db_index, command] for state in states]
+            while values and values[-1] != replies[0]:
+                values.pop()  # WATCH took effect no later than the read
+            is_current = watch.replies == [OK] and Feature.STALE_READS not in self.features
+            self._watched = (command, values) if is_current and values else None
 
-        self.connection.queue(Call([(b"WATCH", *read.keys), *read.commands], on_replies))
+        watch = Call([(b"WATCH", *read.keys)], on_sent=partial(self._on_sent, attempt))
+        self.connection.queue(watch)
+        self.connection.queue(Call(read.commands, on_replies))
 
     def _on_sent(self, attempt: _Attempt) -> None:
         incarnation = self.connection.machine.incarnation
         applied = incarnation.status.last_applied if incarnation and incarnation.has_started else 0
         attempt.committed_position = self._twin.position
         attempt.node_position = self._twin.position_at(applied)
+        later_states = self._twin.states[attempt.node_position :]
+        attempt.outdated = [
+            (read, got)
+            for read, got in self._cache.items()
+            if all(state.replies[self.db_index, read] != got for state in later_states)
+        ]
         attempt.shard_map = self._shard_map
+        # A new leader may continue a little behind its predecessor.
+        if self._cluster.checker_set.elections == 1 and self._twin.true_time_ms is not None:
+            attempt.true_time_ms = self._twin.true_time_ms() - TIME_SLACK_MS
 
     @property
     def _shard_map(self) -> ShardMap | None:
@@ -175,6 +206,9 @@ class Client:
 
     def _on_replies(self, attempt: _Attempt, replies: Sequence[Reply]) -> None:
         operation, reply = attempt.operation, replies[-1]
+        for read, got in attempt.outdated:
+            if read in self._cache and self._cache[read] == got:
+                raise self._violation(PUSHES_ARRIVE, operation, f"no invalidation of {read}")
         is_aborted = attempt.is_watched and (reply is None or reply is NULL_ARRAY)
         outcome = RequestOutcome.REJECTED if is_aborted else outcome_of(reply)
         if outcome is RequestOutcome.REJECTED and operation.wrapping is not Wrapping.SESSION:
@@ -223,6 +257,7 @@ class Client:
         first = max(floor, self._last_seen(operation))
         position = next(filter(fits, range(first, len(states))), None)
         if position is not None:
+            self._check_expiry(attempt, filter(fits, range(position, len(states))))
             self._advance(attempt, position)
             return position
         newest = next(filter(fits, reversed(range(len(states)))), None)
@@ -232,18 +267,29 @@ class Client:
         explanation = f"{results}, which was outdated by entry {states[newest + 1].index}"
         raise self._violation(rule, operation, explanation)
 
+    def _check_expiry(self, attempt: _Attempt, positions: Iterable[int]) -> None:
+        """Check invariant 7, given the positions that explain a read's results."""
+        operation = attempt.operation
+        keys = [(operation.db_index, key) for key in operation.keys]
+        for position in positions:
+            expiries_ms = self._twin.states[position].expiries_ms
+            if all(expiries_ms[key] > attempt.true_time_ms for key in keys if key in expiries_ms):
+                return
+        raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
+
     def _check_watch(self, attempt: _Attempt, position: int) -> None:
-        if attempt.is_watched and attempt.operation.writes and self._last_read is not None:
-            read, got = self._last_read
+        """Check invariant 4. A key that has its old value again counts as unchanged."""
+        if attempt.is_watched and attempt.operation.writes and self._watched is not None:
+            read, values = self._watched
             current = self._twin.states[position].replies[self.db_index, read]
-            if current != got and Feature.STALE_READS not in self.features:
-                explanation = f"results, although {got!r} has become {current!r}"
+            if current not in values:
+                explanation = f"results, although {values[-1]!r} has become {current!r}"
                 raise self._violation(WATCH_ISOLATES, attempt.operation, explanation)
 
     def _check_access(self, attempt: _Attempt, position: int) -> None:
         """Check invariant 5. A write was allowed when it was sent, a read also when it was done."""
         operation = attempt.operation
-        if Feature.GUEST not in self.features or operation.commands[0][0] == b"PUBLISH":
+        if Feature.GUEST not in self.features:
             return
         first = attempt.node_position if operation.writes else max(attempt.node_position, position)
         if not any(state.admits_guest for state in self._twin.states[first:]):

@@ -12,16 +12,19 @@ from leto.resp import Reply
 from leto.server import WriteMode
 from leto_sim.checkers import Checkers
 from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.server_level.process import HostClock
 from leto_sim.walks.server import queue
-from leto_sim.walks.server.client import Client, Feature
+from leto_sim.walks.server.client import PUSHES_ARRIVE, Client, Feature
 from leto_sim.walks.server.cluster import WalkedServers
 from leto_sim.walks.server.connection import Call
 from leto_sim.walks.server.operations import Operation, Workload, Wrapping
 from leto_sim.walks.server.twin import LogReplay, Twin
 from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 _RETRY_US: Final = 50 * MS
+_PUSH_DELAY_MAX_US: Final = 5_000 * MS  # a client may stop reading for 1.5 s
 
 
 @attrs.define
@@ -33,7 +36,8 @@ class _Session:
 class Clients:
     """The clients, their operations, and the twin that follows the committed log."""
 
-    def __init__(self, run: WalkedServers) -> None:
+    def __init__(self, run: WalkedServers, *, trusts_clocks: bool) -> None:
+        self._trusts_clocks = trusts_clocks
         self._run, self._cluster = run, run.cluster
         self._rng = rng = stream(run.scenario.seed, "clients")
         self._is_sharded = bool(run.cluster.scenario.divisions)
@@ -42,7 +46,7 @@ class Clients:
         self._all: list[Client] = []
         self._active: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
         features = [Feature.RESP3] if self._is_sharded else [*Feature]  # the others stay local
-        self._features = [feature for feature in features if not rng.randrange(4)]
+        self._features = [feature for feature in features if not rng.randrange(3)]
         if self._workload.has_expiry and Feature.STALE_READS in self._features:
             self._features.remove(Feature.STALE_READS)  # they hide keys before the log expires them
         self._start_history(())
@@ -58,12 +62,16 @@ class Clients:
 
     def _start_history(self, entries: Sequence[Entry]) -> None:
         """Start with a new twin, which has executed only these entries."""
-        self._twin = Twin(self._workload, self._operations.get)
+        true_time_ms = self._true_time_ms if self._trusts_clocks else None
+        self._twin = Twin(self._workload, self._operations.get, true_time_ms)
         self._logs = [LogReplay()]  # one for each shard, in the order of their creation
         self._queue = queue.Queue()
         self._session: _Session | None = None
         for entry in entries:
             self._twin.apply(entry, self._logs[0])
+
+    def _true_time_ms(self) -> int:
+        return HostClock().unix_ms(self._cluster.scheduler.now)
 
     def _follow_log(self) -> None:
         shards = self._run.shards
@@ -98,11 +106,8 @@ class Clients:
 
     # --- Requests ---
 
-    def choose(self, rng: Random, machine: ServerMachine) -> Client | None:
-        """Choose a client, and replace it with one at `machine` if it cannot be used any more.
-
-        Return None if the client is not ready yet.
-        """
+    def choose(self, rng: Random, machine: ServerMachine) -> Client:
+        """Choose a client, and replace it with one at `machine` if it cannot be used any more."""
         slot = rng.randrange(len(self._active))
         client = self._active[slot]
         if client is None or not client.can_send_more:
@@ -111,7 +116,7 @@ class Clients:
                 features.remove(Feature.BROADCAST_CACHE)
             db_index = rng.choice(self._workload.db_indexes)
             client = self._active[slot] = self._connect(machine, db_index, features)
-        return client if client.is_ready else None
+        return client
 
     def _connect(
         self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
@@ -122,7 +127,11 @@ class Clients:
     def _draw(
         self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
     ) -> Operation:
-        operation = self._workload.draw(rng, client.db_index, wrapping, writes=writes)
+        # A guest could be allowed to publish, but denied the rest of the operation.
+        may_publish = wrapping is not Wrapping.SESSION and Feature.GUEST not in client.features
+        operation = self._workload.draw(
+            rng, client.db_index, wrapping, writes=writes, may_publish=may_publish
+        )
         self._operations[operation.token] = operation
         return operation
 
@@ -221,7 +230,7 @@ class Clients:
                 feeders[-1].connection.flush()
 
         for client in self._all:
-            client.connection.flush()
+            client.flush()
         self._repeat_until(
             lambda: not any(client.connection.pending_count for client in self._all),
             feed,
@@ -245,7 +254,11 @@ class Clients:
         def missing() -> Sequence[str]:
             return [text for client in self._all for text in client.missing_pushes()]
 
-        self._run.run_until(lambda: not missing(), "; ".join(missing()[:1]))
+        scheduler = self._cluster.scheduler
+        deadline = scheduler.now + _PUSH_DELAY_MAX_US
+        self._run.run_until(lambda: not missing() or scheduler.now > deadline, "time stands still")
+        if missing():
+            raise PropertyViolated(PUSHES_ARRIVE, missing()[0])
         if not self._cluster.reply_checker.has_forced_recovery:
             self._queue.check(self._remaining_jobs(), had_faults=had_faults or self._is_sharded)
         for client in self._all:

@@ -5,11 +5,13 @@ from typing import Any, Final
 
 from leto.server import world
 from leto_sim.reports.trace import Journal
+from leto_sim.runs.system_under_test import KEYS_AND_VALUES, SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.objects import ReferenceObject
 from leto_sim.server_level.process import Process
 from leto_sim.server_level.program_runs import MachineRun, ObjectRun
 from leto_sim.server_level.run import ServerLevelRun
+from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.sharding.ownership import Shard
 from leto_sim.server_level.sharding.run import SplitRun
 from leto_sim.server_level.trace import EventRecorder
@@ -18,8 +20,10 @@ from leto_sim.workloads import HistoryEntry
 from leto_sim.workloads.client import Client
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import SECOND
 
 NO_ERROR_LOGGED: Final = "a server logs an error only for a fault that was injected"
+_PROGRESS_TIMEOUT_US: Final = 30 * SECOND  # a hundred election timeouts
 _EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY")
 
 
@@ -56,6 +60,12 @@ class WalkedCluster(ServerLevelRun):
     _operator_kind = RecklessOperator
     _quorum_only_probability = 0.5
 
+    def __init__(
+        self, scenario: ServerScenario, system: SystemUnderTest = KEYS_AND_VALUES, *, traced: bool
+    ) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._progress_timeout_us = _PROGRESS_TIMEOUT_US
+
     def leaders(self) -> Sequence[ServerMachine]:
         """Return the machines that believe that they lead."""
         return [machine for machine in self.cluster.machines if machine.is_leader]
@@ -63,8 +73,8 @@ class WalkedCluster(ServerLevelRun):
     def form(self) -> None:
         self.run_until(lambda: self.operator.is_idle, "no cluster is formed")
 
-    def heal_only_quorum(self) -> Sequence[ServerMachine]:
-        """Sometimes heal a bare quorum, and break the others. Return the machines that are healed.
+    def heal_only_quorum(self) -> bool:
+        """Sometimes heal a bare quorum, and break the others. Return whether that was done.
 
         No node may join or leave from now on.
         """
@@ -73,7 +83,7 @@ class WalkedCluster(ServerLevelRun):
         self.cluster.upgrade()
         if names := self._choose_quorum(rng):
             self.nemesis.heal_quorum(names, rng)
-        return [self.nemesis.machine(name) for name in names]
+        return bool(names)
 
     def heal(self) -> None:
         self.operator.lose_quorum(())

@@ -32,7 +32,7 @@ class ClusterWalk(Walk):
     """The base class of the walks over servers, with the operator's actions and the faults."""
 
     node_counts = (1, 2, *[3] * 9, 4)
-    step_counts = (30, 60, 100)
+    step_counts = (40, 80, 120)
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, run: WalkedCluster) -> None:
         super().__init__(scenario, system, traced=run.journal.is_traced)
@@ -224,9 +224,17 @@ class ClusterWalk(Walk):
             damage = rng.choice([*faults.DiskDamage])
             self._inject(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
 
-    @action(share=0.15)
+    @action(share=1)
     def set_clock(self, rng: Random) -> None:
-        self._inject(rng, faults.JumpClock, rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000)))
+        if self.scenario.option("has_bad_clocks"):
+            by_ms = rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000))
+            self._inject(rng, faults.JumpClock, by_ms)
+
+    @action(share=0.6, weight=1.5)
+    def heal(self, _rng: Random) -> None:
+        """End all faults early. Under load, little time passes in a walk."""
+        self.journal.log_event("all faults end")
+        self._nemesis.heal()
 
     # --- Inspection ---
 

@@ -33,7 +33,8 @@ _Choices: TypeAlias = Mapping[str, Sequence[int | None]]
 
 _COMMON_LIMITS: Final[_Choices] = {
     # What kind of walk it is.
-    "is_calm": (*[None] * 7, 1),  # no faults, so that stronger rules hold
+    "is_calm": (*[None] * 5, 1),  # no faults, so that stronger rules hold
+    "has_bad_clocks": (*[None] * 5, 1),
     "lease_us": (None, None, 2 * HEARTBEAT_US),
     "has_secret": (*[None] * 7, 1),
     "names_hosts": (None, 1, 1),
@@ -55,7 +56,7 @@ _COMMON_LIMITS: Final[_Choices] = {
     "raft.log_memory_bytes": (None, 1, 500),
     "raft.snapshot_chunk_bytes": (None, 200, 1_000),
     "raft.snapshot_after_entries": (None, 2, 5, 15),
-    "raft.trailing_entries": (None, 0, 0, 3),
+    "raft.trailing_entries": (None, 0, 0, 0, 3),
     "server.reply_within_us": (8 * HEARTBEAT_US, 30 * HEARTBEAT_US, None),
     "server.stop_within_us": (None, HEARTBEAT_US),
     "server.pipeline_commands_max": (None, None, 2, 8),
@@ -105,20 +106,21 @@ _MEMBERSHIP_LIMITS: Final[_Choices] = {
     "starts_unformed": (None, None, None, 1),
     "joins_all": (None, None, 1),
 }
-_ENDING_LIMITS: Final[_Choices] = {
+_KEY_VALUE_LIMITS: Final[_Choices] = {
+    "hang_up_percent": (None, None, 15),  # of the clients that have just sent something
     "restarts_in_the_end": (*[None] * 7, 1),
-    "waits_for_memory": (*[None] * 15, 1),
+    "waits_for_memory": (*[None] * 30, 1),
 }
 SERVER_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
     **_MEMBERSHIP_LIMITS,
-    **_ENDING_LIMITS,
+    **_KEY_VALUE_LIMITS,
     "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
     "older_level": (*[None] * 30, *range(1, COMMAND_LEVEL)),
 }
 SHARD_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
-    **_ENDING_LIMITS,
+    **_KEY_VALUE_LIMITS,
     "splitting_nodes": (1, 1, 2, 3),
     "first_slot": (4_000, 8_000, 12_000),  # between the slots of the clients' keys
     "splits_again": (None, None, None, 1),

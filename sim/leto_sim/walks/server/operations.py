@@ -115,13 +115,18 @@ class Workload:
         self.has_expiry = "expiring" in drawn
 
     def draw(
-        self, rng: Random, db_index: int, wrapping: Wrapping, *, writes: bool | None = None
+        self,
+        rng: Random,
+        db_index: int,
+        wrapping: Wrapping,
+        *,
+        writes: bool | None = None,
+        may_publish: bool,
     ) -> Operation:
         """Draw an operation. `writes` forces all of its commands to be writes, or reads."""
         token = b"<#%d>" % next(self._numbers)
         size = rng.randint(1, 3) if wrapping in (Wrapping.TRANSACTION, Wrapping.SCRIPT) else 1
         kinds = [rng.random() > self._read_share if writes is None else writes for _ in range(size)]
-        may_publish = wrapping is not Wrapping.SESSION
         keys = [rng.choice([*self._types] if kind and may_publish else self.keys) for kind in kinds]
         if self._is_sharded:
             keys = (self.keys if wrapping is Wrapping.SESSION else keys)[:1] * size

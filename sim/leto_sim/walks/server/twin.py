@@ -6,6 +6,7 @@ snapshot. After each change, it records the replies to all reads of the walk as 
 
 Invariants:
     1. An operation takes effect at most once, and never after a reply has rejected it.
+    2. If all clocks are right, the log's time is not ahead of them, so no key expires early.
 """
 
 from bisect import bisect_right
@@ -21,12 +22,14 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import Index
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, Request, decode_reply, encode_reply
 from leto.steps import run_to_end
+from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.reply_checker import ONLY_REQUESTED_APPLIED, REFUSED_NEVER_APPLIED
 from leto_sim.server_level.server_log import stamp_of
 from leto_sim.walks.server.operations import TOKEN, Operation, Workload, Wrapping
 from leto_sim.world.result import PropertyViolated
 
+TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
 GRANT: Final = b"allkeys"
 """The ACL rule that gives the guest user access to the keys. Any other change revokes it."""
 
@@ -37,6 +40,7 @@ class State:
 
     index: Index  # of the log entry that has led to it
     replies: Mapping[tuple[int, Request], Reply]  # by database and read
+    expiries_ms: Mapping[tuple[int, bytes], int]  # by database and key
     admits_guest: bool
 
 
@@ -68,10 +72,14 @@ class Twin:
     """The states that the committed operations lead to. A state's number is its position."""
 
     def __init__(
-        self, workload: Workload, find_operation: Callable[[bytes], Operation | None]
+        self,
+        workload: Workload,
+        find_operation: Callable[[bytes], Operation | None],
+        true_time_ms: Callable[[], int] | None,
     ) -> None:
         self.states: list[State] = []
         self.messages: list[bytes] = []  # all that were published
+        self.true_time_ms = true_time_ms  # None if some clocks are wrong
         self._workload = workload
         self._find_operation = find_operation
         self._machine = KeyValueMachine()
@@ -112,6 +120,10 @@ class Twin:
         run_to_end(self._machine.advance_time(self._stamp_ms))
         if self._machine.key_count != key_count:
             self._record_state(index)
+        if self.true_time_ms is not None:
+            ahead_ms = self._machine.unix_ms - self.true_time_ms()
+            if ahead_ms > TIME_SLACK_MS:
+                raise PropertyViolated(EXPIRES_IN_TIME, f"entry {index} is {ahead_ms} ms ahead")
 
     def _execute(self, operation: Operation | None, index: Index) -> None:
         if operation is None or not operation.writes:
@@ -143,4 +155,10 @@ class Twin:
             for db_index in self._workload.db_indexes
             for read in self._workload.reads
         }
-        self.states.append(State(index, replies, self._admits_guest))
+        expiries_ms = {
+            (db_index, key): expiry_ms
+            for db_index in self._workload.db_indexes
+            for key in self._workload.keys
+            if (expiry_ms := self._machine.key_expires_at_ms(db_index, key)) is not None
+        }
+        self.states.append(State(index, replies, expiries_ms, self._admits_guest))

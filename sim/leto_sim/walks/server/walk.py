@@ -47,7 +47,7 @@ class ServerWalk(ClusterWalk):
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, self._create_run(scenario, traced=traced))
-        self._clients = Clients(self._run)
+        self._clients = Clients(self._run, trusts_clocks=not scenario.option("has_bad_clocks"))
         self._has_limited_memory = False
 
     def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
@@ -62,8 +62,8 @@ class ServerWalk(ClusterWalk):
     def finish(self) -> None:
         """Heal everything. Then all requests must be answered, and every node must serve."""
         run, clients = self._run, self._clients
-        if self._loses_data and not self._has_limited_memory and (quorum := run.heal_only_quorum()):
-            clients.demand(quorum)
+        if self._loses_data and not self._has_limited_memory and run.heal_only_quorum():
+            clients.demand(self._cluster.machines)
         run.heal()
         if self._has_limited_memory:
             run.run_until(
@@ -87,10 +87,11 @@ class ServerWalk(ClusterWalk):
     def _send(self, rng: Random, queue: Callable[[Random, Client], None]) -> None:
         """Let a client queue requests. It may keep some of them until its next step."""
         client = self._clients.choose(rng, self._server(rng))
-        if client is not None:
-            for _ in range(rng.choice((1, 1, 1, 2, 4))):
-                queue(rng, client)
-            client.connection.flush(keep=rng.choice((0, 0, 0, 0, 1, 100)))
+        for _ in range(rng.choice((1, 1, 2, 3, 6))):
+            queue(rng, client)
+        client.flush(keep=rng.choice((0, 0, 0, 1, 1, 100)))
+        if rng.randrange(100) < self.scenario.option("hang_up_percent"):
+            client.connection.close()
 
     @action(share=0.9, weight=12)
     def send_commands(self, rng: Random) -> None:
@@ -108,11 +109,11 @@ class ServerWalk(ClusterWalk):
     def send_scripts(self, rng: Random) -> None:
         self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.SCRIPT))
 
-    @action(share=0.2, weight=6)
+    @action(share=0.3, weight=6)
     def send_in_session(self, rng: Random) -> None:
         self._send(rng, self._clients.queue_in_session)
 
-    @action(share=0.25, weight=8)
+    @action(share=0.3, weight=8)
     def push_or_pop(self, rng: Random) -> None:
         self._send(rng, self._clients.queue_push_or_pop)
 
@@ -125,18 +126,18 @@ class ServerWalk(ClusterWalk):
 
     @action(share=0.4, weight=2)
     def hang_up(self, rng: Random) -> None:
-        if client := self._clients.choose(rng, self._server(rng)):
-            client.connection.close(abort=bool(rng.randrange(2)))
+        client = self._clients.choose(rng, self._server(rng))
+        client.connection.close(abort=bool(rng.randrange(2)))
 
     @action(share=0.2)
     def stop_reading(self, rng: Random) -> None:
-        if client := self._clients.choose(rng, self._server(rng)):
-            client.connection.stop_reading(draw_duration_us(rng))
+        client = self._clients.choose(rng, self._server(rng))
+        client.connection.stop_reading(draw_duration_us(rng))
 
     @action(share=0.3)
     def leave(self, rng: Random) -> None:
         client = self._clients.choose(rng, self._server(rng))
-        if client is not None:
+        if client.is_ready:
             client.connection.leave(quits=bool(rng.randrange(2)))
 
     # --- The operator ---
@@ -145,7 +146,7 @@ class ServerWalk(ClusterWalk):
     def compare(self, rng: Random) -> None:
         self._operator.send(self._server(rng), "RAFT COMPARE")
 
-    @action(share=0.8, weight=2)
+    @action(share=1, weight=3)
     def change_user(self, rng: Random) -> None:
         if self._clients.has_guests:
             rule = rng.choice((GRANT.decode(), "resetkeys"))
