@@ -106,7 +106,10 @@ AnyRun: TypeAlias = Run | Walk
 
 
 def any_level_named(name: str) -> AnyLevel:
-    """Return the walk or the level called `name`. May raise `UnknownLevel`."""
+    """Return the level or random walk (short randomized test) called `name`.
+
+    May raise `UnknownLevel`.
+    """
     return WalkLevel(resolve_name(WALKS[name])) if name in WALKS else level_named(name)
 
 

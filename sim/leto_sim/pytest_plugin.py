@@ -96,7 +96,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Record the programs' module variables before any test can change them."""
+    """Save the module globals of the simulated user programs, before any test can change them."""
     if module_isolation := sys.modules.get("leto_sim.hosts.isolation.modules"):
         module_isolation.record_original_variables()
 
@@ -283,6 +283,7 @@ def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
 
 
 def _parse_faults(text: str) -> frozenset[int]:
+    """Parse `--leto-faults`: comma-separated fault numbers, or `none`."""
     return frozenset(() if text == "none" else map(int, text.split(",")))
 
 

@@ -223,16 +223,20 @@ def make_saved_scenario(
 
 def write_scenario(saved: SavedScenario) -> str:
     """Return the text of a scenario file, without the values that equal their defaults."""
-    head: _Table = {"format": FORMAT, **_to_toml_value(saved)}
-    scenario = cast("_Table", head.pop("scenario"))
+    top_level: _Table = {"format": FORMAT, **_to_toml_value(saved)}
+    scenario = cast("_Table", top_level.pop("scenario"))
     plan = cast("list[_Table]", scenario.pop("plan", []))
-    simple = {key: value for key, value in scenario.items() if not isinstance(value, dict)}
-    tables = {key: value for key, value in scenario.items() if key not in simple}
+    non_table_fields = {
+        key: value for key, value in scenario.items() if not isinstance(value, dict)
+    }
+    tables = {key: value for key, value in scenario.items() if key not in non_table_fields}
     faults = "".join(f"    {{ {_format_inline_table(fault)} }},\n" for fault in plan)
     plan_lines = f"plan = [\n{faults}]\n" if plan else ""
     # The plan must come before any array of tables.
-    keys, opening, arrays = tomli_w.dumps({"scenario": simple}).partition("\n[[")
-    parts = [tomli_w.dumps(head), keys + plan_lines + opening + arrays]
+    key_lines, array_opening, arrays = tomli_w.dumps({"scenario": non_table_fields}).partition(
+        "\n[["
+    )
+    parts = [tomli_w.dumps(top_level), key_lines + plan_lines + array_opening + arrays]
     if tables:
         parts.append(tomli_w.dumps({"scenario": tables}))
     return "\n".join(parts)
@@ -257,6 +261,7 @@ def read_scenario(text: str) -> SavedScenario:
 
 
 def _parse_scenario(text: str) -> SavedScenario:
+    """Parse and validate the text of a scenario file, or raise `InvalidScenarioFile`."""
     try:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -287,7 +292,10 @@ def _parse_scenario(text: str) -> SavedScenario:
 
 
 def _parse_scenario_of(level: AnyLevel, table: _Table) -> AnyScenario:
-    """Parse the `[scenario]` table, and check the names of a walk's actions and limits."""
+    """Parse the `[scenario]` table for a level, or raise `InvalidScenarioFile`.
+
+    For a random walk (a short randomized test), also check its action and setting names.
+    """
     if not isinstance(level, WalkLevel):
         return cast("AnyScenario", _parse_section("scenario", table, level.scenario_type))
     scenario = _parse_section("scenario", table, WalkScenario)

@@ -64,6 +64,7 @@ class Terminal:
     """A terminal like redis-cli, with one connection to one node."""
 
     def __init__(self, node: str, now_us: Callable[[], int], emit: Callable[[Json], None]) -> None:
+        """Create the terminal of `node`. `emit` receives each piece of output, for the web page."""
         self._node = node
         self._now_us = now_us
         self._emit = emit
@@ -127,6 +128,7 @@ class Playground(SimulatedCluster):
     """A cluster of three servers with a terminal each, controlled by a visitor's actions."""
 
     def __init__(self, seed: int = 1) -> None:
+        """Start a recorded cluster of three servers, and open a terminal for each."""
         scenario = ServerScenario(seed=seed, nodes=3, config=_CONFIG, workload=Workload(clients=0))
         super().__init__(scenario=scenario, recorded=True)
         self.seed = seed
@@ -172,6 +174,7 @@ class Playground(SimulatedCluster):
         return json.dumps(self.actions, separators=(",", ":"))
 
     def _step(self) -> None:
+        """Run the next scheduled callback, and count it, to time the actions in a replay."""
         self._call_checked(self._run.scheduler.step)
         self.steps += 1
 
@@ -244,6 +247,7 @@ class Playground(SimulatedCluster):
         return any(votes) or any(terminal.is_busy for terminal in self._terminals.values())
 
     def _node_as_json(self, summary: Sequence[Json]) -> Mapping[str, Json]:
+        """Convert the tuple that summarizes a node to a JSON object with named fields."""
         keys = ("name", "up", "paused", "role", "term", "vote", "commit", "applied", "log", "disk")
         return dict(zip(keys, summary, strict=True))
 

@@ -93,6 +93,7 @@ class FailureReport:
         return report if is_file_available else f"{report}\n\n{text}"
 
     def _write(self, text: str, suffix: str) -> str:
+        """Write the report's file with this suffix, and return its path for display."""
         return write_artifact(self.path.with_name(self.path.name + suffix), text)
 
 

@@ -164,6 +164,7 @@ class SimulatedCluster(ClusterView):
         compares_every_content: bool = True,
         recorded: bool = False,
     ) -> None:
+        """Create the cluster, and advance time until its initial membership is established."""
         selected_level = level_named(level) if scenario is None else level_of(scenario)
         default_scenario = selected_level.scenario_type(seed=seed, nodes=nodes)
         system = SystemUnderTest(

@@ -93,6 +93,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
             self.pending.append(sent.result())
 
     def _draw_command(self, data: DataObject) -> bytes:
+        """Draw a command from `commands`, or by default one that suits the machine."""
         commands = self.commands
         assert commands is not None, "a precondition of the rules"
         if commands is _REGISTER_WRITES:

@@ -1,4 +1,4 @@
-"""`walk_machine`, which tests a user's state machine in many short random walks."""
+"""`walk_machine`, which tests a user's state machine in many short randomized runs (walks)."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -22,7 +22,10 @@ def walk_machine(
     invariants: Sequence[Invariant] = (),
     seeds: Sequence[int] = range(100),
 ) -> None:
-    """Test a state machine in short random walks: against a plain twin, and in a Raft cluster.
+    """Test a state machine in short randomized runs (walks), with sessions and in a cluster.
+
+    One kind of walk wraps it in client sessions, and compares it with an unwrapped instance. The
+    other kind replicates it in a Raft cluster with faults.
 
     Args:
         machine: A factory of state machines, such as the class.

@@ -90,6 +90,7 @@ class Checkers:
     """
 
     def __init__(self, *, trusts_clocks: bool = True, config: Config | None = None) -> None:
+        """Create all checkers, and register which of them see each type of outgoing message."""
         self.on_change: Callable[[], None] | None = None  # checks the user's invariants
         self.on_forced: Callable[[Configuration], None] | None = None  # called on a forced recovery
         self.now: Callable[[], Micros] = int  # virtual time; set by `attach_clock`
@@ -97,7 +98,7 @@ class Checkers:
         self._durable_states: dict[NodeId, DurableState] = {}
         self._all_durable_states: dict[NodeId, DurableState] = {}  # includes lost disks
         self._previous: dict[NodeId, _PreviousState] = {}
-        # Known to a node before it handles a forced recovery.
+        # The leader that a node knew just before it handled a forced recovery request.
         self._leader_before: NodeId | None = None
         self.coverage = CoverageCounter()
         self.committed_log = CommittedLog()
@@ -134,10 +135,12 @@ class Checkers:
 
     @property
     def elections(self) -> int:
+        """The number of terms in which a leader was elected."""
         return len(self._elections.leaders)
 
     @property
     def commits(self) -> int:
+        """The number of committed entries."""
         return self.committed_log.last.index
 
     def on_node_started(self, node: ObservedNode) -> None:
@@ -165,7 +168,10 @@ class Checkers:
         return new
 
     def on_node_joins_shard(self, node: ObservedNode, old: Self, applied: Index) -> None:
-        """Adopt a node from the shard checked by `old`, before its first write in this shard."""
+        """Register a node that a shard split moves here, before its first write in this shard.
+
+        `old` holds the checkers of its previous shard, and `applied` is its last applied index.
+        """
         self._nodes[node.node_id] = node
         self._previous[node.node_id] = _PreviousState(
             node.status.summary, node.status.configuration
@@ -196,10 +202,11 @@ class Checkers:
         self.coverage.on_node_ended(node)
 
     def on_disk_lost(self, node_id: NodeId) -> None:
+        """Stop counting a node's disk among those that can still vote or be read."""
         del self._durable_states[node_id]
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
-        """Check a write that the node has issued, before it is applied to `node.memory_log`."""
+        """Check a storage write that the node has issued, before it changes `node.memory_log`."""
         if write.hard_state is not None:
             self._elections.on_write_issued(node, write.hard_state)
             self.leases.on_write_issued(node, write.hard_state)
@@ -225,7 +232,7 @@ class Checkers:
     def _on_forced_entry(
         self, node: ObservedNode, entry: EntryId, configuration: Configuration
     ) -> None:
-        """Check a forced configuration entry, and make the checkers discard the lost history.
+        """Check the entry of a forced quorum recovery, and make all checkers drop the lost history.
 
         After a forced recovery, the history continues from this node's log.
         """
@@ -269,11 +276,13 @@ class Checkers:
             listener(node, send)
 
     def _on_append_response(self, node: ObservedNode, send: Send) -> None:
+        """Record an outgoing AppendEntries response as a lease promise and a read confirmation."""
         if self.leases.has_seen_lease:
             self.leases.on_send(node, send)
         self.requests.on_append_response(node, send)
 
     def _on_timeout_now(self, node: ObservedNode, send: Send) -> None:
+        """Check and count the leadership transfer that an outgoing TimeoutNow starts."""
         self._elections.on_timeout_now(node, send, self._durable_states.get(send.to))
         self.coverage.record(CoveragePoint.LEADERSHIP_HANDED_OVER)
 
@@ -338,6 +347,8 @@ class Checkers:
     def check_state_change(self, node: ObservedNode) -> None:
         """Check the changes of role, term, commit index and log that an event has caused.
 
+        A status summary is (role, term, commit index, last applied).
+
         This runs after every event, and most events change nothing, so that case returns early.
         """
         before = self._previous[node.node_id]
@@ -360,7 +371,10 @@ class Checkers:
             self.on_change()
 
     def _on_commit_advanced(self, node: ObservedNode, before: _PreviousState) -> None:
-        """Record newly committed entries, and check that it was safe to commit them."""
+        """Record newly committed entries, and check that it was safe to commit them.
+
+        `before` is the node's state before the event; `before.summary[0]` is its role then.
+        """
         if node.status.role is _LEADER is before.summary[0]:
             check_commits_own_term(node)
         newly_committed = self.committed_log.on_commit_advanced(node)

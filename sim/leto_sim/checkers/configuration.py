@@ -38,8 +38,8 @@ _LEADER: Final = RoleName.LEADER
 class ConfigurationChecker:
     """A checker that tracks the configuration entries of each node's log, and validates them."""
 
-    def __init__(self, ledger: "CommittedLog") -> None:
-        self._committed_log = ledger
+    def __init__(self, committed_log: "CommittedLog") -> None:
+        self._committed_log = committed_log
         self.latest: Configuration | None = None  # the newest one in any log
         self.issued: dict[EntryId, Configuration] = {}  # all that any node has ever appended
         self._latest_id: EntryId = BEFORE_LOG
@@ -48,6 +48,7 @@ class ConfigurationChecker:
         self._histories: dict[NodeId, list[tuple[Index, Configuration]]] = {}
 
     def latest_in_log(self, node: ObservedNode) -> Configuration:
+        """Return the last configuration in the node's log, whether or not it is committed."""
         history = self._histories[node.node_id]
         return history[-1][1] if history else EMPTY_CONFIGURATION
 
@@ -95,6 +96,7 @@ class ConfigurationChecker:
         self._split_indexes = (*old._split_indexes, until)
 
     def on_node_joins_shard(self, node: ObservedNode, old: Self) -> None:
+        """Copy a node's configuration history from `old`, the checker of its previous shard."""
         self._histories[node.node_id] = list(old._histories[node.node_id])
 
     def on_node_started(self, node: ObservedNode) -> None:
@@ -146,12 +148,12 @@ class ConfigurationChecker:
             configuration, index = entry.payload, entry.id.index
             if type(configuration) is not Configuration or (history and index <= history[0][0]):
                 continue  # not a configuration, or covered by the snapshot
-            before = (
+            previous = (
                 EMPTY_CONFIGURATION
                 if index - 1 in self._split_indexes
                 else self.latest_in_log(node)
             )
-            _check_members(node, configuration, before)
+            _check_members(node, configuration, previous)
             if node.status.role is _LEADER and not configuration.is_forced:
                 self._check_change(node, entry.id, after=history[-1][0] if history else 0)
             history.append((index, configuration))
@@ -170,13 +172,13 @@ class ConfigurationChecker:
         Its disk must hold the log up to the entry that added it; otherwise a quorum would have to
         wait for it.
         """
-        before = self.latest_in_log(node)
+        previous = self.latest_in_log(node)
         for member in after.members:
-            joining = before.member(member.node_id)
+            old_member = previous.member(member.node_id)
             if (
                 member.role is not _VOTER
-                or joining is None
-                or joining.role is not MemberRole.JOINING
+                or old_member is None
+                or old_member.role is not MemberRole.JOINING
             ):
                 continue
             member_indexes = [

@@ -73,7 +73,7 @@ class ElectionChecker:
         self.leaders = {t: n for t, n in self.leaders.items() if not recovery.discards_term(t)}
 
     def on_node_joins_shard(self, node: ObservedNode, old: Self) -> None:
-        """Import a node's term, its vote and that term's candidates from its previous shard."""
+        """Import a node's term, vote and that term's candidates from its old shard's checker."""
         term = node.status.current_term
         self._candidates[term] = old._candidates.get(term, {}) | self._candidates.get(term, {})
         if node.node_id in old._term_and_vote:
@@ -122,6 +122,7 @@ class ElectionChecker:
             raise node_violation(ONE_VOTE, node, f"forgets a vote on its disk: {before}")
 
     def voters_of(self, term: "Term", candidate: "NodeId") -> AbstractSet["NodeId"]:
+        """Return the nodes whose vote for `candidate` in `term` is durable."""
         return self._voters.get((term, candidate), frozenset())
 
     def on_send(self, node: ObservedNode, send: Send) -> None:
@@ -149,10 +150,10 @@ class ElectionChecker:
 
     def _record_vote(self, node: ObservedNode, term: "Term", candidate: "NodeId") -> None:
         """Record a vote, and check that the node has not voted for another node in this term."""
-        first = self._votes.setdefault((node.node_id, term), candidate)
-        if first != candidate:
+        first_choice = self._votes.setdefault((node.node_id, term), candidate)
+        if first_choice != candidate:
             raise node_violation(
-                ONE_VOTE, node, f"votes in term {term} for {candidate} after {first}"
+                ONE_VOTE, node, f"votes in term {term} for {candidate} after {first_choice}"
             )
 
     def on_timeout_now(
@@ -240,6 +241,7 @@ class TermChecker:
     """
 
     def __init__(self, config: Config) -> None:
+        """Derive the timeouts of check quorum and leader stickiness from the Raft settings."""
         self._quorum_timeout_us = 2 * config.election_timeout_max_us
         # How long after a leader's message a voter must reject other candidates.
         self._stickiness_us = config.election_timeout_min_us
@@ -267,7 +269,7 @@ class TermChecker:
         self._term_and_leader_before = node.status.current_term, node.status.leader
 
     def on_leader_lost(self, node: ObservedNode) -> None:
-        """Release a node from leader stickiness: it has stopped, or learned that a peer died."""
+        """Allow a node to vote at once again: it has stopped, or has learned that a peer died."""
         self._last_leader_contact.pop(node.node_id, None)
 
     def on_vote_granted(self, node: ObservedNode, candidate: "NodeId", now: "Micros") -> None:
@@ -287,7 +289,11 @@ class TermChecker:
     def after_message(
         self, node: "ObservedCore", sender: "NodeId", message: Message, now: "Micros"
     ) -> None:
-        """Check the node's handling of a message's term, and record leader/follower contact."""
+        """Check how a node has handled a message's term, and record contact with the sender.
+
+        A response from an earlier term must change nothing, and a later term must be adopted. The
+        contact times serve the checks of leader stickiness and check quorum.
+        """
         role, term, _, _ = node.status.summary
         state_after = _capture_state(node) if self._state_before else {}
         if any(

@@ -16,6 +16,7 @@ class ForcedRecovery:
     last_kept_index: Index  # the forced log matches the committed log up to here
 
     def discards_index(self, index: Index) -> bool:
+        """Return whether the recovery loses the previously committed entry at `index`."""
         return index > self.last_kept_index
 
     def discards_term(self, term: Term) -> bool:

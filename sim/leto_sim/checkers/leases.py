@@ -1,4 +1,4 @@
-"""Checks of leader leases (§6.4.1).
+"""Checks of leader leases (§6.4.1), which rest on followers' promises not to vote for a while.
 
 A follower that acknowledges a lease request promises not to vote until the lease ends.
 
@@ -88,8 +88,8 @@ class LeaseChecker:
                 node.durable_state, lease_us
             )
             # The two clocks may run at different rates.
-            left_us = max(remembered_until - previous.clock.reading_at(now()), 0)
-            until, extension_us = clock.reading_at(now()) + left_us, lease_us - left_us
+            remaining_us = max(remembered_until - previous.clock.reading_at(now()), 0)
+            until, extension_us = clock.reading_at(now()) + remaining_us, lease_us - remaining_us
             voter.promises[lease_us] = attrs.evolve(
                 promise, until=until, restart_extension_us=extension_us
             )
@@ -125,7 +125,9 @@ class LeaseChecker:
                 pass
 
     def on_send(self, node: ObservedNode, send: Send) -> None:
-        """Record the promise that an acknowledgement makes, or the start of a transfer."""
+        """Record the promise that an AppendEntries response makes, or a leadership transfer's
+        start.
+        """
         voter, message = self._voters.get(node.node_id), send.message
         if voter is None:
             return

@@ -39,7 +39,7 @@ class LivenessChecker:
         Return whether the cluster has now been healthy for long enough.
         """
         now, previous_leader = self._checkers.now(), self._leader
-        led_us, settled_at = (
+        leadership_us, warmup_ends_at = (
             now - self._leader_since,
             self._leader_since + _WARMUP_TIMEOUTS * self._election_timeout_us,
         )
@@ -51,20 +51,20 @@ class LivenessChecker:
             is_transfer = successor is not None and self._checkers.is_transfer_target(
                 successor, term or self._term + 1
             )
-            if previous_leader is not None and now >= settled_at and not is_transfer:
+            if previous_leader is not None and now >= warmup_ends_at and not is_transfer:
                 explanation = (
-                    f"led term {self._term} for {format_duration(led_us)}, and leads no more"
+                    f"led term {self._term} for {format_duration(leadership_us)}, and leads no more"
                 )
                 raise node_violation(LEADER_IS_STABLE, previous_leader, explanation)
             self._leader, self._term, self._leader_since = leader, term, now
             return False
-        if leader is None or now < settled_at:
+        if leader is None or now < warmup_ends_at:
             return False
         # Older requests may be waiting for a node that still lags because of the faults.
         for request in self._checkers.requests.open_requests.values():
-            if settled_at <= request.requested_at < now - self._request_timeout_us:
+            if warmup_ends_at <= request.requested_at < now - self._request_timeout_us:
                 raise node_violation(ANSWERS_IN_TIME, leader, f"leads, and {request}")
-        return led_us >= (_WARMUP_TIMEOUTS + _CHECKED_TIMEOUTS) * self._election_timeout_us
+        return leadership_us >= (_WARMUP_TIMEOUTS + _CHECKED_TIMEOUTS) * self._election_timeout_us
 
 
 def has_converged(leader: ObservedNode | None, nodes: Collection[ObservedNode]) -> bool:

@@ -14,7 +14,7 @@ from leto_sim.world.durable_log import DurableState, LogImage
 
 @attrs.frozen(kw_only=True, eq=False)
 class MachineState:
-    """The state of one simulated machine, in a form that is the same at both levels."""
+    """The state of one simulated machine, whether it runs a bare Raft node or a whole server."""
 
     name: str
     node_id: NodeId | None  # None until the node has an identity on its disk

@@ -56,7 +56,7 @@ class ForcedRecoveryChecker:
         return bool(self._requests.get(node.node_id))
 
     def after_request(self, node: ObservedNode, leader: NodeId | None) -> None:
-        """Check that a node that knew a `leader` has not campaigned for a forced recovery."""
+        """Fail if a node that knew a `leader` has campaigned on a forced recovery request."""
         if leader is not None and node.status.role is RoleName.CANDIDATE:
             raise node_violation(ONLY_WITHOUT_QUORUM, node, f"asks survivors, and follows {leader}")
 
@@ -64,7 +64,7 @@ class ForcedRecoveryChecker:
         self,
         node: ObservedNode,
         recovery: ForcedRecovery,
-        before: Configuration,
+        old_configuration: Configuration,
         durable_states: "Mapping[NodeId, DurableState]",
     ) -> bool:
         """Check a forced configuration, and record it unless it is obsolete.
@@ -85,7 +85,7 @@ class ForcedRecoveryChecker:
             raise node_violation(FORCED_AS_ORDERED, node, f"goes on with {voters}, not {requested}")
         if requests[matching_ids[0]].survivors:
             del requests[matching_ids[0]]
-        if has_quorum(before, frozenset(voters).__contains__):
+        if has_quorum(old_configuration, frozenset(voters).__contains__):
             raise node_violation(ONLY_WITHOUT_QUORUM, node, f"goes on with {voters}, which are one")
         term = recovery.entry.term
         electors = self._elections.voters_of(term, node.node_id)

@@ -142,7 +142,10 @@ class RequestChecker:
                 )
 
     def _is_confirmed(self, node: ObservedNode, request: UnansweredRequest) -> bool:
-        """Return whether a quorum has acknowledged one leader, in one term, since the request."""
+        """Return whether a quorum has acknowledged one leader, in one term, since the request.
+
+        The last case tried, `single_voter`, is a node that is a quorum without any follower.
+        """
         single_voter: tuple[tuple[NodeId, Term], dict[NodeId, int]] = (node.node_id, 0), {}
         for (leader_id, _), followers in (*reversed(self._follower_acks.items()), single_voter):
             leader = self._nodes.get(leader_id)
@@ -174,6 +177,7 @@ class RequestChecker:
             request.commit_index = min(request.commit_index, recovery.last_kept_index)
 
     def on_applied(self, node: ObservedNode, entries: Sequence[Entry]) -> None:
+        """Check that each applied command was proposed, was not refused, and has only one entry."""
         for entry in entries:
             payload = entry.payload
             # Skip entries that were already checked; `on_answer` detects a later refusal.
@@ -205,10 +209,10 @@ class RequestChecker:
             raise node_violation(
                 ONLY_PROPOSED_APPLIED, node, f"applies {entry}, which no client proposed"
             )
-        first = self._proposed[data]
-        if first is None:
+        first_entry = self._proposed[data]
+        if first_entry is None:
             self._proposed[data] = entry
-        elif first != entry:
+        elif first_entry != entry:
             raise node_violation(
-                ONLY_PROPOSED_APPLIED, node, f"applies {entry} again, after {first}"
+                ONLY_PROPOSED_APPLIED, node, f"applies {entry} again, after {first_entry}"
             )

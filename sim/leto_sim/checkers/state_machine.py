@@ -53,8 +53,9 @@ class ReferenceMachine(Protocol):
 class StateMachineSafety:
     """A checker of the entries that nodes apply, and of the contents that result."""
 
-    def __init__(self, ledger: "CommittedLog") -> None:
-        self._committed_log = ledger
+    def __init__(self, committed_log: "CommittedLog") -> None:
+        """Start with no applied entries, and without a reference machine (see `set_reference`)."""
+        self._committed_log = committed_log
         self._applied: dict[Index, Entry] = {}  # as applied by the first node to do so
         self._applied_until: dict[EntryId, dict[Index, Entry]] = {}  # before each recovery
         self._last_applied: dict[NodeId, Index] = {}
@@ -71,7 +72,11 @@ class StateMachineSafety:
         command_at: int = 0,
         format_diff: DiffFormatter | None = None,
     ) -> None:
-        """Set the factory of the reference machine; commands start at byte `command_at`."""
+        """Create the reference machine, which replays the log to give the expected contents.
+
+        `machine` is its factory, `command_at` the offset of the command in an entry's data, and
+        `format_diff` describes two differing snapshots.
+        """
         self._format_diff = format_diff or format_bytes_diff
         self._new_reference, self._command_offset = machine, command_at
         self._reference, self._reference_index = machine(), 0
@@ -86,6 +91,7 @@ class StateMachineSafety:
         return [payload.data for payload in payloads if isinstance(payload, Command)]
 
     def on_node_started(self, node: ObservedNode, at: Index = 0) -> None:
+        """Record that a starting node's state machine is at log index `at`."""
         self._last_applied[node.node_id] = self._restored_index[node.node_id] = at
 
     def inherit(self, old: Self, until: Index) -> None:
@@ -112,15 +118,17 @@ class StateMachineSafety:
                     STATE_MACHINE_SAFETY, node, f"applies {entry.id} after index {last_applied}"
                 )
             last_applied = index
-            first = self._applied.get(index)
-            if first is None:
+            first_applied = self._applied.get(index)
+            if first_applied is None:
                 if self._committed_log.id_at(index) != entry.id:
                     raise node_violation(
                         STATE_MACHINE_SAFETY, node, f"applies uncommitted {entry.id}"
                     )
                 self._applied[index] = entry
-            elif first is not entry and first != entry:
-                raise node_violation(STATE_MACHINE_SAFETY, node, f"applies {entry}, others {first}")
+            elif first_applied is not entry and first_applied != entry:
+                raise node_violation(
+                    STATE_MACHINE_SAFETY, node, f"applies {entry}, others {first_applied}"
+                )
         if not node.durable_state.contains(entries[-1].id):
             raise node_violation(
                 STATE_MACHINE_SAFETY, node, f"applies {entries[-1].id}, not durable"
@@ -138,7 +146,11 @@ class StateMachineSafety:
         return index <= self._restored_index[node.node_id]
 
     def check_content(self, node: ObservedNode, index: Index, content: bytes) -> None:
-        """Compare a node's snapshot at `index` with other nodes' and the reference machine's."""
+        """Compare a node's snapshot at `index` with other nodes' and the reference machine's.
+
+        The reference machine replays the log up to `index` for this. Raise `PropertyViolated` on a
+        difference.
+        """
         if self.may_differ:
             return
         if self._new_reference is not None and has_digest(self._reference):

@@ -90,6 +90,7 @@ def add_time_flag(parser: ArgumentParser) -> None:
 
 
 def add_budget_flag(parser: ArgumentParser) -> None:
+    """Add `--for`, a budget of processor time for randomized test runs (walks)."""
     description = "use this much processor time, shared among all walks unless --level is given"
     parser.add_argument("--for", type=parse_duration, dest="budget", metavar="T", help=description)
 
@@ -212,6 +213,7 @@ def check_writable(flag: str, file: Path | None) -> None:
 
 
 def write_file(flag: str, file: Path, text: str) -> None:
+    """Write an output file; report a failure as a `CommandLineError` about `flag`."""
     try:
         file.write_text(text, encoding="utf-8")
     except OSError as error:

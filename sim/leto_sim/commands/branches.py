@@ -1,4 +1,4 @@
-"""`leto-sim branches`: run walks, and report which branches of `leto` they never execute.
+"""`leto-sim branches`: list the branches that short random test runs (walks) never execute.
 
 It needs the package `coverage`, and the pure Python build of Leto.
 """
@@ -69,6 +69,7 @@ def _measure(names: Iterable[str], seconds_each: float) -> Mapping[str, Any]:
 
 
 def _run_walks(name: str, seconds: float) -> None:
+    """Run successive seeds of a walk for `seconds` of processor time, and print any violations."""
     level, end = any_level_named(name), time.process_time() + seconds
     for seed in count(1):
         scenario = level.scenario_for_seed(seed, nodes=None, events_max=shared.DEFAULT_EVENTS)

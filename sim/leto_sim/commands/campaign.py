@@ -92,12 +92,15 @@ def run(arguments: Namespace) -> int:
 
 
 def _select_campaigns(arguments: Namespace) -> list[Campaign]:
-    """Return one campaign; or for `--for` without a level, one for each walk."""
+    """Return the campaign to run; for `--for` without a level, one per kind of random walk.
+
+    A random walk is a short randomized test of one layer of Leto.
+    """
     if arguments.seeds is None and arguments.budget is None:
         raise CommandLineError("--seeds or --for is required")
     level = shared.selected_level(arguments).name
-    is_spread = arguments.budget is not None and arguments.level is None
-    if is_spread and arguments.state is not None:
+    runs_all_walks = arguments.budget is not None and arguments.level is None
+    if runs_all_walks and arguments.state is not None:
         raise CommandLineError("--state with --for needs --level")
     first_seed, last_seed = arguments.seeds or (1, _LAST_SEED)
     return [
@@ -109,11 +112,12 @@ def _select_campaigns(arguments: Namespace) -> list[Campaign]:
             events_max=arguments.events,
             divides=arguments.split,
         )
-        for name in (WALKS if is_spread else (level,))
+        for name in (WALKS if runs_all_walks else (level,))
     ]
 
 
 def _load_progress(campaign: Campaign, arguments: Namespace) -> CampaignTotals:
+    """Load the totals so far from the `--state` file; without one, return empty totals."""
     if arguments.state is None:
         return CampaignTotals()
     try:
@@ -133,6 +137,7 @@ def parse_seed_range(text: str) -> tuple[int, int]:
 
 
 def _save_progress(campaign: Campaign, totals: CampaignTotals, arguments: Namespace) -> None:
+    """Save the totals to the `--state` file, if that flag was given."""
     if arguments.state is not None:
         try:
             save_state(arguments.state, campaign, totals)
@@ -171,7 +176,7 @@ def _run_remaining_seeds(
     cpu_seconds_max = totals.cpu_seconds + share * (arguments.budget or inf)
     seed_count = None if arguments.budget else campaign.last_seed - campaign.first_seed + 1
 
-    def is_over() -> bool:
+    def update_time_and_check_limits() -> bool:
         """Update the elapsed time in `totals`, and return whether a limit has been reached."""
         elapsed = time.monotonic() - started
         totals.seconds = earlier_seconds + elapsed
@@ -182,8 +187,9 @@ def _run_remaining_seeds(
         )
 
     def on_outcome(outcome: SeedOutcome) -> None:
+        """Update the progress bar for a finished seed, print any failure, and save periodically."""
         nonlocal saved_at
-        is_over()
+        update_time_and_check_limits()
         speed = f"{totals.events / totals.seconds:,.0f} events/s"
         bar.set_postfix_str(f"{speed}, {len(totals.violations)} violations", refresh=False)
         bar.update()
@@ -195,7 +201,12 @@ def _run_remaining_seeds(
 
     with shared.progress_bar(seed_count, "seed", done=len(totals.done)) as bar:
         run_campaign(
-            campaign, executor, totals, jobs=arguments.jobs, is_over=is_over, on_outcome=on_outcome
+            campaign,
+            executor,
+            totals,
+            jobs=arguments.jobs,
+            is_over=update_time_and_check_limits,
+            on_outcome=on_outcome,
         )
 
 
@@ -220,11 +231,12 @@ def _walk_report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[s
         f"{campaign.level}: {seeds} seeds in {seconds:.1f} s of processor time"
         f" ({seeds / seconds:.0f} per second), {len(totals.violations)} violations"
     )
-    first = {failure.property_name: failure for failure in reversed(totals.violations)}
-    yield from _failure_lines(first.values())
+    first_failures = {failure.property_name: failure for failure in reversed(totals.violations)}
+    yield from _failure_lines(first_failures.values())
 
 
 def _failure_lines(failures: Iterable[SeedFailure]) -> Iterable[str]:
+    """Yield a paragraph for each failure, with the commands that replay and shrink it."""
     for failure in failures:
         label = "FAILED" if failure.traceback else "VIOLATED"
         yield f"\n{label}: {failure.property_name} (seed {failure.seed})"

@@ -57,6 +57,7 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
+    """List or run the selected mutants, and return the exit code."""
     try:
         catalog = read_catalog(arguments.directory or _find_mutants_directory(Path.cwd()))
         bugs = _select_mutants(catalog, arguments)
@@ -105,7 +106,7 @@ def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: N
     file, page = arguments.json, arguments.markdown
     if file not in (None, "-"):
         shared.check_writable("--json", Path(file))
-    before, after = ("", "") if page is None else _text_around_matrix(page)
+    text_before_table, text_after_table = ("", "") if page is None else _text_around_matrix(page)
     outcomes: list[MutantOutcome] = []
     exit_code, prints_table = 0, file != "-"
     if prints_table:
@@ -137,7 +138,7 @@ def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: N
     if page is not None:
         rows = sorted(map(_format_row, outcomes))
         table = "\n".join([MATRIX_BEGIN, _TABLE_HEADER, *rows, "", summary, MATRIX_END])
-        shared.write_file("--markdown", page, before + table + after)
+        shared.write_file("--markdown", page, text_before_table + table + text_after_table)
     return exit_code or int(expected < len(outcomes))
 
 
@@ -171,6 +172,7 @@ def _replay_command(bug: Mutant, finding: SearchResult) -> str | None:
 
 
 def _as_json(outcome: MutantOutcome) -> JsonObject:
+    """Convert a mutant's description and outcome to its object in the JSON report."""
     bug, without = outcome.bug.description, outcome.without_asserts
     return {
         "id": bug.id,
@@ -189,12 +191,13 @@ def _as_json(outcome: MutantOutcome) -> JsonObject:
 
 
 def _finding_as_json(finding: SearchResult) -> JsonObject:
+    """Convert a search result to JSON, in which `violated` is called `killed_by`."""
     fields = attrs.asdict(finding)
     return {"killed_by": fields.pop("violated"), **fields}
 
 
 def _text_around_matrix(page: Path) -> tuple[str, str]:
-    """Return the page's text before and after the kill matrix; blank if the page is new."""
+    """Return a Markdown page's text before and after its table of results; blank if it is new."""
     shared.check_writable("--markdown", page)
     text = page.read_text(encoding="utf-8") if page.exists() else MATRIX_BEGIN + MATRIX_END + "\n"
     before, begin, rest = text.partition(MATRIX_BEGIN)

@@ -120,10 +120,10 @@ def _find_invalid_read(
             if (key, value) not in writers:
                 return Anomaly(f"{key} has {value!r}, which was never appended", (reader,))
         if read and (writer := writers[key, read[-1]]) != index:
-            writer_operands = [
+            writer_operands_on_key = [
                 operand for step_key, operand in history[writer].steps if step_key == key
             ]
-            if [operand for operand in writer_operands if not isinstance(operand, tuple)][
+            if [operand for operand in writer_operands_on_key if not isinstance(operand, tuple)][
                 -1
             ] != read[-1]:
                 description = f"{key} is read in the middle of a transaction"

@@ -103,6 +103,7 @@ def _parse_row(cells: Mapping[str, str]) -> Record:
 
 
 def _parse_arguments(name: str, text: str) -> Sequence[Json]:
+    """Parse the arguments cell of the operation `name`: two values for `cas`, else at most one."""
     if name == "cas":
         return [_parse_value(token) for token in re.findall(r"[^\s,;\[\]()]+", text)]
     return [_parse_value(text)] if text else ()

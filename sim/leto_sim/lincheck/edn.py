@@ -90,6 +90,7 @@ class _Reader:
         return self._next
 
     def _next_token(self) -> re.Match[str]:
+        """Consume and return the next token. Raise `NotEdn` at the end of the text."""
         token = self.peek()
         if token is None:
             raise NotEdn("the file ends in the middle of a value", self.line)
@@ -140,6 +141,7 @@ class _Reader:
 
 
 def _unescape(match: re.Match[str]) -> str:
+    """Return the character for a matched string escape, such as a newline or a Unicode escape."""
     escaped = match[1]
     if len(escaped) > 1:
         return chr(int(escaped[1:], 16))

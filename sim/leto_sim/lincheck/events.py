@@ -156,6 +156,7 @@ def with_default_function(event: Event) -> Event:
 
 
 def _writes_register(steps: object) -> bool:
+    """Return whether a transaction's value contains a register write, `[:w key value]`."""
     return isinstance(steps, list) and any(
         isinstance(step, list) and step[:1] == ["w"] for step in steps
     )
@@ -213,6 +214,7 @@ def _to_record(operation: _Operation, *, is_keyed: bool) -> Record:
 
 
 def _parse_arguments(name: str, argument: object) -> Sequence[Json]:
+    """Convert the value of a Jepsen invocation to the argument list of the operation `name`."""
     if name in {"read", "GET"}:
         return ()
     return [

@@ -268,4 +268,5 @@ def _keys_start_empty(records: Records) -> bool:
 
 
 def _parse_value(text: str) -> Json:
+    """Parse the text as an integer if it is one, or else return it unchanged."""
     return int(text) if re.fullmatch(r"0|-?[1-9]\d{0,4000}", text) else text

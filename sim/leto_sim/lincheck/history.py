@@ -176,6 +176,7 @@ def _with_ranked_times(
 
 
 def _parse_object(line: str) -> Record:
+    """Parse a line as a JSON object, or raise `ValueError`."""
     try:
         record: object = json.loads(line)
     except json.JSONDecodeError as error:

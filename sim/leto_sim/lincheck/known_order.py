@@ -38,16 +38,20 @@ class InKnownOrder(Model[CommandT, ResultT]):
         self, state: Hashable, operation: Operation[CommandT, ResultT]
     ) -> Hashable | Impossible:
         """Accept a read that matches the state, or the next command of the known order."""
-        count, before = cast("tuple[int, Hashable]", state)
+        applied_count, state_before = cast("tuple[int, Hashable]", state)
         if self._is_read(operation):
             # A read that changes the model's state is left to the unconstrained search.
-            return state if self._model.prepare(operation)(before) == before else IMPOSSIBLE
-        if count == len(self._commands) or self._commands[count] is not operation:
+            return (
+                state
+                if self._model.prepare(operation)(state_before) == state_before
+                else IMPOSSIBLE
+            )
+        if applied_count == len(self._commands) or self._commands[applied_count] is not operation:
             return IMPOSSIBLE
-        after = self._model.prepare(operation)(before)
-        if after is IMPOSSIBLE and operation.returned is None:
-            after = before  # an unanswered command may have had no effect
-        return IMPOSSIBLE if after is IMPOSSIBLE else (count + 1, after)
+        state_after = self._model.prepare(operation)(state_before)
+        if state_after is IMPOSSIBLE and operation.returned is None:
+            state_after = state_before  # an unanswered command may have had no effect
+        return IMPOSSIBLE if state_after is IMPOSSIBLE else (applied_count + 1, state_after)
 
     def may_change(self, operation: Operation[CommandT, ResultT]) -> bool:
         return not self._is_read(operation)

@@ -1,7 +1,7 @@
-"""Operations, and the interface of the sequential models against which they are checked.
+"""Operations, and the sequential models against which their linearizability is checked.
 
-Terminology: an operation *found* the state just before it took effect, and *left* the state just
-after.
+In method names, `found` refers to an operation's pre-state (the state just before it took effect),
+and `left` or `leave` to its post-state (the state just after).
 """
 
 from collections.abc import Callable, Collection, Hashable, Sequence
@@ -113,7 +113,11 @@ class Model(Protocol[CommandT, ResultT]):
         return True
 
     def found(self, operation: Operation[CommandT, ResultT]) -> States:
-        """Return the states that can have preceded this completed operation; empty if any can."""
+        """Return the pre-states that a completed operation's result allows; empty if any is
+        possible.
+
+        A pre-state is the state that the operation found when it took effect.
+        """
         del operation
         return ()
 
@@ -122,19 +126,30 @@ class Model(Protocol[CommandT, ResultT]):
         return self.initial() in states
 
     def found_before(self, operation: Operation[CommandT, ResultT], left: States) -> States:
-        """Return the states that can precede the operation, given that it left one of `left`."""
+        """Infer the operation's possible pre-states from its possible post-states, `left`.
+
+        This optional hint lets the search reason backwards. The default, an empty result, means
+        that nothing can be inferred.
+        """
         del operation, left
         return ()
 
     def left(self, operation: Operation[CommandT, ResultT]) -> States:
-        """Return the states that the operation can leave if it takes effect; empty if unknown."""
+        """Return the possible post-states: the states just after the operation has taken effect.
+
+        This is an optional hint. The default, an empty result, means that they are unknown.
+        """
         del operation
         return ()
 
     def may_leave(self, operation: Operation[CommandT, ResultT], states: States) -> bool:
-        """Return whether the operation can leave one of `states`. Must agree with `left`."""
-        left = self.left(operation)
-        return not left or any(state in states for state in left)
+        """Return whether the operation can result in (leave behind) one of `states`.
+
+        An override must agree with `left`, which lists the possible post-states, or none if they
+        are unknown.
+        """
+        post_states = self.left(operation)
+        return not post_states or any(state in states for state in post_states)
 
     def relevant(
         self, operations: Sequence[Operation[CommandT, ResultT]]
@@ -151,21 +166,28 @@ class Model(Protocol[CommandT, ResultT]):
 
 
 class Found(Protocol[CommandT, ResultT]):
-    """A hashable description of the state that an operation observed.
+    """A hashable description of a pre-state: the state that an operation found when it ran.
 
     Use it when the candidate states cannot be listed: `Model.found` may return a `Found`, or None,
     instead of `States`. `Model.left` is then never called.
     """
 
     def may_be_left_by(self, earlier: Operation[CommandT, ResultT] | None) -> bool:
-        """Return whether `earlier` can have produced this state; None means the initial state."""
+        """Return whether the operation `earlier` can have resulted in the described state.
+
+        If `earlier` is None, return whether it can be the initial state.
+        """
 
     def states(self) -> Collection[Hashable] | None:
         """Return all candidate states, or None if they cannot be listed."""
         return None
 
     def before(self, writer: Operation[CommandT, ResultT]) -> "Found[CommandT, ResultT] | None":
-        """Return what `writer` observed, given that it produced this state; None if unknown."""
+        """Describe the state just before `writer` ran, given that `writer` produced this state.
+
+        This optional hint lets the search reason backwards along a chain of writes. The default,
+        None, means that the earlier state cannot be inferred.
+        """
         del writer
         return None
 
@@ -173,7 +195,12 @@ class Found(Protocol[CommandT, ResultT]):
 def with_states(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Model[CommandT, ResultT]:
-    """Adapt a model whose `found` returns `Found` to return `States`; keep others unchanged."""
+    """Return a model that gives the pre-states of operations as a sequence (`States`).
+
+    `model.found` returns either such a sequence or a `Found` object that describes the pre-state.
+    One completed operation is probed to see which. In the second case, the model is wrapped in an
+    adapter.
+    """
     completed = next(
         (operation for operation in operations if operation.returned is not None), None
     )
@@ -184,7 +211,10 @@ def with_states(
 
 @attrs.frozen
 class _WithFound(Generic[CommandT, ResultT]):
-    """An adapter that presents a model's `Found` object as a one-element `States`."""
+    """An adapter for a model that describes pre-states by a `Found` object instead of a list.
+
+    It passes that object around as a one-element `States`.
+    """
 
     _model: Model[CommandT, ResultT]
 
@@ -192,24 +222,30 @@ class _WithFound(Generic[CommandT, ResultT]):
         return getattr(self._model, name)
 
     def left(self, _: Operation[CommandT, ResultT]) -> States:
+        """Return no post-states, which means unknown: such a model cannot list them."""
         return ()
 
     def found(self, operation: Operation[CommandT, ResultT]) -> States:
+        """Return the description of the state before the operation, as a one-element tuple."""
         return _as_states(cast("Found[CommandT, ResultT] | None", self._model.found(operation)))
 
     def found_before(self, operation: Operation[CommandT, ResultT], left: States) -> States:
+        """Infer the state before the operation from `left`, which describes the state after it."""
         return _as_states(self._found_in(left).before(operation))
 
     def may_be_initial(self, states: States) -> bool:
+        """Return whether the state that `states` describes can be the initial state."""
         return self._found_in(states).may_be_left_by(None)
 
     def may_leave(self, operation: Operation[CommandT, ResultT], states: States) -> bool:
+        """Return whether the operation can result in the state that `states` describes."""
         return self._found_in(states).may_be_left_by(operation)
 
     def _found_in(self, states: States) -> Found[CommandT, ResultT]:
-        """Unwrap the `Found` object that `_as_states` has wrapped."""
+        """Return the state description that `_as_states` has wrapped in a one-element tuple."""
         return cast("Found[CommandT, ResultT]", states[0])
 
 
 def _as_states(found: Found[CommandT, ResultT] | None) -> States:
+    """Wrap a state description in a one-element tuple; None (unknown) gives an empty tuple."""
     return () if found is None else (cast("Hashable", found),)

@@ -41,6 +41,7 @@ class Lock(Model[Call, HashableValue]):
         return False
 
     def step(self, state: Hashable, operation: CallOperation) -> Hashable | Impossible:
+        """Return whether the lock is held afterwards, or `IMPOSSIBLE` for a wrong result."""
         if operation.command.name == "release":
             return False if state is True else IMPOSSIBLE
         if operation.returned is None:
@@ -58,6 +59,7 @@ class Queue(Model[Call, HashableValue]):
         return ()
 
     def step(self, state: Hashable, operation: CallOperation) -> Hashable | Impossible:
+        """Return the queue after the operation, or `IMPOSSIBLE` if it dequeued the wrong value."""
         items = cast("tuple[HashableValue, ...]", state)
         if operation.command.name == "enqueue":
             return (*items, *operation.command.arguments)
@@ -79,6 +81,10 @@ class Bank(Model[Call, HashableValue]):
         return False, ()
 
     def step(self, state: Hashable, operation: CallOperation) -> Hashable | Impossible:
+        """Apply a transfer or check a read; return the next state, or `IMPOSSIBLE`.
+
+        The state is (whether the balances are known, balances). The first read makes them known.
+        """
         is_known, pairs = cast("tuple[bool, tuple[tuple[HashableValue, int], ...]]", state)
         if operation.command.name == "read":
             if operation.returned is None or (is_known and operation.result == pairs):
@@ -102,6 +108,7 @@ class Transactions(Model[Call, HashableValue]):
         return ()
 
     def step(self, state: Hashable, operation: CallOperation) -> Hashable | Impossible:
+        """Return the registers after a transaction, or `IMPOSSIBLE` if it read a wrong value."""
         registers = dict(cast("tuple[tuple[HashableValue, HashableValue], ...]", state))
         (requested_steps,) = operation.command.arguments
         is_unanswered = operation.returned is None
@@ -180,6 +187,7 @@ def _sorted_pairs(
 
 
 def _check_transfer(call: Call) -> None:
+    """Raise `FieldError` unless the call has one argument, with `amount`, `from` and `to`."""
     match call.arguments:
         case [(("amount", int()), ("from", _), ("to", _))]:
             return

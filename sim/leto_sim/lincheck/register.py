@@ -52,6 +52,7 @@ class Register(Model[RegisterCommand, RegisterResult]):
         return self._initial
 
     def step(self, state: Hashable, operation: RegisterOperation) -> Hashable | Impossible:
+        """Return the next value, or `IMPOSSIBLE` if the operation's result contradicts `state`."""
         command, is_unanswered = operation.command, operation.returned is None
         if isinstance(command, WriteValue):
             return command.value
@@ -66,17 +67,23 @@ class Register(Model[RegisterCommand, RegisterResult]):
         return not (isinstance(operation.command, Read) or _is_failed_comparison(operation))
 
     def found(self, operation: RegisterOperation) -> States:
+        """Return the value that the register must have held before the operation; empty if any."""
         command = operation.command
         if isinstance(command, WriteValue) or _is_failed_comparison(operation):
             return ()
         return (command.expected if isinstance(command, CompareAndSet) else operation.result,)
 
     def found_before(self, operation: RegisterOperation, left: States) -> States:
+        """Return the value before an operation that took effect: known only for compare-and-set.
+
+        `left`, the possible values after the operation, adds no information for a register.
+        """
         del left
         command = operation.command
         return (command.expected,) if isinstance(command, CompareAndSet) else ()
 
     def left(self, operation: RegisterOperation) -> States:
+        """Return the value that the register holds after the operation; empty if unknown."""
         if _is_failed_comparison(operation):
             return ()
         if not isinstance(operation.command, Read):
@@ -96,6 +103,7 @@ class Register(Model[RegisterCommand, RegisterResult]):
 
 
 def _is_failed_comparison(operation: RegisterOperation) -> bool:
+    """Return whether the operation is a compare-and-set that returned without writing."""
     is_comparison = isinstance(operation.command, CompareAndSet)
     return is_comparison and operation.returned is not None and operation.result is not True
 
@@ -142,6 +150,7 @@ class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
 
 
 def _decode_value(value: Json, field: str = "args") -> RegisterValue:
+    """Return a JSON value as a register value, or raise `FieldError` about `field`."""
     if isinstance(value, bool) or not isinstance(value, int | str | None):
         raise FieldError(field, f"must be integers, strings or null, not {format_value(value)}")
     return value

@@ -92,7 +92,7 @@ def check_history(
 
 
 class Search(Generic[CommandT, ResultT]):
-    """A resumable search for a linearization of one key's operations.
+    """A resumable search for a linearization of one key's operations, in bounded work slices.
 
     Each `next(turns)` does a bounded amount of work. If `may_decide` is false, the shortcut
     `Model.decide` is not used.
@@ -105,6 +105,10 @@ class Search(Generic[CommandT, ResultT]):
         *,
         may_decide: bool = True,
     ) -> None:
+        """Prepare the search; each `next(self.turns)` then runs one slice of it.
+
+        If `may_decide` is true, first ask the model whether it can give a verdict without a search.
+        """
         self.steps = 0
         self.operations = model.relevant(history)
         self._model = with_states(model, history)
@@ -121,10 +125,10 @@ class Search(Generic[CommandT, ResultT]):
         return verdict
 
     def _search(self) -> Generator[Verdict, None, None]:
-        """Yield `UNKNOWN` after each turn, and then the verdict forever.
+        """Yield `UNKNOWN` after each turn (a bounded slice of work), and then the verdict forever.
 
         Most histories are decided within one turn. Only for the others is it worth computing the
-        required successors and starting again.
+        required successors, which prune the search, and starting again.
         """
         verdict = self._decided or (
             yield from self._try_orders([0] * (len(self.operations) + 1), turns_max=1)
@@ -155,7 +159,7 @@ class Search(Generic[CommandT, ResultT]):
     def _try_orders(  # noqa: PLR0915 - inlined, because function calls dominate the run time
         self, successors: Sequence[int], turns_max: float = inf
     ) -> Generator[Verdict, None, Verdict]:
-        """Run the backtracking search. Yield `UNKNOWN` after each turn, and return the verdict.
+        """Run the backtracking search; return the verdict, and yield after each turn (work slice).
 
         `successors` comes from `find_required_successors`. Each frame on the stack is a branch
         point: the untried choices, and the values needed to backtrack to it. The numbered rules
@@ -164,28 +168,28 @@ class Search(Generic[CommandT, ResultT]):
         timeline = Timeline(self.operations)
         following, is_return = timeline.following, timeline.is_return
         operation_at, unlink = timeline.operation_at, timeline.unlink
-        steps_of, may_change, has_returned = self._prepare_operations()
+        step_functions, may_change, has_returned = self._prepare_operations()
         unplaced_count = fewest_unplaced = sum(has_returned)
         state = self._model.initial()
         placed = 0  # bit n is set once operation n has taken effect
-        latest = INITIAL_STATE_INDEX  # the last operation that may have changed the state
+        last_writer = INITIAL_STATE_INDEX  # the last operation that may have changed the state
         order: list[int] = []  # timeline positions of the placed operations
         tried: set[tuple[int, Hashable]] = set()
         frames: list[tuple[list[tuple[int, Hashable]], int, int, int]] = []
-        turn_ends = self.steps + STEPS_PER_TURN
+        turn_end_step = self.steps + STEPS_PER_TURN
         while True:
             choices: list[tuple[int, Hashable]] = []
             position = following[0]
             while position and not is_return[position]:
                 index = operation_at[position]
-                after = steps_of[index](state)
+                next_state = step_functions[index](state)
                 self.steps += 1
-                if after is IMPOSSIBLE:
+                if next_state is IMPOSSIBLE:
                     pass
                 elif may_change[index]:
-                    if has_returned[index] or after != state:  # else rule 2
-                        choices.append((position, after))
-                else:  # rule 1
+                    if has_returned[index] or next_state != state:  # rule 2: skip unanswered no-ops
+                        choices.append((position, next_state))
+                else:  # rule 1: place a matching read at once
                     unlink(position)
                     order.append(position)
                     placed |= 1 << index
@@ -194,18 +198,19 @@ class Search(Generic[CommandT, ResultT]):
             if not unplaced_count:
                 self._record_order(order, operation_at)
                 return Verdict.LINEARIZABLE
-            if required := successors[latest] & ~placed:  # rule 3
+            # Rule 3: keep the state until all operations that must observe it are placed.
+            if required := successors[last_writer] & ~placed:
                 choices = [choice for choice in choices if required == 1 << operation_at[choice[0]]]
             memo_key = (placed, state)
             if memo_key in tried:
                 choices.clear()
             tried.add(memo_key)
             frames.append((choices, len(order), placed, unplaced_count))
-            if self.steps >= turn_ends:
+            if self.steps >= turn_end_step:
                 turns_max -= 1
                 if not turns_max:
                     return Verdict.UNKNOWN
-                turn_ends = self.steps + STEPS_PER_TURN
+                turn_end_step = self.steps + STEPS_PER_TURN
                 yield Verdict.UNKNOWN
             if not choices and unplaced_count < fewest_unplaced:
                 fewest_unplaced = unplaced_count
@@ -218,17 +223,17 @@ class Search(Generic[CommandT, ResultT]):
             while len(order) > depth:
                 timeline.relink(order.pop())
             position, state = choices.pop()
-            latest = operation_at[position]
+            last_writer = operation_at[position]
             unlink(position)
             order.append(position)
-            placed |= 1 << latest
-            unplaced_count -= has_returned[latest]
+            placed |= 1 << last_writer
+            unplaced_count -= has_returned[last_writer]
 
 
 def find_required_successors(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Sequence[int] | None:
-    """Return, for each operation, a bit mask of those that must observe the state it leaves.
+    """Return, for each operation, a bit mask of those that must observe the state it produces.
 
     A reader is a required successor of a writer if no other operation can have produced what it
     observed. If that reveals what the writer itself observed, the chain is followed backwards. The
@@ -284,23 +289,25 @@ def _can_states_persist(
 def _find_writers(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Callable[[States], Sequence[int]]:
-    """Return a function that lists the operations that can have left one of the given states."""
+    """Return a function that lists the operations that can have produced any of given states."""
     writers_by_state: dict[Hashable, list[int]] = {}
-    uncertain: list[int] = []
+    writers_of_unknown_states: list[int] = []
     for index, operation in enumerate(operations):
         if model.may_change(operation):
-            left = model.left(operation)
-            for state in left:
+            post_states = model.left(operation)
+            for state in post_states:
                 writers_by_state.setdefault(state, []).append(index)
-            if not left:
-                uncertain.append(index)
+            if not post_states:
+                writers_of_unknown_states.append(index)
 
     @cache
     def writers_of(states: States) -> Sequence[int]:
         writers = [INITIAL_STATE_INDEX] if model.may_be_initial(states) else []
         writers += [index for state in states for index in writers_by_state.get(state, ())]
         return writers + [
-            candidate for candidate in uncertain if model.may_leave(operations[candidate], states)
+            candidate
+            for candidate in writers_of_unknown_states
+            if model.may_leave(operations[candidate], states)
         ]
 
     return writers_of
@@ -313,6 +320,7 @@ class Timeline(Generic[CommandT, ResultT]):
     """
 
     def __init__(self, operations: Sequence[Operation[CommandT, ResultT]]) -> None:
+        """Sort the invocations and returns by time, and link them. Position 0 is the head."""
         moments: list[tuple[int, bool, int]] = []  # at equal times, invocations sort first
         for index, operation in enumerate(operations):
             moments.append((operation.invoked, False, index))
@@ -331,8 +339,8 @@ class Timeline(Generic[CommandT, ResultT]):
     def unlink(self, position: int) -> None:
         """Remove an invocation and its return. `following[position]` stays valid."""
         previous, following = self.previous, self.following
-        if returned := self.return_of[self.operation_at[position]]:
-            before, after = previous[returned], following[returned]
+        if return_position := self.return_of[self.operation_at[position]]:
+            before, after = previous[return_position], following[return_position]
             following[before] = after
             previous[after] = before
         before, after = previous[position], following[position]
@@ -344,6 +352,6 @@ class Timeline(Generic[CommandT, ResultT]):
         previous, following = self.previous, self.following
         following[previous[position]] = position
         previous[following[position]] = position
-        if returned := self.return_of[self.operation_at[position]]:
-            following[previous[returned]] = returned
-            previous[following[returned]] = returned
+        if return_position := self.return_of[self.operation_at[position]]:
+            following[previous[return_position]] = return_position
+            previous[following[return_position]] = return_position

@@ -101,6 +101,7 @@ class StringKey(Model[KeyCommand, KeyReply]):
         return self._initial
 
     def step(self, state: Hashable, operation: KeyOperation) -> Hashable | Impossible:
+        """Return the value after the command, or `IMPOSSIBLE` if its reply contradicts `state`."""
         assert state is None or isinstance(state, bytes), state
         after, reply = apply_command(state, operation.command)
         if operation.returned is None or _is_same_reply(reply, operation.result):
@@ -111,7 +112,10 @@ class StringKey(Model[KeyCommand, KeyReply]):
         return operation.command.verb not in READS and not _had_no_effect(operation)
 
     def found(self, operation: KeyOperation) -> States:
-        """Return the previous values that the reply reveals; empty if it reveals none."""
+        """Return the values that the key can have held before the operation, judging by its reply.
+
+        None stands for a missing key. An empty result means that the reply reveals nothing.
+        """
         command, result = operation.command, operation.result
         increment = increment_of(command)
         if increment is not None and isinstance(result, int):
@@ -127,18 +131,22 @@ class StringKey(Model[KeyCommand, KeyReply]):
                 return ()
 
     def found_before(self, operation: KeyOperation, left: States) -> States:
-        """Infer the previous value by undoing an APPEND or a counter command."""
-        command, last = operation.command, left[-1]
-        if not isinstance(last, bytes):
+        """Infer the key's value before an APPEND or a counter command by undoing the command.
+
+        `left` holds the possible values after it. An empty result means that nothing can be
+        inferred.
+        """
+        command, value_after = operation.command, left[-1]
+        if not isinstance(value_after, bytes):
             return ()
         if command.verb is Verb.APPEND:
-            shorter = last.removesuffix(command.argument)
-            return (shorter,) if shorter else (None, shorter)
-        increment, number = increment_of(command), _as_integer(last)
+            value_before = value_after.removesuffix(command.argument)
+            return (value_before,) if value_before else (None, value_before)
+        increment, number = increment_of(command), _as_integer(value_after)
         return () if increment is None or number is None else _states_for_number(number - increment)
 
     def left(self, operation: KeyOperation) -> States:
-        """Return the value that the operation leaves; empty if the history does not reveal it."""
+        """Return the key's value after the operation (None if deleted); empty if it is unknown."""
         verb, result = operation.command.verb, operation.result
         is_conditional = verb is Verb.SETNX or operation.command.options
         if _had_no_effect(operation) or (result is UnknownReply.REPLY and is_conditional):
@@ -154,7 +162,7 @@ class StringKey(Model[KeyCommand, KeyReply]):
         return (b"%d" % result,) if verb in _COUNTER_VERBS and isinstance(result, int) else ()
 
     def may_leave(self, operation: KeyOperation, states: States) -> bool:
-        """Return whether the operation can leave one of `states`.
+        """Return whether the key's value after the operation can be one of `states`.
 
         For APPEND, the value must end with the argument, and have the length in the reply.
         """
@@ -235,6 +243,7 @@ def _as_integer(value: bytes) -> int | None:
 
 
 def _is_same_reply(expected: KeyReply, actual: KeyReply) -> bool:
+    """Return whether replies match. An unknown reply matches any; error texts are ignored."""
     if actual is UnknownReply.REPLY:
         return True
     if isinstance(expected, ErrorReply):
@@ -330,6 +339,7 @@ def _encode_bytes(data: bytes) -> Json:
 
 
 def _decode_bytes(field: str, value: Json) -> bytes:
+    """Decode a JSON string or `{"base64": ...}` to bytes, or raise `FieldError` about `field`."""
     if isinstance(value, str):
         return value.encode("utf-8", "surrogatepass")
     encoded = value.get("base64") if isinstance(value, Mapping) else None

@@ -69,24 +69,24 @@ def find_witness(
         The witness. It need not be minimal, because the number of trials is limited.
     """
     model = with_states(model, operations)
-    operations = sorted(operations, key=lambda item: item.invoked)
+    operations = sorted(operations, key=lambda index: index.invoked)
     writers = [_possible_writers(operation, operations, model) for operation in operations]
     kept: Sequence[int] = range(len(operations))
-    size, trials = len(kept), 0
-    while size and trials < _TRIALS_MAX:
-        size = size // 2 if size > 1 else 1
-        size_before = len(kept)
-        for start in range(len(kept) - size, -size, -size):
-            chunk = set(kept[max(start, 0) : start + size])
-            candidate = _with_writers([item for item in kept if item not in chunk], writers)
+    chunk_size, trials = len(kept), 0
+    while chunk_size and trials < _TRIALS_MAX:
+        chunk_size = chunk_size // 2 if chunk_size > 1 else 1
+        kept_count_before = len(kept)
+        for start in range(len(kept) - chunk_size, -chunk_size, -chunk_size):
+            chunk = set(kept[max(start, 0) : start + chunk_size])
+            candidate = _with_writers([index for index in kept if index not in chunk], writers)
             if len(candidate) < len(kept):
                 trials += 1
-                search = Search(model, [operations[item] for item in candidate])
+                search = Search(model, [operations[index] for index in candidate])
                 if search.run(STEPS_PER_TRIAL) is Verdict.ILLEGAL:
                     kept = candidate
-        if size == 1 and len(kept) == size_before:
+        if chunk_size == 1 and len(kept) == kept_count_before:
             break
-    needed = [operations[item] for item in kept]
+    needed = [operations[index] for index in kept]
     search = Search(model, needed, may_decide=False)
     search.run(STEPS_PER_TRIAL)
     return Witness(tuple(needed), tuple(search.longest_order), len(operations) - len(needed))

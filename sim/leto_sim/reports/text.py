@@ -94,6 +94,7 @@ def _format_summary(result: RunResult) -> Iterable[str]:
 
 
 def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
+    """Return the lines that show a violation: its title, its explanation and its evidence."""
     node_suffix = f", on {violation.node}" if violation.node is not None else ""
     title = f"VIOLATED: {violation.property_name} (event {violation.event}{node_suffix})"
     explanation = wrap(
@@ -224,6 +225,7 @@ def _format_configuration(configuration: Configuration) -> str:
 
 
 def _entry_status(entry: Entry, status: Status) -> str:
+    """Return how far an entry has come on a node: in memory, durable, committed or applied."""
     index = entry.id.index
     if index <= status.last_applied:
         return "applied"
@@ -256,6 +258,7 @@ class NodeSummary(NamedTuple):
 
 
 def summarize_node(machine: MachineState, name_of: NameOf) -> NodeSummary:
+    """Summarize a node for the HTML view. If it is not running, only its disk is shown."""
     summary = NodeSummary(
         machine.name,
         machine.is_up,
@@ -299,10 +302,12 @@ class ClientOperation:
     result: str | None = None  # the answer, if any
 
     def is_in_evidence(self, evidence: Evidence) -> bool:
+        """Return whether a violation's evidence names this operation."""
         return (self.client, self.position, self.text) in evidence.operations
 
 
 def to_client_operation(entry: HistoryEntry, workload: Workload) -> ClientOperation:
+    """Convert a history entry to a displayable operation, in the workload's wording."""
     text, result = workload.describe(entry)
     return ClientOperation(
         client=entry.client,

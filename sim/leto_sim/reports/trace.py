@@ -56,6 +56,7 @@ class Journal:
     def __init__(
         self, scheduler: Scheduler, state_labels: Callable[[], StateLabels], *, traced: bool = False
     ) -> None:
+        """Start an empty journal. `state_labels` returns each node's role and term, for traces."""
         self._scheduler = scheduler
         self._state_labels = state_labels
         self.events = 0
@@ -72,6 +73,7 @@ class Journal:
 
     @property
     def digest(self) -> str:
+        """A hash of all events so far, by which two runs can be compared."""
         hasher = self._hasher.copy()
         hasher.update(marshal.dumps(self._pending, _MARSHAL_VERSION))
         return hasher.hexdigest()
@@ -81,6 +83,7 @@ class Journal:
         return tuple(self._lines[-TRACE_LINES:])
 
     def on_restored(self, node: str) -> None:
+        """Remember that the node restores a snapshot during the current event."""
         self.restored_at_event[node] = self.events + 1  # the current event is not counted yet
 
     def record_event(self, source: CanonicalValue, event: CanonicalValue) -> None:
@@ -92,7 +95,10 @@ class Journal:
             self._pending.clear()
 
     def trace(self, text: str, steps: tuple[str, ...] = ()) -> None:
-        """Add a trace line for the last recorded event; raise `Halted` if the run stops there."""
+        """Add a trace line for the last recorded event; raise `Halted` if the run stops there.
+
+        `steps` describe the protocol decisions that the node made while it handled the event.
+        """
         now, labels = self._scheduler.now, self._state_labels()
         if self._lines and self._lines[-1].state_labels == labels:
             labels = self._lines[-1].state_labels  # share the tuple to save memory
@@ -149,12 +155,16 @@ class Journal:
         encoded_keys = [f"\r\n{key}\r\n".encode() for key in keys]
         for index, term in _ENTRY.findall(explanation):
             earlier = [entry_id for entry_id in self._written if entry_id.index <= int(index)]
-            named = [e for e in earlier if e.index == int(index) and int(term or e.term) == e.term]
-            writes = [
+            mentioned_entries = [
+                e for e in earlier if e.index == int(index) and int(term or e.term) == e.term
+            ]
+            writes_by_key = [
                 [e for e in earlier if encoded_key in _data_of(self._written[e][1])]
                 for encoded_key in encoded_keys
             ]
-            for entry in {max(candidates) for candidates in (named, *writes) if candidates}:
+            for entry in {
+                max(candidates) for candidates in (mentioned_entries, *writes_by_key) if candidates
+            }:
                 event = self._written[entry][0]
                 yield bisect_left(self._lines, event, key=lambda line: line.event)
 
@@ -185,11 +195,13 @@ def _data_of(entry: Entry) -> bytes:
 
 def _relevant_part(tokens: Iterable[str], text: str) -> str:
     """Reduce a trace line to the `; `-separated parts that mention one of `tokens`, if any."""
-    actor, parts = text.partition(" ")[0], text.split("; ")
+    node_name, parts = text.partition(" ")[0], text.split("; ")
     relevant = [
-        part.removeprefix(actor + " ") for part in parts if any(token in part for token in tokens)
+        part.removeprefix(node_name + " ")
+        for part in parts
+        if any(token in part for token in tokens)
     ]
-    return f"{actor} {'; '.join(relevant)}" if relevant else text
+    return f"{node_name} {'; '.join(relevant)}" if relevant else text
 
 
 def canonical(value: object) -> CanonicalValue:

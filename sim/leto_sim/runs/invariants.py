@@ -103,6 +103,7 @@ class CustomFaultRunner:
     def __init__(
         self, scheduled_faults: Sequence[ScheduledFault], cluster: World, view: ClusterView
     ) -> None:
+        """Schedule every injection of the user's faults, at its given time or at random times."""
         self._cluster = cluster
         self._view = view
         self._active_faults: list[CustomFault] = []
@@ -130,6 +131,7 @@ class CustomFaultRunner:
             self._cluster.scheduler.after(scheduled.for_us, self._heal_fault, scheduled.fault)
 
     def _heal_fault(self, fault: CustomFault) -> None:
+        """Undo a fault whose duration has ended, unless `heal` has already undone all faults."""
         if not self._is_over:
             self._active_faults.remove(fault)
             self._cluster.log_event(f"healed: {fault}")

@@ -1,4 +1,4 @@
-"""The phases of a simulated run, common to both levels.
+"""The phases of a simulated run, for both bare Raft nodes and whole servers.
 
 1. Fault phase: faults are injected while clients work.
 2. Recovery phase: a permanently lost quorum is replaced by a forced recovery. Some runs then heal
@@ -77,6 +77,11 @@ class Run(ABC):
     def __init__(
         self, world: World, system: SystemUnderTest, nemesis: Nemesis[Any], operator: Operator[Any]
     ) -> None:
+        """Connect the run's parts, and start the periodic checks of invariants and memory.
+
+        `world` holds the simulated machines, `nemesis` injects the faults, and `operator` makes
+        membership changes and repairs as an administrator would.
+        """
         self._world = world
         self.scenario = world.scenario
         self.scheduler = world.scheduler
@@ -250,7 +255,11 @@ class Run(ABC):
             perform(*arguments)
 
     def _run_recovery_phase(self) -> None:
-        """Heal the cluster in stages, require progress after each, and stop the clients."""
+        """Heal the cluster in stages, require progress after each, and stop the clients.
+
+        The stages are: finishing a forced recovery, if a quorum is lost for ever; in some runs,
+        healing only a quorum; and healing everything.
+        """
         self._custom_faults.heal()
         self.view.heal_links()
         self.operator.lose_quorum(())
@@ -288,7 +297,7 @@ class Run(ABC):
         logs = [machine.durable_state.log for machine in machines]
         logs += [machine.memory_log for machine in machines if machine.memory_log is not None]
         configurations = checkers.configurations.committed_and_pending(logs)
-        is_changing = any(map(_is_transitional, configurations))
+        has_transitional = any(map(_is_transitional, configurations))
         undamaged = [machine for machine in machines if not machine.is_damaged]
         rng.shuffle(undamaged)
 
@@ -296,7 +305,7 @@ class Run(ABC):
             ids = {machine.node_id for machine in subset}
             return all(can_lead(config, ids.__contains__) for config in configurations)
 
-        if not configurations or is_changing or not is_quorum(undamaged):
+        if not configurations or has_transitional or not is_quorum(undamaged):
             return ()
         chosen = undamaged
         for machine in undamaged:
@@ -423,6 +432,7 @@ class Run(ABC):
         )
 
     def _check_memory_periodically(self, check_count: int) -> None:
+        """Check one machine's memory bounds, and schedule the check of the next machine."""
         self._check_memory(check_count)
         self.scheduler.after(
             _MEMORY_CHECK_INTERVAL_US, self._check_memory_periodically, check_count + 1
@@ -452,6 +462,7 @@ class WorkloadRun(Run):
         return self.system.workload.write(history)
 
     def operations(self) -> Iterator[ClientOperation]:
+        """Yield all requests that were sent, whether finished or still pending, for display."""
         still_open = [entry for client in self._clients for entry in client.unsettled_requests()]
         for entry in [*sent_requests(self.history), *sent_requests(still_open)]:
             yield to_client_operation(entry, self.system.workload)
@@ -477,15 +488,21 @@ class WorkloadRun(Run):
         self._check_idle_memory()
         self._invariants.check_all()
         recoveries = self._world.checker_set.forced_recoveries.recoveries
-        for part, until in zip(
+        for period_history, ending_recovery in zip(
             split_at_recoveries(self.history, recoveries), [*recoveries, None], strict=True
         ):
-            find_method(self.system.workload, "check", "judge")(self._with_positions(part, until))
+            find_method(self.system.workload, "check", "judge")(
+                self._with_positions(period_history, ending_recovery)
+            )
 
     def _with_positions(
         self, history: Sequence[HistoryEntry], until: ForcedRecovery | None
     ) -> Sequence[HistoryEntry]:
-        """Annotate commands with their positions in the committed log, if a model can use them."""
+        """Annotate commands with their positions in the committed log, if a model can use them.
+
+        `until` selects the log as it was just before that forced recovery; None means the final
+        log.
+        """
         workload = self.system.workload
         if not isinstance(workload, CommandWorkload) or workload.model is None:
             return history

@@ -126,6 +126,7 @@ def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
 
 
 def _outcome_of(campaign: Campaign, seed: int) -> SeedOutcome:
+    """Run one seed, and turn a violation or an exception into the outcome's failure."""
     result, traceback_text = None, ""
     try:
         result = run_seed(
@@ -156,6 +157,7 @@ def _node_count_for(campaign: Campaign, seed: int) -> int | None:
 def _make_failure(
     campaign: Campaign, seed: int, property_name: str, explanation: str, *, traceback: str
 ) -> SeedFailure:
+    """Build a seed's failure record, with the campaign's parameters that reproduce it."""
     return SeedFailure(
         property_name=property_name,
         explanation=explanation,

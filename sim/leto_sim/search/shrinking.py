@@ -97,10 +97,10 @@ def shrink(
                         return scenario, outcome
         return None
 
-    first = result or run_if_violating(scenario)
-    if first is None:
+    original_result = result or run_if_violating(scenario)
+    if original_result is None:
         raise ValueError(f"this scenario does not violate {property_name!r}")
-    best, best_result, is_done, ended_by = scenario, first, False, None
+    best, best_result, is_done, ended_by = scenario, original_result, False, None
     try:
         while smaller := find_smaller():
             best, best_result = smaller
@@ -159,16 +159,20 @@ def _with_fewer_faults(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
 
 
 def _with_fewer_limits(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
-    """Yield variants of a walk in which one limit has its default."""
+    """Yield variants in which one overridden threshold (limit) is back at its default.
+
+    Only the scenarios of random walks (short randomized tests) have such limits.
+    """
     limits = getattr(scenario, "limits", ())
     for index in range(len(limits) if isinstance(limits, tuple) else 0):
         yield _try_evolve(scenario, limits=limits[:index] + limits[index + 1 :])
 
 
 def _with_fewer_clients(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
-    for name, part, _ in _fields_with_defaults(scenario):
-        for client_count in range(1, getattr(part, "clients", 1)):
-            yield _try_evolve(scenario, **{name: _try_evolve(part, clients=client_count)})
+    """Yield variants with fewer clients, for each group of settings that has a `clients` field."""
+    for name, settings, _ in _fields_with_defaults(scenario):
+        for client_count in range(1, getattr(settings, "clients", 1)):
+            yield _try_evolve(scenario, **{name: _try_evolve(settings, clients=client_count)})
 
 
 def _with_default_settings(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
@@ -186,11 +190,15 @@ def _with_default_settings(scenario: AnyScenario) -> Iterator[AnyScenario | None
         yield _try_evolve(scenario, **resets)
     for name, reset_value in resets.items():
         yield _try_evolve(scenario, **{name: reset_value})
-        part = getattr(scenario, name)
-        for setting, value, default in _fields_with_defaults(part):
+        settings = getattr(scenario, name)
+        for setting, value, default in _fields_with_defaults(settings):
             if setting != "clients" and value != default:
-                reset_part = _try_evolve(part, **{setting: default})
-                yield None if reset_part is None else _try_evolve(scenario, **{name: reset_part})
+                reset_settings = _try_evolve(settings, **{setting: default})
+                yield (
+                    None
+                    if reset_settings is None
+                    else _try_evolve(scenario, **{name: reset_settings})
+                )
 
 
 def _fields_with_defaults(value: object) -> Iterator[tuple[str, object, object]]:

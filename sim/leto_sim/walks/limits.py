@@ -1,4 +1,4 @@
-"""Temporary replacement of the thresholds that are constants of Leto's modules.
+"""Temporary replacement of Leto's threshold constants, for randomized test runs (walks).
 
 Many thresholds are not settings, because no operator should change them: what counts as long work,
 the size of a chunk, the capacity of a table. A walk replaces them with tiny values, so that tiny
@@ -59,7 +59,7 @@ def replaced_constants(values: Mapping[str, int]) -> Generator[None]:
 
 @contextmanager
 def usual_constants() -> Generator[None]:
-    """Undo all replacements within a `with` block, for a reference that has no tiny limits."""
+    """Restore the original constants within a `with` block, as a reference machine needs."""
     with _assigned(_originals):
         yield
 
@@ -90,6 +90,7 @@ def modules_by_constant() -> Mapping[str, list[ModuleType]]:
 
 @cache
 def is_compiled() -> bool:
+    """Return whether any module of `leto` is a compiled extension module."""
     suffixes = tuple(EXTENSION_SUFFIXES)
     return any((module.__file__ or "").endswith(suffixes) for module in _leto_modules())
 

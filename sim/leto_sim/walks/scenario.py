@@ -1,4 +1,4 @@
-"""The input of a walk. The same scenario always gives the same walk."""
+"""The input of a walk (a short randomized test run). It determines the run completely."""
 
 from typing import TypeVar
 
@@ -38,7 +38,10 @@ class Limit:
 
 @attrs.frozen(kw_only=True)
 class WalkScenario(AnyScenario):
-    """A walk's limits and steps. Steps are skipped once `events_max` events have happened."""
+    """A walk's steps and its limits: the thresholds and options that differ from the defaults.
+
+    Steps are skipped once `events_max` events have happened.
+    """
 
     limits: tuple[Limit, ...] = ()
     plan: tuple[Step, ...] = ()

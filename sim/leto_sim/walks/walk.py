@@ -1,4 +1,4 @@
-"""The base class of all walks, and the adapter that makes a walk a level of `leto-sim`.
+"""The base class of all walks (short randomized test runs), and their adapter for `leto-sim`.
 
 A subclass marks some methods with `action`, and lists candidate values for its limits. A seed picks
 the limits, a subset of the actions with a weight for each, and then the steps. Any exception, from
@@ -30,6 +30,8 @@ MethodT = TypeVar("MethodT", bound=Callable[[Any, Random], None])
 
 @attrs.frozen
 class _Frequency:
+    """How often an action occurs: in which `share` of the seeds, and with which `weight` there."""
+
     share: float
     weight: float
 
@@ -52,7 +54,7 @@ def action(share: float = 0.5, weight: float = 1.0) -> Callable[[MethodT], Metho
 
 
 class Walk(ABC):
-    """One walk: `start`, then the steps of the scenario, then `finish`.
+    """One randomized test run: `start`, then the steps of the scenario, then `finish`.
 
     The walk is both constructed and run with the scenario's constants in effect.
 
@@ -98,7 +100,7 @@ class Walk(ABC):
         """Heal all faults, and check what must hold in the end."""
 
     def run(self) -> RunResult:
-        """Take the walk. A violated property is returned in the result, not raised."""
+        """Run the test from start to end. A violated property is returned in the result."""
         scenario = self.scenario
         try:
             with replaced_constants(scenario.constants), detect_stalled_time(self.scheduler):
@@ -137,9 +139,11 @@ class Walk(ABC):
     # --- Inspection, as in `leto_sim.runs.run.Run`. The defaults suit a walk without nodes. ---
 
     def history_lines(self) -> Iterator[str]:
+        """Yield the lines of the clients' history. By default there is none."""
         return iter(())
 
     def operations(self) -> Iterator[ClientOperation]:
+        """Yield the clients' operations. By default there are none."""
         return iter(())
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
@@ -161,7 +165,7 @@ class InvalidWalk(ValueError):
 
 @attrs.frozen
 class WalkLevel:
-    """A kind of walk, with the interface that `leto-sim` needs (`leto_sim.levels.AnyLevel`)."""
+    """A kind of walk, presented as a simulation level that `leto-sim` can run and shrink."""
 
     walk: type[Walk]
     system: SystemUnderTest = REGISTERS
@@ -172,6 +176,7 @@ class WalkLevel:
         return self.walk.level
 
     def command_variants(self) -> Sequence[str]:
+        """Return the Redis command variants that coverage reports expect; a walk has none."""
         return ()
 
     def with_system(self, system: SystemUnderTest) -> Self:
@@ -181,7 +186,7 @@ class WalkLevel:
     def scenario_for_seed(
         self, seed: int, *, nodes: int | None, events_max: int, splits: bool = False
     ) -> WalkScenario:
-        """Draw the limits, the enabled actions and the steps of a seed."""
+        """Draw a seed's scenario: its node count, its thresholds and options, and its steps."""
         del splits
         walk, rng = self.walk, stream(seed, self.name)
         drawn_nodes = rng.choice(walk.node_counts)
@@ -195,6 +200,7 @@ class WalkLevel:
         )
 
     def _draw_steps(self, rng: Random) -> tuple[Step, ...]:
+        """Enable a random subset of the actions, weight them randomly, and draw a list of steps."""
         actions = self.walk.actions()
         names = [name for name in actions if rng.random() < actions[name].share] or [*actions]
         weights = [actions[name].weight * rng.uniform(0.1, 1) for name in names]

@@ -57,7 +57,7 @@ class Propose:
     first: int | None = None
 
     def begun(self, number: int) -> "Propose":
-        """Return this request with the number of its first attempt."""
+        """Return a copy of this request that records `number` as the id of its first attempt."""
         return attrs.evolve(self, first=number)
 
 
@@ -223,6 +223,7 @@ class RegisterWorkload(Workload):
     header_bytes = 0
 
     def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
+        """Return either one read or a burst of writes, on random keys."""
         if rng.random() < habits.reads:
             return (_read_query(rng.randrange(habits.keys)),)
         burst = rng.randint(1, habits.burst_max)
@@ -288,6 +289,7 @@ class CommandWorkload(Workload):
             check_commands(self.commands)
 
     def draw(self, rng: Random, habits: ClientProfile) -> Sequence[Request]:
+        """Return either one query or a burst of random commands."""
         if self.query is not None and rng.random() < habits.reads:
             return (self.query(rng),)
         burst = rng.randint(1, habits.burst_max)
@@ -298,9 +300,11 @@ class CommandWorkload(Workload):
         return ()
 
     def encode(self, request: Propose, number: int) -> bytes:
+        """Prefix the command with the attempt's number, which makes its log entry unique."""
         return number.to_bytes(NUMBER_BYTES, "big") + request.command
 
     def check(self, history: Sequence[HistoryEntry]) -> None:
+        """Check that each key's history is linearizable, if the workload has a model."""
         if self.model is None:
             return
         by_key: dict[Hashable, list[HistoryEntry]] = {}
@@ -332,6 +336,7 @@ class CommandWorkload(Workload):
 
 
 def check_commands(commands: Iterable[object]) -> None:
+    """Raise `TypeError` unless all commands are `bytes`."""
     for command in commands:
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, such as b'buy', and not {command!r}")
@@ -401,7 +406,11 @@ def _where_order_ends(
     commands: Sequence[Operation[Request, object]],
     reads: Sequence[Operation[Request, object]],
 ) -> Evidence:
-    """Return evidence: the last operations that the log's order explains, and the next ones."""
+    """Return evidence of where the log's order stops being a valid linearization.
+
+    It shows the last operations that `search` could order, and the next command and the next read,
+    which it could not.
+    """
     placed = {id(operation) for operation in search.longest_order}
     next_command = [operation for operation in commands if id(operation) not in placed][:1]
     unplaced_reads = [operation for operation in reads if id(operation) not in placed]
@@ -433,7 +442,10 @@ def _finds_order(
     encoder: OperationEncoder[CommandT, ResultT],
     step_budget: int,
 ) -> bool:
-    """Return whether an order is found within the budget; raise if there is certainly none."""
+    """Search for a linearization; return True if one is found, and False if the budget runs out.
+
+    Raise `PropertyViolated` if the operations are certainly not linearizable.
+    """
     finding = check_history(operations, model, step_budget)
     if finding.verdict is not Verdict.ILLEGAL:
         return finding.verdict is Verdict.LINEARIZABLE
@@ -452,6 +464,7 @@ def _finds_order(
 def _as_evidence(
     title: str, witness: Witness[CommandT, ResultT], encoder: OperationEncoder[CommandT, ResultT]
 ) -> Evidence:
+    """Format a witness (a small non-linearizable set of operations) as a violation's evidence."""
     return Evidence(
         lines=(title, *timeline(witness, encoder, rows_max=_ROWS_MAX)),
         operations=tuple(

@@ -48,10 +48,12 @@ class CommandProxy:
     """An object with a method for each command of a class, including those of nested machines."""
 
     def __init__(self, table: CommandTable, handle: CallHandler, prefix: str = "") -> None:
+        """Create a proxy that passes each encoded call to `handle`. `prefix` is a nested path."""
         # Mangled names, which cannot hide a command.
         self.__table, self.__handle, self.__prefix = table, handle, prefix
 
     def __getattr__(self, attribute: str) -> Any:  # noqa: ANN401 - any command
+        """Return a function that calls the named command, or a proxy for a nested machine."""
         if attribute.startswith(("__", "_CommandProxy__")):
             raise AttributeError(attribute)  # `copy` and `pickle` ask before `__init__` has run
         table, name = self.__table, self.__prefix + attribute

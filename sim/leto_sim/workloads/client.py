@@ -147,6 +147,7 @@ class Client(ABC, Generic[NodeT, LeaderT]):
             self.schedule_next()
 
     def _history_entry(self, pending: OpenRequest) -> HistoryEntry:
+        """Return the history entry of a request, without an outcome."""
         return HistoryEntry(
             request=pending.request,
             number=pending.attempt_id,

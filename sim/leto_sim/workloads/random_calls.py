@@ -73,6 +73,7 @@ def _draw_calls_of(table: CommandTable, name: str, rng: Random) -> Sequence[byte
 
 
 def _draw_fields(annotations: Mapping[str, Any], rng: Random, depth: int) -> dict[str, object]:
+    """Draw a random value for each annotated name. `depth` is the current nesting depth."""
     return {name: _draw(annotation, rng, depth) for name, annotation in annotations.items()}
 
 
@@ -101,11 +102,11 @@ def _draw_collection(origin: type, arguments: Sequence[Any], rng: Random, depth:
     """Return a random list, tuple or dict, whose type has the given type arguments."""
     if origin is tuple and arguments and arguments[-1] is not Ellipsis:
         return tuple(_draw(argument, rng, depth) for argument in arguments)
-    first, second, *_ = (*arguments, Any, Any)
+    item_type, value_type, *_ = (*arguments, Any, Any)
     length = rng.randint(0, _ITEMS_MAX) if depth < _DEPTH_MAX else 0
-    items = [_draw(first, rng, depth) for _ in range(length)]
+    items = [_draw(item_type, rng, depth) for _ in range(length)]
     if origin in {dict, abc.Mapping}:
-        return {key: _draw(second, rng, depth) for key in items}
+        return {key: _draw(value_type, rng, depth) for key in items}
     return tuple(items) if origin is tuple else items
 
 

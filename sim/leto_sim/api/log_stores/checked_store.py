@@ -1,4 +1,4 @@
-"""A user's log store beside a model of a correct one, compared after every action.
+"""A user's Raft log store beside a model of a correct one, compared after every action.
 
 The store is reopened in two ways. After each change, a copy of its directory is opened: that is
 what a killed process leaves behind, and the node can go on with state that a restart may discard,
@@ -29,7 +29,7 @@ _INCARNATIONS: Final = range(1 << 32)
 
 
 class CheckedStore:
-    """The storage of one node. Any method raises `LogStoreBroken` if the user's store is wrong.
+    """One node's store, compared with a model. Any mismatch raises `LogStoreBroken`.
 
     The node runs on the model's state, with the suite's own ids and initial configuration. So the
     user's store may choose any node id, and may start blank or with a snapshot at index 0.
@@ -38,11 +38,12 @@ class CheckedStore:
     def __init__(
         self, open_store: Callable[[Path], LogStore], directory: Path, initial: SnapshotMark
     ) -> None:
+        """Create the store's directory. `initial` is the snapshot with which the model starts."""
         self._open_store = open_store
         self._directory = directory
         self._model = DurableState(initial)
         self._store: LogStore | None = None
-        self._first: Restored | None = None  # the state of the new store
+        self._first: Restored | None = None  # the state recovered when the store was first opened
         self._incarnations: list[int] = []
         self._received: dict[EntryId, bytes] = {}  # the longest received prefix of each snapshot
         self._steps: list[str] = []
@@ -53,7 +54,7 @@ class CheckedStore:
         return hasattr(self._store, "read_entries")
 
     def restart(self, node_id: NodeId) -> Restored:
-        """Open or reopen the store, and return the state from which the node starts."""
+        """Open or reopen the store, check its recovery, and return the node's starting state."""
         self.close()
         with self._step("open"):
             self._store = self._open_store(self._directory)
@@ -61,11 +62,19 @@ class CheckedStore:
             self._first = self._first or restored
             self._check_recovered(self._store, restored)
         self._incarnations.append(restored.incarnation)
-        if (part := restored.part) is not None:  # the transfer resumes behind what the store kept
-            kept = self._received[part.last_included][: part.size_bytes]
-            chunk = SnapshotChunk(last_included=part.last_included, offset=0, data=kept)
+        # If the store kept a partly received snapshot, give the model the same bytes, so that the
+        # transfer can resume after them.
+        if (partial_snapshot := restored.part) is not None:
+            kept_bytes = self._received[partial_snapshot.last_included][
+                : partial_snapshot.size_bytes
+            ]
+            chunk = SnapshotChunk(
+                last_included=partial_snapshot.last_included, offset=0, data=kept_bytes
+            )
             self._model.apply_write(Write(seq=0, chunk=chunk))
-        return attrs.evolve(self._model.recover(node_id, len(self._incarnations)), part=part)
+        return attrs.evolve(
+            self._model.recover(node_id, len(self._incarnations)), part=partial_snapshot
+        )
 
     def close(self) -> None:
         store, self._store = self._store, None
@@ -74,6 +83,7 @@ class CheckedStore:
                 store.close()
 
     def write(self, action: Write) -> None:
+        """Apply a write to the model and the store, and check what a crash now would recover."""
         self._model.apply_write(action)
         if (chunk := action.chunk) is not None:
             known = self._received.get(chunk.last_included, b"")
@@ -84,6 +94,7 @@ class CheckedStore:
         self._check_copy()
 
     def save_snapshot(self, last_included: EntryId, content: bytes) -> SnapshotTaken:
+        """Save a snapshot in the model and the store, and check the store's result and files."""
         self._model.store_snapshot(last_included, content)
         expected = SnapshotTaken(
             last_included=last_included, size_bytes=len(content), checksum=zlib.crc32(content)
@@ -94,16 +105,19 @@ class CheckedStore:
         return expected
 
     def compact(self, action: Compact) -> None:
+        """Compact the model and the store, and check what a crash now would recover."""
         self._model.compact(action.before_log, action.last_included)
         with self._step(f"compact({action})"):
             self._opened.compact(action)
         self._check_copy()
 
     def load_snapshot(self, snapshot: SnapshotMark) -> None:
+        """Load a snapshot from the store, and check its content against the model."""
         with self._step(f"load_snapshot({snapshot.last_included})"):
             self._check_content(self._opened, snapshot)
 
     def read_snapshot_chunk(self, action: ReadSnapshotChunk) -> bytes:
+        """Read a snapshot chunk from the store, check it against the model, and return it."""
         data = self._model.read_snapshot_chunk(
             action.last_included, action.offset, action.size_bytes
         )
@@ -112,6 +126,9 @@ class CheckedStore:
         return data
 
     def read_entries(self, action: ReadEntries) -> tuple[Entry, ...]:
+        """Read entries from the store, check that they are a prefix of the model's, and return
+        them.
+        """
         expected = self._model.read_entries(action.first, action.last_index)
         with self._step(f"read_entries({action})"):
             entries = tuple(cast("Any", self._opened).read_entries(action))
@@ -129,15 +146,15 @@ class CheckedStore:
         shutil.copytree(self._directory, copy)
         with self._step("open a copy of the directory"), closing(self._open_store(copy)) as store:
             self._check_recovered(store, store.recover())
-        self._steps.pop()  # it would make up half of each report
+        self._steps.pop()  # omit this frequent check from failure reports
         shutil.rmtree(copy)
 
     def _check_recovered(self, store: LogStore, restored: Restored) -> None:
         """Compare the state of a store that was just opened with the model."""
-        first, model, snapshot = self._first, self._model, self._model.snapshot
-        assert first is not None, "the store has been opened"
+        first_restored, model, snapshot = self._first, self._model, self._model.snapshot
+        assert first_restored is not None, "the store has been opened"
         assert snapshot is not None, "the model starts with one"
-        self._expect("Restored.node_id", restored.node_id, first.node_id)
+        self._expect("Restored.node_id", restored.node_id, first_restored.node_id)
         if restored.incarnation in self._incarnations or restored.incarnation not in _INCARNATIONS:
             raise self._error(
                 f"Restored.incarnation is {restored.incarnation}, but must have at most 32 bits and"
@@ -146,42 +163,51 @@ class CheckedStore:
         self._expect("Restored.hard_state", restored.hard_state, model.hard_state)
         is_initial = snapshot.last_included == BEFORE_LOG
         self._expect(
-            "Restored.snapshot", restored.snapshot, first.snapshot if is_initial else snapshot
+            "Restored.snapshot",
+            restored.snapshot,
+            first_restored.snapshot if is_initial else snapshot,
         )
         entries = model.log.entries_between(snapshot.before_log.index, model.log.last_index)
         self._expect_entries("Restored.entries", restored.entries, entries)
         if restored.part is not None:
             last_included = restored.part.last_included
-            kept = self._received.get(last_included, b"")[: restored.part.size_bytes]
-            part = SnapshotPart(
-                last_included=last_included, size_bytes=len(kept), checksum=zlib.crc32(kept)
+            kept_bytes = self._received.get(last_included, b"")[: restored.part.size_bytes]
+            expected_partial = SnapshotPart(
+                last_included=last_included,
+                size_bytes=len(kept_bytes),
+                checksum=zlib.crc32(kept_bytes),
             )
-            self._expect("Restored.part", restored.part, part)
+            self._expect("Restored.part", restored.part, expected_partial)
             self._received.setdefault(last_included, b"")
         self._check_content(store, snapshot)
 
     def _check_content(self, store: LogStore, snapshot: SnapshotMark) -> None:
+        """Check that the store loads the same snapshot content as the model holds."""
         if snapshot.last_included != BEFORE_LOG:  # the initial snapshot is only in the model
             content = self._model.snapshot_content(snapshot)
             self._expect("the result of load_snapshot", store.load_snapshot(snapshot), content)
 
     def _expect_entries(
-        self, what: str, actual: Sequence[Entry], expected: Sequence[Entry]
+        self, label: str, actual: Sequence[Entry], expected: Sequence[Entry]
     ) -> None:
-        ids = _describe_entries(actual), _describe_entries(expected)
-        if ids[0] != ids[1]:
-            raise self._error(f"{what} is wrong\n  actual:   {ids[0]}\n  expected: {ids[1]}")
+        """Raise `LogStoreBroken` unless the entries are equal. `label` names them in the error."""
+        id_ranges = _describe_entries(actual), _describe_entries(expected)
+        if id_ranges[0] != id_ranges[1]:
+            raise self._error(
+                f"{label} is wrong\n  actual:   {id_ranges[0]}\n  expected: {id_ranges[1]}"
+            )
         for entry, expected_entry in zip_longest(actual, expected):
-            self._expect(f"an entry in {what}", entry, expected_entry)
+            self._expect(f"an entry in {label}", entry, expected_entry)
 
-    def _expect(self, what: str, actual: object, expected: object) -> None:
+    def _expect(self, label: str, actual: object, expected: object) -> None:
+        """Raise `LogStoreBroken` unless the values are equal. `label` names them in the error."""
         if actual != expected:
             texts = _format_value(actual, expected), _format_value(expected, actual)
-            raise self._error(f"{what} is wrong\n  actual:   {texts[0]}\n  expected: {texts[1]}")
+            raise self._error(f"{label} is wrong\n  actual:   {texts[0]}\n  expected: {texts[1]}")
 
     @contextmanager
     def _step(self, description: str) -> Generator[None]:
-        """Record a step for reports, and report an exception of the user's store during it."""
+        """Record a store operation for reports, and turn its exceptions into `LogStoreBroken`."""
         self._steps.append(description)
         try:
             yield
@@ -191,6 +217,7 @@ class CheckedStore:
             raise self._error(f"the store raised {error!r}") from error
 
     def _error(self, problem: str) -> LogStoreBroken:
+        """Build the error for a problem, with a list of the store's latest operations."""
         steps = "".join(f"\n  {step}" for step in self._steps[-_STEPS_SHOWN:])
         return LogStoreBroken(
             f"{problem}\nthe last steps of the store in {self._directory}:{steps}"
@@ -217,6 +244,7 @@ def _describe_entries(entries: Sequence[Entry]) -> str:
 
 
 def _format_value(value: object, other: object) -> str:
+    """Format a value for an error message. For bytes, show where it differs from `other`."""
     if isinstance(value, bytes) and isinstance(other, bytes):
         return format_bytes(value, other)
     return repr(value)[:_VALUE_CHARS_MAX]

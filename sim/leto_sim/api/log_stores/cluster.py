@@ -42,6 +42,7 @@ class StoreCluster:
     """A cluster whose nodes use the given stores, and restart at random between two actions."""
 
     def __init__(self, stores: Mapping[NodeId, CheckedStore], seed: int) -> None:
+        """Start one node on each store. `seed` determines all random choices."""
         self._stores = stores
         self._seed = seed
         self._rng = stream(seed, "log stores")
@@ -88,20 +89,24 @@ class StoreCluster:
         return [node_id for node_id in self._connected if self._nodes[node_id].status.is_ready]
 
     def _await_leader(self) -> NodeId:
+        """Run until exactly one connected node is a ready leader, and return its id."""
         self._run_until(lambda: len(self._ready_leaders()) == 1)
         return self._ready_leaders()[0]
 
     def _is_converged(self) -> bool:
+        """Return whether there is a leader, and all nodes have logged and applied equally far."""
         statuses = [node.status for node in self._nodes.values()]
         positions = {(status.last_log, status.last_applied) for status in statuses}
         return len(positions) == 1 and bool(self._ready_leaders())
 
     def _propose(self, node_id: NodeId, command_count: int) -> None:
+        """Propose random commands to a node, and handle all resulting events."""
         sizes = self._rng.choices(_COMMAND_SIZES, k=command_count)
         proposals = [ev.Proposal(next(self._request_ids), self._rng.randbytes(n)) for n in sizes]
         self._request(node_id, ev.CommandsProposed(tuple(proposals)))
 
     def _request(self, node_id: NodeId, event: ev.Event) -> None:
+        """Deliver an event to a node, and handle all events that result from it."""
         self._events.append((node_id, event))
         self._handle_events()
 
@@ -118,7 +123,7 @@ class StoreCluster:
             self._request(node_id, ev.TimerFired())
 
     def _handle_events(self) -> None:
-        """Handle all queued events, and those that result from them."""
+        """Handle queued events until none is left, restarting nodes at random between actions."""
         while self._events:
             node_id, event = self._events.popleft()
             for action in self._nodes[node_id].handle(event, self._now):

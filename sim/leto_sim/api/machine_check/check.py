@@ -217,6 +217,7 @@ def _check_without_cluster(
     with HashSeedProcesses(location) as subprocesses:
 
         def reveals_failure(commands: Sequence[bytes]) -> bool:
+            """Record a list, test it here and in subprocesses, and return whether it failed."""
             tried.append(commands)
             subprocesses.send(tuple(commands))  # they run in parallel with this process
             try:
@@ -254,6 +255,7 @@ def _check_without_cluster(
 
 
 def _as_strategy(commands: Commands) -> SearchStrategy[bytes]:
+    """Convert a sequence of commands, or a function that draws one, to a Hypothesis strategy."""
     if isinstance(commands, Sequence):
         # pyright assumes a strategy that is also a sequence, with unknown items; none exists.
         check_commands(commands)  # pyright: ignore[reportUnknownArgumentType]

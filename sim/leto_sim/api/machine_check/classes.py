@@ -69,6 +69,7 @@ def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[byt
 
 
 def _value_strategy(annotation: object) -> SearchStrategy[object]:
+    """Return a strategy for values of a type. Integers and strings come from small domains."""
     return (
         _SMALL_DOMAINS[annotation]
         if annotation in _SMALL_DOMAINS
@@ -87,9 +88,13 @@ class MixedVersionMachine(BytesAdapter):
         """Return the snapshot without version-specific fields that still have initial values."""
         return [line for line in super().snapshot_lines() if self._is_compared(from_bytes(line))]
 
-    def _is_compared(self, parts: list[object]) -> bool:
-        """Return whether a snapshot line is of a common field, or is not marked as initial."""
-        return parts[0] in self._common_fields or len(parts) == _UNMARKED_LENGTH
+    def _is_compared(self, line_items: list[object]) -> bool:
+        """Return whether a decoded snapshot line counts when the two versions are compared.
+
+        A line is `[field path, value]`, with a third item if the field still has its initial value.
+        Such a line is ignored unless both versions have the field.
+        """
+        return line_items[0] in self._common_fields or len(line_items) == _UNMARKED_LENGTH
 
 
 _UNMARKED_LENGTH: Final = 2
@@ -103,4 +108,5 @@ def alternating_versions(newer: ClassFactory, earlier: ClassFactory) -> Factory:
 
 
 def _field_paths(factory: ClassFactory) -> Iterable[str]:
+    """Return the paths of all state fields of a new machine."""
     return [path for path, _, _ in freeze(factory())]

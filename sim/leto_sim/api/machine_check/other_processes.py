@@ -84,6 +84,7 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
     """One subprocess per hash seed, each of which applies the command lists sent to it."""
 
     def __init__(self, location: FactoryLocation | None) -> None:
+        """Start the subprocesses, unless `location` is None, and let them load the machine."""
         self._processes = [] if location is None else [_start_process(seed) for seed in HASH_SEEDS]
         self.send(location)
         ready = self.receive()
@@ -128,6 +129,7 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
 
 
 def _start_process(hash_seed: int) -> subprocess.Popen[bytes]:
+    """Start this module as a subprocess with the given `PYTHONHASHSEED` and our import path."""
     working_directory = str(Path.cwd())
     return subprocess.Popen(  # noqa: S603 - runs this module with this interpreter
         [sys.executable, "-m", __name__],

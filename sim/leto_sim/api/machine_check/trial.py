@@ -1,4 +1,4 @@
-"""A trial: one list of commands, applied with a snapshot and a restore at every position.
+"""A trial: commands applied to a state machine, with a snapshot and restore after each one.
 
 It needs no cluster, so it is fast enough for shrinking. Its time is quadratic in the length of the
 list.
@@ -172,7 +172,10 @@ class Trial:
             raise RuleBroken(attrs.evolve(broken.finding, used_by=self._commands)) from broken
 
     def steps(self, machine: StateMachine, after: int = 0) -> Iterator[Step]:
-        """Yield the machine's content, then apply and yield each command after position `after`."""
+        """Apply the commands from position `after` on, and yield each result with the new state.
+
+        The first item is the state before any of them. Raise `RuleBroken` if `apply` misbehaves.
+        """
         yield self._capture(b"", machine, after)
         for position, command in enumerate(self._commands[after:], after + 1):
             apply = partial(
@@ -195,11 +198,13 @@ class Trial:
         compare_steps(self._commands, expected, steps, f"{label}, restored", restored_after=after)
 
     def _capture(self, result: bytes, machine: StateMachine, position: int) -> Step:
+        """Return a command's result together with the machine's current content and snapshot."""
         snapshot = self._call_for_bytes("snapshot()", position, machine.snapshot)
         content = self._content(machine, position) if has_digest(machine) else snapshot
         return Step(result, content, snapshot)
 
     def _content(self, machine: StateMachine, position: int) -> bytes:
+        """Return the machine's digest if it has one, or else its snapshot."""
         method_name = content_method_of(machine)
         return self._call_for_bytes(f"{method_name}()", position, getattr(machine, method_name))
 

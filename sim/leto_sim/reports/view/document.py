@@ -1,4 +1,4 @@
-"""The conversion of a recorded run to compact JSON, and to the HTML page that draws it.
+"""The conversion of a recorded run to JSON and an HTML page. A moment is one trace line.
 
 A moment is one line of the trace. Moments are stored as parallel arrays, and all other keys refer
 to a moment by its position:

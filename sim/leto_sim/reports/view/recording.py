@@ -39,6 +39,7 @@ class Recording:
     """A collector of a run's trace lines ("moments"), node states, messages and link faults."""
 
     def __init__(self, get_summaries: Callable[[], Sequence[NodeSummary]]) -> None:
+        """Start an empty recording. `get_summaries` returns every node's current state."""
         self.moments: list[TraceLine] = []
         self.changes: list[SummaryChange] = []
         self.flights: list[MessageFlight] = []
@@ -59,6 +60,7 @@ class Recording:
                 self.changes.append(SummaryChange(position, summary))
 
     def on_links_cut(self, links: Sequence[tuple[str, str]]) -> None:
+        """Record the complete set of links that are cut from the next trace line on."""
         self.cuts[len(self.moments)] = sorted(links)
 
     def on_reset(self, endpoint: str, other_endpoint: str) -> None:

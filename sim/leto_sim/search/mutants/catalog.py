@@ -135,6 +135,7 @@ def read_catalog(folder: Path) -> MutantCatalog:
 
 
 def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:
+    """Read a TOML file as an instance of `cls`, or raise `MutantError`."""
     converter = cattrs.Converter(forbid_extra_keys=True)
     try:
         return converter.structure(tomllib.loads(file.read_text(encoding="utf-8")), cls)
@@ -148,7 +149,7 @@ def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:
 def _build_artifacts(_folder: str, names: list[str]) -> set[str]:
     """Return the names not to copy: compiled modules that would shadow the source.
 
-    Bytecode is copied, because compiling all of it takes longer than many hunts.
+    Bytecode is copied, because compiling all of it takes longer than many searches.
     """
     sources = {name.removesuffix(".py") for name in names if name.endswith(".py")}
     compiled = {name for name in names if name.endswith(tuple(EXTENSION_SUFFIXES))}

@@ -1,4 +1,4 @@
-"""The search for a seed that kills a mutant.
+"""The search for a simulation seed that kills (detects) a mutant, a deliberately planted bug.
 
 1. The bug is planted in a copy of the source, where a subprocess runs seeds until a property is
    violated. The seeds are those of the bug's own level, and of each level that covers its files.
@@ -76,7 +76,8 @@ class MutantOutcome:
     def is_expected(self) -> bool:
         """True if the mutant was killed by one of the properties that its file lists.
 
-        The list is for the mutant's own level. At a covering level, any property counts.
+        That list applies to the simulation level that the file names. If another level found the
+        bug, any property counts.
         """
         violated = {finding.violated for finding in self.findings}
         is_listed = not violated.isdisjoint(self.bug.description.caught_by)
@@ -103,7 +104,7 @@ def run_mutant(
     """
     if seconds <= 0 or time.time() > until:
         return MutantOutcome(bug=bug, finding=SearchResult())
-    own, *covering = (
+    own_level, *covering_levels = (
         attrs.evolve(level, seeds=seeds or level.seeds)
         for level in (bug.level, *bug.covering_levels)
     )
@@ -112,8 +113,8 @@ def run_mutant(
         source = Path(directory).resolve()
         catalog.copy_with_mutant(bug, source)
         job = SearchJob(
-            level=own,
-            covering_levels=tuple(covering),
+            level=own_level,
+            covering_levels=tuple(covering_levels),
             packages=catalog.packages,
             within=str(source),
         )
@@ -122,7 +123,9 @@ def run_mutant(
             seconds -= finding.cpu_seconds
             without_asserts = _run_in_subprocess(job, seconds, until, asserts=False)
     if finding.seed is not None and finding.nodes is not None:
-        level = next(level for level in (own, *covering) if level.name == finding.level)
+        level = next(
+            level for level in (own_level, *covering_levels) if level.name == finding.level
+        )
         job = SearchJob(
             level=attrs.evolve(level, nodes=(finding.nodes,), seeds=1),
             packages=catalog.packages,
@@ -219,21 +222,22 @@ class _LevelSearch:
 def run_seeds(job: SearchJob) -> SearchResult:
     """Run seeds until a property is violated, or the seeds or the time run out.
 
-    The job's levels share the processor time equally, after a head start for the covering ones.
+    The mutant's own simulation level shares the processor time equally with the covering levels
+    (others that exercise its files), which get a head start.
     """
     searches = [_LevelSearch(level, -_HEAD_START_SECONDS) for level in job.covering_levels]
     searches.append(_LevelSearch(job.level, 0))
-    cpu_start, found = time.process_time(), None
+    cpu_start, failure = time.process_time(), None
     # With mutated code, a single seed may take minutes or never end.
     with (
         suppress(_TimeIsUp),
         signal_timer(signal.ITIMER_PROF, signal.SIGPROF, _raise_time_is_up, job.seconds),
         signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, job.wall_seconds),
     ):
-        while found is None and (left := [s for s in searches if s.seeds < s.level.seeds]):
-            found = min(left, key=attrgetter("cpu_seconds")).run_next(job.first_seed)
+        while failure is None and (unfinished := [s for s in searches if s.seeds < s.level.seeds]):
+            failure = min(unfinished, key=attrgetter("cpu_seconds")).run_next(job.first_seed)
     return attrs.evolve(
-        found or SearchResult(),
+        failure or SearchResult(),
         seeds=sum(search.seeds for search in searches),
         cpu_seconds=round(time.process_time() - cpu_start, 2),
     )

@@ -1,4 +1,4 @@
-"""The ways to send commands: alone, in a script, in a transaction and in a session.
+"""Test requests that send Redis commands alone, or in a script, transaction or session.
 
 Each function builds a request for the log, with the check of its reply. The check gives the same
 commands to the plain twin, one by one.
@@ -44,14 +44,17 @@ class Call:
 
     @property
     def logged(self) -> Request:
+        """The request as it appears in the log, with its database prefix."""
         return in_database(self.db_index, self.request)
 
 
 def alone(twin: Twin, command: ClientCommand) -> Call:
+    """Build a call that sends one command by itself; `twin` supplies the expected reply."""
     return Call(command.db_index, command.request, partial(twin.check, command))
 
 
 def is_scriptable(command: ClientCommand) -> bool:
+    """Return whether a Lua script may call the command."""
     blocks = any(argument.upper() == b"BLOCK" for argument in command.request)
     return not blocks and "noscript" not in command.definition.flags
 
@@ -59,7 +62,11 @@ def is_scriptable(command: ClientCommand) -> bool:
 def in_script(
     twin: Twin, commands: Sequence[ClientCommand], *, is_function: bool, may_fail: bool
 ) -> Call:
-    """Run commands in one script. If it `may_fail` for its size, it must then have no effect."""
+    """Build a call that runs the commands in one Lua script or function.
+
+    Its check executes each command on the reference machine `twin`, and compares the replies. If
+    `may_fail`, the script may also be rejected as too large, and must then have no effect.
+    """
     arguments: list[bytes] = []
     db_index = commands[0].db_index
     for command in commands:
@@ -77,6 +84,8 @@ def in_script(
 
 
 def in_transaction(calls: Sequence[Call]) -> Call:
+    """Combine calls into one transaction, whose check passes each reply to its call's check."""
+
     def check(reply: Reply) -> None:
         for call, item in zip(calls, _items(reply, len(calls)), strict=True):
             call.check(item)
@@ -86,6 +95,7 @@ def in_transaction(calls: Sequence[Call]) -> Call:
 
 
 def _items(reply: Reply, count: int) -> tuple[Reply, ...]:
+    """Return the elements of an array reply, or fail the test unless there are `count`."""
     if not isinstance(reply, tuple) or len(reply) != count:
         raise PropertyViolated(MATCHES_TWIN, f"{count} commands return {reply!r}")
     return reply
@@ -101,7 +111,7 @@ class ClientSession:
     _unacknowledged: dict[int, tuple[Call, Reply]] = attrs.Factory(dict)
 
     def perform(self, call: Call) -> Call:
-        """Wrap a call, and remember its reply for repetitions."""
+        """Return the call wrapped in `SESSION PERFORM`. Its check saves the reply for retries."""
         number = self._last_number = self._last_number + 1
 
         def check(reply: Reply) -> None:
@@ -111,22 +121,28 @@ class ClientSession:
         return Call(call.db_index, self._request(number, call), check)
 
     def repeat(self, rng: Random) -> Call | None:
-        """Send an earlier call again. It must return the same reply, and the twin does nothing."""
+        """Build a retry of a random unacknowledged call, or return None if there is none.
+
+        The retry must get the original reply. Half of the time, also acknowledge the oldest call.
+        """
         if not self._unacknowledged:
             return None
-        number = rng.choice(list(self._unacknowledged))
-        call, first = self._unacknowledged[number]
-        request = self._request(number, call)
+        sequence_number = rng.choice(list(self._unacknowledged))
+        call, original_reply = self._unacknowledged[sequence_number]
+        request = self._request(sequence_number, call)
         if rng.randrange(2):
             del self._unacknowledged[min(self._unacknowledged)]
 
         def check(reply: Reply) -> None:
-            if reply != first:
-                explanation = f"a repetition of {request!r:.200} returns {reply!r}, not {first!r}"
+            if reply != original_reply:
+                explanation = (
+                    f"a repetition of {request!r:.200} returns {reply!r}, not {original_reply!r}"
+                )
                 raise PropertyViolated(MATCHES_TWIN, explanation)
 
         return Call(call.db_index, request, check)
 
-    def _request(self, number: int, call: Call) -> Request:
-        position = self.session_id, number, min([number, *self._unacknowledged])
-        return (b"SESSION", b"PERFORM", *(b"%d" % part for part in position), *call.request)
+    def _request(self, sequence_number: int, call: Call) -> Request:
+        """Wrap a call in `SESSION PERFORM`: session id, sequence number, oldest unacknowledged."""
+        header = self.session_id, sequence_number, min([sequence_number, *self._unacknowledged])
+        return (b"SESSION", b"PERFORM", *(b"%d" % part for part in header), *call.request)

@@ -1,4 +1,4 @@
-"""The commands of one walk: a recorded transcript, or a few kinds of command from the grammar."""
+"""Commands for a randomized test: a transcript recorded from Redis, or generated ones."""
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -49,6 +49,7 @@ class CommandSource:
     """The steps of a transcript, if the walk has one, and after them random commands."""
 
     def __init__(self, rng: Random, transcript: int | None, now_ms: Callable[[], int]) -> None:
+        """Choose the run's databases and command types, and load transcript number `transcript`."""
         texts = load_transcripts()
         steps = () if transcript is None else parse_transcript(texts[transcript % len(texts)])
         self.recorded = deque(steps)
@@ -58,6 +59,7 @@ class CommandSource:
         self._syntaxes = _draw_syntaxes(rng)
 
     def draw(self, rng: Random) -> ClientCommand:
+        """Consume and return the transcript's next command, or else generate a valid random one."""
         if self.recorded:
             step = self.recorded.popleft()
             return ClientCommand(self._db_indexes[0], step.request, step)
@@ -100,6 +102,7 @@ def _syntaxes_by_type() -> Mapping[str | None, Sequence[CommandSyntax]]:
 
 
 def _definition_of(syntax: CommandSyntax) -> Command:
+    """Return the command table's entry for a command of the test grammar."""
     command = find_command(syntax.name.encode())
     assert command is not None, f"{syntax.name} is in the grammar, but not in the command table"
     return command

@@ -18,6 +18,7 @@ from leto_sim.walks.kv.twin import execute_alone
 
 
 def replay_any_transcript(rng: Random, sandbox: Sandbox, now_ms: int, journal: Journal) -> None:
+    """Replay a random recorded transcript on a new machine, and fail if a reply differs."""
     machine = KeyValueMachine(sandbox=sandbox)
     machine.apply(level_command(COMMAND_LEVEL), now_ms)
     for step in parse_transcript(rng.choice(load_transcripts())):

@@ -36,12 +36,14 @@ class Replica:
     """A machine with the hooks through which a server learns of changes."""
 
     def __init__(self, sandbox: Sandbox, *, notifies: bool) -> None:
+        """Create a machine that tracks changed keys, with keyspace notifications if `notifies`."""
         self.machine = KeyValueMachine(sandbox=sandbox)
         self.dirty_keys: DirtyKeys = {}
         self.machine.track_dirty_keys(self.dirty_keys)
         self._entry_point = self.machine.configure_keyspace_events("AKEn" if notifies else "")
 
     def apply(self, index: int, stamp_ms: int, requests: Sequence[Request]) -> list[Reply]:
+        """Apply the log entry at `index`, whose timestamp is `stamp_ms`, and return its replies."""
         self.machine.begin_entry(index)
         run_to_end(self._entry_point.advance_time(stamp_ms))
         return [run_to_end(self._entry_point.begin(request, stamp_ms)) for request in requests]
@@ -51,6 +53,7 @@ class Replicas:
     """Two replicas, their log, and the snapshot that is being written, if any."""
 
     def __init__(self, now_ms: int, *, notifies: bool) -> None:
+        """Create both replicas, and commit the entry that enables the latest command behaviour."""
         sandbox = self.sandbox = Sandbox()
         self.leader = Replica(sandbox, notifies=notifies)
         self._follower = Replica(sandbox, notifies=False)
@@ -99,14 +102,19 @@ class Replicas:
 
     def compare(self) -> None:
         """Check that both replicas have the same state, including its order and its sessions."""
-        ours, theirs = (b"".join(r.machine.snapshot()) for r in (self.leader, self._follower))
-        if ours != theirs:
-            leader, follower = format_snapshot_diff(ours, theirs)
+        leader_snapshot, follower_snapshot = (
+            b"".join(r.machine.snapshot()) for r in (self.leader, self._follower)
+        )
+        if leader_snapshot != follower_snapshot:
+            leader, follower = format_snapshot_diff(leader_snapshot, follower_snapshot)
             raise PropertyViolated(
                 SAME_CONTENT, f"the leader has {leader}, the follower {follower}"
             )
 
     def _replay_from(self, first_index: int) -> None:
+        """Apply the log from `first_index` on the follower; fail unless it replies as the leader
+        did.
+        """
         for index, entry in enumerate(self._log[first_index - 1 :], first_index):
             replies = _encoded(self._follower.apply(index, entry.stamp_ms, entry.requests))
             if replies != entry.replies:

@@ -1,4 +1,4 @@
-"""The plain twin: a key-value machine that gives the replies and contents to expect.
+"""The twin: a reference key-value machine that gives the replies and contents to expect.
 
 It executes each command alone and with Leto's usual thresholds. It never sees a script, a
 transaction, a session or a snapshot. Since it shares the commands' code with the machine under
@@ -62,9 +62,10 @@ _ARBITRARY: Final = frozenset(
 
 
 class Twin:
-    """The plain machine, and its contents after the last command."""
+    """The reference machine, and its contents after the last command."""
 
     def __init__(self, now_ms: int) -> None:
+        """Create the machine with Leto's normal thresholds and the latest command behaviour."""
         self.now_ms = now_ms
         self.contents: Contents = {}
         with usual_constants():
@@ -72,6 +73,7 @@ class Twin:
             self._machine.apply(level_command(COMMAND_LEVEL), now_ms)
 
     def advance_time(self, now_ms: int) -> None:
+        """Advance the machine's clock, which expires keys, and refresh `contents`."""
         self.now_ms = now_ms
         with usual_constants():
             run_to_end(self._machine.advance_time(now_ms))
@@ -88,7 +90,10 @@ class Twin:
         return reply
 
     def check(self, command: ClientCommand, actual: Reply, *, is_from_lua: bool = False) -> None:
-        """Execute a command, and compare its reply with the one of the machine under test."""
+        """Execute a command, and fail unless its reply matches `actual`, from the tested machine.
+
+        SPOP is random, so the reference instead removes the members that the tested machine popped.
+        """
         if command.definition.name == "spop" and (members := strings_in(actual)):
             removal = ClientCommand(command.db_index, (b"SREM", command.request[1], *members))
             expected, actual = self.execute(removal), len(members)
@@ -119,7 +124,11 @@ def execute_alone(machine: KeyValueMachine, command: ClientCommand, now_ms: int)
 def check_reply(
     command: ClientCommand, actual: Reply, expected: Reply, *, is_from_lua: bool = False
 ) -> None:
-    """Compare two replies. One that has passed through Lua has lost some of its types."""
+    """Fail the test unless the replies match, allowing for unordered and random results.
+
+    A reply that has passed through Lua (`is_from_lua`) has lost some of its types, and is compared
+    more loosely.
+    """
     if encode_reply(actual, RESP3) == encode_reply(expected, RESP3):
         return
     name, actual, expected = command.definition.name, _as_resp2(actual), _as_resp2(expected)
@@ -143,7 +152,11 @@ def _unordered(reply: Reply) -> list[str]:
 
 
 def _check_changes(command: ClientCommand, reply: Reply, before: Contents, after: Contents) -> None:
-    """Check that a command has changed only what it may. ACL rules and shards rely on that."""
+    """Fail if a command changed data despite an error, or changed an undeclared key.
+
+    ACL rules and shards rely on the declared keys. The first two items of a key's content are its
+    value and its expiry time.
+    """
     changed = changed_keys(before, after)
     if changed and isinstance(reply, ErrorReply):
         raise PropertyViolated(ERRORS_CHANGE_NOTHING, f"{command}: {reply}, but {changed} changed")
@@ -168,8 +181,8 @@ def contents_of(machine: KeyValueMachine, now_ms: int) -> Contents:
         for key in list(keyspace) if keyspace.key_count else ():
             content = contents[db_index, key] = _content_of(machine, db_index, key, now_ms)
             expires_at_ms = machine.key_expires_at_ms(db_index, key)
-            is_due = expires_at_ms is not None and expires_at_ms < now_ms
-            if is_due or (content[0] in ((), []) and not content[2]):
+            is_expired = expires_at_ms is not None and expires_at_ms < now_ms
+            if is_expired or (content[0] in ((), []) and not content[2]):
                 explanation = f"at {now_ms}, {key!r} of database {db_index} holds {content}"
                 raise PropertyViolated(NO_DEAD_KEYS, explanation)
     return contents
@@ -178,6 +191,11 @@ def contents_of(machine: KeyValueMachine, now_ms: int) -> Contents:
 def _content_of(
     machine: KeyValueMachine, db_index: int, key: bytes, now_ms: int
 ) -> tuple[object, ...]:
+    """Read a key; return (value, expiry time, a stream's metadata or None, type name).
+
+    Sets and hashes are sorted, and a hash's value includes the expiry times of its fields.
+    """
+
     def read(*request: bytes) -> Reply:
         return machine.read(in_database(db_index, request), now_ms)
 

@@ -1,4 +1,4 @@
-"""The walk over the key-value machine, against a plain twin and recorded replies of Redis.
+"""A randomized test (walk) of the key-value machine against a reference machine (the twin).
 
 The machine under test has tiny thresholds, and gets the commands in every wrapping, with snapshots,
 failovers and long reads in between. After each log entry it must hold the same as the twin, and
@@ -47,7 +47,7 @@ _SPARE_KEY: Final = b"spare"
 
 
 class KeyValueWalk(Walk):
-    """A walk over two replicas of the key-value machine and their plain twin."""
+    """A test run on two replicas of the key-value machine. Each `@action` is a kind of step."""
 
     level = "kv-walk"
     step_counts = (15, 40, 80)
@@ -76,6 +76,7 @@ class KeyValueWalk(Walk):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Create the reference machine, the two replicas under test, and the source of commands."""
         super().__init__(scenario, system, traced=traced)
         self._twin = Twin(_START_MS)
         self._replicas = Replicas(_START_MS, notifies=bool(scenario.option("notifies")))
@@ -90,6 +91,7 @@ class KeyValueWalk(Walk):
         self._scans: dict[Key, tuple[bytes, list[bytes]]] = {}  # the cursor, and what is missing
 
     def finish(self) -> None:
+        """Send the rest of the transcript, finish the pending reads, and compare the replicas."""
         rng = Random(self.scenario.seed)
         while self._commands.recorded:
             self.send(rng)
@@ -131,6 +133,7 @@ class KeyValueWalk(Walk):
 
     @action(share=0.4, weight=3)
     def transaction(self, rng: Random) -> None:
+        """Commit a transaction of a few random commands, which sometimes includes a script."""
         queued = [calls.alone(self._twin, self._draw(rng)) for _ in range(rng.randint(1, 3))]
         if not rng.randrange(4):
             queued += self._draw_calls(rng)
@@ -169,15 +172,18 @@ class KeyValueWalk(Walk):
 
     @action(share=0.7, weight=5)
     def replay_transcript(self, rng: Random) -> None:
+        """Replay a session that was recorded from redis-server on a new machine."""
         with usual_constants():  # tiny buckets would change the order of replies
             replay_any_transcript(rng, self._replicas.sandbox, _START_MS, self.journal)
 
     def _draw(self, rng: Random) -> ClientCommand:
+        """Draw the next command, and log it."""
         command = self._commands.draw(rng)
         self.journal.log_event(str(command))
         return command
 
     def _draw_call(self, rng: Random) -> Call:
+        """Draw the next command, and return a call that sends it by itself."""
         return calls.alone(self._twin, self._draw(rng))
 
     def _draw_calls(self, rng: Random, *, may_fail: bool = False) -> Sequence[Call]:
@@ -232,12 +238,16 @@ class KeyValueWalk(Walk):
 
     @action(share=0.7)
     def finish_reads(self, _rng: Random) -> None:
+        """Complete the incremental reads that are still pending, and check their replies."""
         while self._long_reads:
             self._long_reads.pop()()
 
     @action(share=0.3, weight=4)
     def scan(self, rng: Random) -> None:
-        """Take the next step of a scan over a hash, a set or a sorted set."""
+        """Continue the scan of a random hash, set or sorted set; fail if it ends incomplete.
+
+        Item 3 of a key's content is the name of its type.
+        """
         scannable = [key for key, content in self._twin.contents.items() if content[3] in _SCANS]
         if not scannable:
             return
@@ -254,6 +264,10 @@ class KeyValueWalk(Walk):
             raise PropertyViolated(SCAN_IS_COMPLETE, f"{command!r} of {name!r} misses {missing}")
 
     def _elements_of(self, key: Key) -> list[bytes]:
+        """Return the elements that a scan of the key must return; empty if it cannot be scanned.
+
+        Item 3 of a key's content is the name of its type.
+        """
         content = self._twin.contents.get(key)
         if content is None or content[3] not in _SCANS:
             return []
@@ -262,14 +276,18 @@ class KeyValueWalk(Walk):
 
     @action(share=0.7, weight=2)
     def pass_time(self, rng: Random) -> None:
-        """Let time pass. Until the log's time follows, a stale read must hide expired keys."""
+        """Advance the clock, and check that expired keys vanish.
+
+        A stale read must hide them at once, even before a log entry with the new timestamp deletes
+        them. Item 3 of a key's content is the name of its type.
+        """
         delay_ms = rng.choice((1, 1, 10, 30, 500, 3_000, SESSION_TTL_MS * 2 // 5))
         self.journal.log_event(f"{delay_ms} ms pass")
         before = self._twin.contents
         self._twin.advance_time(self._twin.now_ms + delay_ms)
         for db_index, key in [
             key for key in before if before[key][3] != "hash"
-        ]:  # fields may linger
+        ]:  # expired hash fields may still be visible
             request = in_database(db_index, (b"EXISTS", key))
             seen = self._replicas.leader.machine.begin_stale_read(request, self._twin.now_ms)
             command = ClientCommand(db_index, (b"EXISTS", key))
@@ -288,13 +306,18 @@ class KeyValueWalk(Walk):
         bytes_max: int = ENTRY_BYTES_MAX,
         before: Contents | None = None,
     ) -> None:
-        """Apply calls as one entry, and check their replies, the data and the reported changes."""
+        """Apply calls as one log entry, and check replies, data and change notifications.
+
+        `before` is the data against which changes are detected; by default the current data.
+        """
         twin, leader = self._twin, self._replicas.leader
         before = twin.contents if before is None else before
         keys = self._commands.generator.recent_keys
-        known = dict.fromkeys([*before, *((db_index, key) for key in keys for db_index in (0, 1))])
-        tokens = {key: self._read(key[0], WATCH, key[1]) for key in before}
-        for key in known:
+        awaited_keys = dict.fromkeys(
+            [*before, *((db_index, key) for key in keys for db_index in (0, 1))]
+        )
+        watch_tokens = {key: self._read(key[0], WATCH, key[1]) for key in before}
+        for key in awaited_keys:
             leader.machine.add_blocking_key(*key)
         leader.machine.pop_ready_keys()
         leader.dirty_keys.clear()
@@ -305,15 +328,27 @@ class KeyValueWalk(Walk):
         for key in changed_keys(twin.contents, actual):
             explanation = f"{key} holds {actual.get(key)}, not {twin.contents.get(key)}"
             raise PropertyViolated(MATCHES_TWIN, explanation)
-        ready = leader.machine.pop_ready_keys()
+        ready_keys = leader.machine.pop_ready_keys()
         for key in changed_keys(before, actual):
-            is_unnoticed = key in known and key not in ready
-            self._check_reported(key, before.get(key), tokens.get(key), is_unnoticed=is_unnoticed)
+            is_unnoticed = key in awaited_keys and key not in ready_keys
+            self._check_reported(
+                key, before.get(key), watch_tokens.get(key), is_unnoticed=is_unnoticed
+            )
 
     def _check_reported(
         self, key: Key, old: tuple[object, ...] | None, token: Reply, *, is_unnoticed: bool
     ) -> None:
-        """Check that a change has reached the clients that wait for, watch or cache the key."""
+        """Fail unless a key's change was reported to clients that wait for, watch or cache it.
+
+        Also drop the removed elements from those that a running scan of the key must return.
+
+        Args:
+            key: The database index and the name of the changed key.
+            old: Its previous (value, expiry time, stream metadata, type name); None if it was
+                missing.
+            token: Its WATCH token from before the change.
+            is_unnoticed: Whether a client was blocked on the key, and has not been woken.
+        """
         new, dirty_keys = self._twin.contents.get(key), self._replicas.leader.dirty_keys
         if old is not None and new is not None and old[:2] == new[:2]:
             return  # only the consumer groups of a stream have changed

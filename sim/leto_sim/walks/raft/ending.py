@@ -1,4 +1,4 @@
-"""The end of a walk over Raft cores: whatever state the steps have left, the cluster must recover.
+"""The final phase of a randomized Raft test (walk), in which the cluster must recover.
 
 First a bare quorum may have to commit a write while the other nodes stay faulty. Then everything is
 healed: a write must be committed, every request answered, and all members must converge, serve
@@ -22,7 +22,7 @@ _CALLS_BEFORE_TIMEOUT: Final = 400  # most waits are shorter, and need not watch
 
 
 class WalkedCluster(NodeLevelRun):
-    """A node-level run without clients, whose fault phase is replaced by a walk's steps."""
+    """A simulated Raft cluster whose requests and faults come from a randomized test's steps."""
 
     def propose_drawn(
         self, process: Process, rng: Random, listener: OutcomeListener, *, is_reckless: bool = False
@@ -47,7 +47,10 @@ class WalkedCluster(NodeLevelRun):
             process.request(event, listeners)
 
     def wait_until(self, is_reached: Callable[[], bool], failure_text: str) -> None:
-        """Like `run_until`, but stop exactly at the event that reaches the condition."""
+        """Run the simulation until `is_reached()`, or fail with `failure_text` if it times out.
+
+        Unlike `run_until`, this at first tests the condition after every scheduled callback.
+        """
         for _ in range(_CALLS_BEFORE_TIMEOUT):
             if is_reached():
                 return
@@ -55,7 +58,10 @@ class WalkedCluster(NodeLevelRun):
         self.run_until(is_reached, failure_text)
 
     def finish(self, *, watches: bool) -> None:
-        """Heal the cluster and check that it recovers, and if `watches`, stays healthy."""
+        """Heal all faults, and fail unless the cluster commits, converges, reads and compacts.
+
+        If `watches` is true, also run the longer checks of liveness and of idle memory use.
+        """
         rng, cluster = stream(self.scenario.seed, "ending"), self.cluster
         self.operator.lose_quorum(())
         if not self.operator.is_recovering and (quorum := self._choose_quorum(rng)):
@@ -82,31 +88,33 @@ class WalkedCluster(NodeLevelRun):
             self._check_idle_memory()
 
     def _demand_write(self, rng: Random) -> None:
-        """Keep sending writes to each node that leads, until one of them is acknowledged."""
-        cluster, due_at, also_reads = self.cluster, 0, rng.randrange(2)
+        """Fail the test unless a write commits, retrying at every leader once per heartbeat."""
+        cluster, next_retry_at, also_reads = self.cluster, 0, rng.randrange(2)
         outcomes: list[Outcome | None] = []
 
-        def is_committed() -> bool:
-            nonlocal due_at
-            if self.scheduler.now >= due_at and cluster.leader is not None:
-                due_at = self.scheduler.now + cluster.scenario.config.heartbeat_interval_us
+        def retry_until_committed() -> bool:
+            """Propose more writes if a retry is due, and return whether one has been committed."""
+            nonlocal next_retry_at
+            if self.scheduler.now >= next_retry_at and cluster.leader is not None:
+                next_retry_at = self.scheduler.now + cluster.scenario.config.heartbeat_interval_us
                 for process in cluster.running:
                     if process.status.role is RoleName.LEADER:
                         self.propose_drawn(process, rng, outcomes.append)
                         if also_reads:
                             read_id = cluster.new_request_id()
                             process.request(ReadRequested(read_id), {read_id: ignore_outcome})
-            is_done = Committed in map(type, outcomes)
+            has_committed = Committed in map(type, outcomes)
             outcomes.clear()
-            return is_done
+            return has_committed
 
-        self.wait_until(is_committed, "no write is committed")
+        self.wait_until(retry_until_committed, "no write is committed")
 
     def _demand_read(self, process: Process) -> None:
-        """Keep reading at a node until it may serve a read, or is no longer a member."""
+        """Fail unless the node serves a read or leaves the cluster; retry rejected reads."""
         outcomes: list[Outcome | None] = []
 
-        def is_served() -> bool:
+        def retry_until_served() -> bool:
+            """Return whether the wait is over. Send another read if no request is outstanding."""
             if outcomes and type(outcomes.pop()) is Readable:
                 return True
             if not self.cluster.checker_set.requests.open_requests and not outcomes:
@@ -114,7 +122,7 @@ class WalkedCluster(NodeLevelRun):
                 process.request(ReadRequested(request_id), {request_id: outcomes.append})
             return self.cluster.leader is not None and process not in self._members()
 
-        self.wait_until(is_served, f"{process.name} serves no read")
+        self.wait_until(retry_until_served, f"{process.name} serves no read")
 
     def _have_members_compacted(self) -> bool:
         """Return whether each member has deleted the entries that its snapshot replaces."""
@@ -131,13 +139,16 @@ class WalkedCluster(NodeLevelRun):
         ]
 
     def _await_catch_up(self) -> bool:
-        """Wait for nothing: the members have converged, and other nodes never will."""
+        """Skip the base class's wait for lagging nodes: all members have already converged."""
         return True
 
     def _make_idle_check(self) -> IdleMemoryCheck:
         return make_idle_check(self._members)
 
     def _check_memory_periodically(self, check_count: int) -> None:
-        """Only keep the scheduler's queue busy: a walk is too short to fill a node."""
+        """Reschedule this callback without checking memory, which a short test cannot exhaust.
+
+        The override only keeps the scheduler's queue from running empty.
+        """
         interval_us = self.scenario.config.election_timeout_max_us
         self.scheduler.after(interval_us, self._check_memory_periodically, check_count)

@@ -1,4 +1,4 @@
-"""A reckless operator, which requests any membership change at any time.
+"""Random membership changes for a Raft test, checked against a simple model of the members.
 
 It holds back only changes after which no leader could be elected. A plain model of the members
 checks that an accepted request does what was asked, and nothing else.
@@ -34,7 +34,11 @@ _HOSTS_MAX: Final = 6
 def request_changes(
     cluster: Cluster, process: Process, choose_host: Callable[[], Host], rng: Random
 ) -> None:
-    """Request up to three changes at once from a node. Some of them may be invalid."""
+    """Request up to three random membership changes, possibly invalid ones, from a node.
+
+    Skip the request if no live node could lead afterwards. Fail the test if the node accepts it,
+    but ends up with another configuration than the model predicts.
+    """
     before, changes = process.status.configuration, list[ConfigurationChange]()
     for _ in range(rng.choice((1, 1, 2, 3))):
         is_new = len(cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
@@ -55,6 +59,7 @@ def request_changes(
 def _draw_change(
     host: Host, configuration: Configuration, cluster: Cluster, rng: Random
 ) -> ConfigurationChange:
+    """Draw a membership change for the node on `host`; mostly an addition if it is no member."""
     role = rng.choice((MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING))
     node_id, addition = host.node_id, AddMember(make_member(host.node_id, host.name, role))
     if configuration.member(node_id) is None and rng.randrange(8):

@@ -1,4 +1,4 @@
-"""The walk over Raft cores, in the world and with the checkers of the node level.
+"""A randomized test (walk) of Raft nodes on simulated machines (hosts), with faults.
 
 Each step makes one request or injects one fault, and then lets the cluster run. It most likely
 stops after an event of a kind that this walk has seldom seen, and the next step most likely hits
@@ -44,7 +44,7 @@ _EVENTS_PER_STEP_MAX: Final = 40
 
 
 class RaftWalk(Walk):
-    """A walk over a few Raft cores with simulated disks, state machines and links."""
+    """A test run on a few simulated Raft nodes. Each `@action` method is a kind of random step."""
 
     level = "raft-walk"
     node_counts = (1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5)
@@ -80,6 +80,7 @@ class RaftWalk(Walk):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Create the simulated cluster, and adopt its scheduler and its event journal."""
         super().__init__(scenario, system, traced=traced)
         self._run = WalkedCluster(_node_scenario(scenario), system, traced=traced)
         self._cluster, self._nemesis = self._run.cluster, self._run.view
@@ -93,24 +94,33 @@ class RaftWalk(Walk):
             self._wait_until(lambda: self._cluster.leader is not None)
 
     def take(self, step: Step, rng: Random) -> None:
-        """Perform the step's action, and let the cluster run until something rare happens."""
+        """Perform the step's action, then run the cluster for a random number of events.
+
+        The rarer an event's signature has been so far, the more likely the run stops right after
+        it, so that the next action hits an unusual state.
+        """
         super().take(step, rng)
-        curiosity = rng.choice((0, 0.2, 0.5, 1, 1))
-        if not curiosity:
+        stop_factor = rng.choice((0, 0.2, 0.5, 1, 1))
+        if not stop_factor:
             return
         for _ in range(_EVENTS_PER_STEP_MAX):
-            kind = self._next_event()
-            self._seen[kind] += 1
-            if rng.random() < curiosity * (0.05 + 0.4 / self._seen[kind]):
+            signature = self._next_event()
+            self._seen[signature] += 1
+            if rng.random() < stop_factor * (0.05 + 0.4 / self._seen[signature]):
                 return
 
     def _next_event(self) -> tuple[object, ...]:
-        """Run the next scheduled call. Return the types of the last event and of its actions."""
-        cluster, before = self._cluster, self._cluster.last_turn
+        """Run until a node has handled an event, and return the event's signature.
+
+        The signature is the type of the event or message, followed by the types of the node's
+        actions; it is empty if no node handled one. Sent messages are saved, so that they can be
+        duplicated later.
+        """
+        cluster, previous_handled = self._cluster, self._cluster.last_turn
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
             self.scheduler.step()
-            if (turn := cluster.last_turn) is not before and turn is not None:
-                process, event, actions = turn
+            if (handled := cluster.last_turn) is not previous_handled and handled is not None:
+                process, event, actions = handled
                 for send in actions:
                     if type(send) is Send:
                         self._sent.setdefault(type(send.message), []).append(
@@ -118,19 +128,22 @@ class RaftWalk(Walk):
                         )
                 cause = event.message if type(event) is ev.MessageReceived else event
                 # Tracing must not change the walk.
-                return type(cause), *[kind for kind in map(type, actions) if kind is not Trace]
+                return type(cause), *[
+                    action_type for action_type in map(type, actions) if action_type is not Trace
+                ]
         return ()
 
     def finish(self) -> None:
+        """Heal all faults, and check that the cluster recovers."""
         self._run.finish(watches=bool(self.scenario.option("watches_healthy_cluster")))
 
     # --- Choosing nodes and times ---
 
     def _host(self, rng: Random) -> Host:
         """Choose the host that was active last, the leader, or any host."""
-        turn, leader = self._cluster.last_turn, self._cluster.leader
-        recent = turn and turn[0]
-        process = rng.choice((recent, recent, leader, None))
+        last_handled, leader = self._cluster.last_turn, self._cluster.leader
+        last_active = last_handled and last_handled[0]
+        process = rng.choice((last_active, last_active, leader, None))
         host = process and self._cluster.host_of(process.node_id)
         return host if host and not host.is_gone else rng.choice(self._nemesis.machines)
 
@@ -141,25 +154,27 @@ class RaftWalk(Walk):
         return rng.choice(leaders) if leaders and rng.randrange(8) else self._host(rng).live_process
 
     def _inject(self, host: Host, fault: Callable[..., faults.Fault], *arguments: object) -> None:
-        """Inject one of the node level's faults. Its first argument is the victim."""
+        """Inject `fault(index of the host, *arguments)`, and log it."""
         victim = self._nemesis.machines.index(host)
         self._nemesis.log_and_inject(fault(victim, *arguments))
 
-    def _request(self, process: Process | None, make: Callable[[int], ev.Event]) -> None:
-        """Make a request. The checkers judge its answer."""
+    def _request(self, process: Process | None, make_event: Callable[[int], ev.Event]) -> None:
+        """Send the request `make_event(request_id)` to a node, unless the node is None (down)."""
         if process is not None:
             request_id = self._cluster.new_request_id()
-            process.request(make(request_id), {request_id: ignore_outcome})  # type: ignore[arg-type]
+            process.request(make_event(request_id), {request_id: ignore_outcome})  # type: ignore[arg-type]
 
     # --- Requests ---
 
     @action(share=0.95, weight=5)
     def write(self, rng: Random) -> None:
+        """Propose random commands with random options, mostly to a leader."""
         if process := self._server(rng):
             self._run.propose_drawn(process, rng, ignore_outcome, is_reckless=True)
 
     @action(share=0.6, weight=3)
     def read(self, rng: Random) -> None:
+        """Request a read with a random policy from a leader or any other node."""
         process = rng.choice((self._server(rng), self._host(rng).live_process))
         policy = rng.choice((*ev.ReadPolicy, ev.ReadPolicy.INDEX, ev.ReadPolicy.LEASE))
         self._request(process, partial(ev.ReadRequested, policy=policy))
@@ -170,11 +185,13 @@ class RaftWalk(Walk):
 
     @action(share=0.4)
     def transfer(self, rng: Random) -> None:
+        """Request a leadership transfer to a random node, or to one of the leader's choice."""
         target = rng.choice([None, *(host.node_id for host in self._cluster.hosts)])
         self._request(self._server(rng), partial(ev.TransferRequested, to=target))
 
     @action(share=0.5, weight=3)
     def change_members(self, rng: Random) -> None:
+        """Request random membership changes, unless the node is paused or a recovery is running."""
         process = self._server(rng)
         # A paused node might apply the request to another configuration than the one checked.
         if process and not (process.processor.is_deferring or self._run.operator.is_recovering):
@@ -182,12 +199,13 @@ class RaftWalk(Walk):
 
     @action(share=0.1, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
-        """Destroy a quorum for good. The node level's operator then forces a recovery."""
+        """Permanently destroy a majority of the nodes, so that a recovery must be forced."""
         hosts = self._nemesis.machines
         self._run.operator.lose_quorum(rng.sample(hosts, len(hosts)))
 
     @action(share=0.1)
     def force_needlessly(self, rng: Random) -> None:
+        """Attempt a forced quorum recovery on a random node, although no quorum was lost."""
         self._inject(self._host(rng), faults.AttemptNeedlessRecovery)
 
     # --- Faults ---
@@ -202,6 +220,7 @@ class RaftWalk(Walk):
 
     @action(share=0.6, weight=1.5)
     def cut_links(self, rng: Random) -> None:
+        """Cut some or all network links of a node for a random duration."""
         links, for_us = self._draw_links(rng), _duration_us(rng)
         self._log_links("cut", links, for_us)
         self._nemesis.after(for_us, self._nemesis.sever(links))
@@ -233,10 +252,10 @@ class RaftWalk(Walk):
     def disturb_network(self, rng: Random) -> None:
         """Lose, duplicate and reorder messages on all links."""
         loss, duplication = rng.choice((0, 0.2)), rng.choice((0, 0.5))
-        storm = faults.DegradeNetwork(
+        degradation = faults.DegradeNetwork(
             loss, duplication, rng.choice((MS, HEARTBEAT_US)), _duration_us(rng)
         )
-        self._nemesis.log_and_inject(storm)
+        self._nemesis.log_and_inject(degradation)
 
     @action(share=0.4)
     def stall_disk(self, rng: Random) -> None:
@@ -248,6 +267,7 @@ class RaftWalk(Walk):
 
     @action(share=0.15)
     def fill_disk(self, rng: Random) -> None:
+        """Report a full disk to a random node, and free space again after a random duration."""
         if process := self._host(rng).live_process:
             process.deliver(ev.DiskSpaceChanged(has_room=False, has_reserve=bool(rng.randrange(2))))
             has_room = ev.DiskSpaceChanged(has_room=True)
@@ -316,6 +336,7 @@ class RaftWalk(Walk):
         self._wait_until(lambda: self.scheduler.now >= until)
 
     def _wait_until(self, is_reached: Callable[[], bool]) -> None:
+        """Run the cluster until the condition holds, but only for a bounded number of events."""
         for _ in range(_EVENTS_PER_STEP_MAX):
             if not is_reached():
                 self._next_event()
@@ -341,7 +362,7 @@ def _duration_us(rng: Random) -> Micros:
 
 
 def _node_scenario(walk: WalkScenario) -> Scenario:
-    """Return the node-level scenario, without clients and faults, that has the walk's limits."""
+    """Build a cluster scenario without clients or faults from the test's drawn settings."""
     return Scenario(
         seed=walk.seed,
         nodes=walk.nodes,

@@ -1,4 +1,4 @@
-"""The walk over a replicated object, against a plain Python object.
+"""A randomized test (walk) that compares a replicated object with a plain Python object.
 
 Calls arrive in sessions and by idempotency key. Snapshots are written lazily while calls go on, and
 are restored over the older state of another node, which then replays the log.
@@ -33,7 +33,7 @@ MATCHES_PLAIN_OBJECT: Final = "a replicated object behaves like a plain one"
 
 
 class ObjectWalk(SessionClients):
-    """A walk over two nodes' copies of a replicated object."""
+    """A test run on two nodes' copies of a replicated object, called in sessions or by key."""
 
     level = "object-walk"
     step_counts = (20, 50, 100)
@@ -47,6 +47,7 @@ class ObjectWalk(SessionClients):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Choose the operations that this run uses, and create both nodes and the plain object."""
         super().__init__(scenario, system, traced=traced)
         rng, names = stream(scenario.seed, "operations"), list(sample.OPERATIONS)
         self._names = [
@@ -58,15 +59,19 @@ class ObjectWalk(SessionClients):
         self._plain = sample.new_plain_object()
         self._node, self._spare = (ReplicatedMachine(sample.Sample()) for _ in range(2))
         self._operations: dict[bytes, tuple[sample.Operation, ...]] = {}  # by encoded call
-        self._log: list[tuple[Request, int]] = []  # with the stamps
-        self._snapshot: tuple[int, Iterator[bytes]] | None = None  # and the log's length then
-        self._named: list[tuple[int, bytes | None]] = []  # the time and result for each key
+        self._log: list[tuple[Request, int]] = []  # each request, with its timestamp
+        # The log's length when the snapshot began, and its chunks.
+        self._snapshot: tuple[int, Iterator[bytes]] | None = None
+        # The time of first use and the result of each idempotency key.
+        self._named: list[tuple[int, bytes | None]] = []
 
     def start(self) -> None:
+        """Apply the entries that start every log: the behaviour version, and the initial state."""
         self._apply(level_command(PROGRAMS_LEVEL), self._now_ms)
         self._apply(self._node.initial_request(), self._now_ms)
 
     def take(self, step: Step, rng: Random) -> None:
+        """Perform one step, and fail unless the replicated and the plain object are still equal."""
         super().take(step, rng)
         actual, expected = sample.describe(self._node.machine), sample.describe(self._plain)
         if actual != expected:
@@ -74,22 +79,32 @@ class ObjectWalk(SessionClients):
 
     @action(share=0.6, weight=6)
     def call_by_key(self, rng: Random) -> None:
-        """Call or cancel with a new idempotency key, or with one that must still be known."""
+        """Call or cancel a command under an idempotency key, and check the outcome.
+
+        The key is either new, or an earlier one that the node must still remember; then the outcome
+        must be the original one. A `NAMED` request is a call, and a `SETTLE` request a
+        cancellation.
+        """
         since_ms = self._now_ms - idempotency_keys.NAME_TTL_MS
         recent = list(enumerate(self._named))[-idempotency_keys.NAMES_MAX :]
-        known = [number for number, (at_ms, _) in recent if at_ms >= since_ms]
-        number, command = rng.choice((len(self._named), *known[:1], *known[-1:])), None
-        request: Request = (requests.SETTLE, b"%d" % number)
+        remembered_keys = [key_number for key_number, (at_ms, _) in recent if at_ms >= since_ms]
+        key_number, command = (
+            rng.choice((len(self._named), *remembered_keys[:1], *remembered_keys[-1:])),
+            None,
+        )
+        request: Request = (requests.SETTLE, b"%d" % key_number)
         if rng.randrange(4):
             command = self._draw_command(rng)
-            request = (requests.NAMED, b"%d" % number, command)
+            request = (requests.NAMED, b"%d" % key_number, command)
         self.journal.log_event(f"{request!r:.150}")
         reply = self._apply(request, self._now_ms - self._lag_ms)
-        if number == len(self._named):
+        if key_number == len(self._named):
             self._named.append((self._now_ms, command and self._execute_plainly(command)))
         outcome = _outcome_of(reply) if isinstance(reply, bytes) else reply
-        if outcome != self._named[number][1]:
-            explanation = f"{request!r:.150} returns {outcome!r}, not {self._named[number][1]!r}"
+        if outcome != self._named[key_number][1]:
+            explanation = (
+                f"{request!r:.150} returns {outcome!r}, not {self._named[key_number][1]!r}"
+            )
             raise PropertyViolated(EXECUTED_ONCE, explanation)
 
     @action(share=0.8, weight=3)
@@ -111,24 +126,32 @@ class ObjectWalk(SessionClients):
         self._node, self._spare = spare, self._node
 
     def _apply(self, request: Request, stamp_ms: int) -> ServerReply:
+        """Append a request with its timestamp to the log, apply it, and return the reply."""
         self._log.append((request, stamp_ms))
         return run_to_end(self._node.begin(request, stamp_ms))
 
     def _session_reply(self, request: Request, stamp_ms: int) -> Reply:
+        """Apply a session request with the given timestamp, and return its decoded reply."""
         encoded = self._apply(request, stamp_ms)
         assert isinstance(encoded, bytes), encoded
         return reply_of(encoded)
 
     def _register(self, stamp_ms: int) -> Reply:
+        """Open a session, in a log entry with the timestamp `stamp_ms`."""
         return self._session_reply((requests.OPEN,), stamp_ms)
 
     def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+        """Apply a command in a session; return the reply, with the result in comparable form.
+
+        `position` is (session id, sequence number, oldest unacknowledged sequence number).
+        """
         header = requests.CALL_HEADER.pack(*position)
         reply = self._session_reply((requests.CALL, header, command), stamp_ms)
         is_done = reply.verdict is Verdict.DONE
         return Reply(Verdict.DONE, _outcome_of(reply.result)) if is_done else reply
 
     def _draw_command(self, rng: Random) -> bytes:
+        """Draw and encode a call of a few operations, and remember them for the plain object."""
         operations = tuple(
             (rng.choice(self._names), rng.randint(-2, 4), rng.choice(sample.VALUES))
             for _ in range(rng.randint(1, 4))
@@ -139,6 +162,10 @@ class ObjectWalk(SessionClients):
         return body
 
     def _execute_plainly(self, command: bytes) -> bytes:
+        """Run a command on the plain object; return its result or the name of its exception.
+
+        The object stays unchanged if the command raises.
+        """
         changed = deepcopy(self._plain)
         try:
             result = sample.run_operations(changed, self._operations[command])

@@ -1,4 +1,4 @@
-"""The walk over client sessions (§6.3), which wrap any state machine.
+"""A randomized test (walk) of client sessions (§6.3), which execute each command only once.
 
 Clients open, use and close sessions, and the network repeats and reorders their commands. A plain
 model of the sessions predicts each verdict. A plain twin of the state machine executes each command
@@ -38,8 +38,9 @@ class _Client:
     session_id: int
     active_ms: int
     is_open: bool = True
-    sent: list[tuple[int, int, bytes]] = attrs.Factory(list)  # number, waiting-from, command
-    waiting_from: int = 1  # the highest that has arrived
+    # Sequence number, oldest unacknowledged number, command.
+    sent: list[tuple[int, int, bytes]] = attrs.Factory(list)
+    waiting_from: int = 1  # the highest "oldest unacknowledged" number that has arrived
     results: dict[int, bytes] = attrs.Factory(dict)  # of the executed commands, by number
 
 
@@ -55,26 +56,31 @@ class SessionClients(Walk):
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
         self._sessions_max = scenario.option("sessions_max", sessions.SESSIONS_MAX)
-        self._now_ms = 10 * sessions.SESSION_TTL_MS  # the log's time
+        self._now_ms = 10 * sessions.SESSION_TTL_MS  # the latest timestamp in the log
         self._lag_ms = 0  # by how much the leader's clock is behind that
         self._clients: list[_Client] = []  # the most recently used is last
 
     @abstractmethod
-    def _register(self, stamp_ms: int) -> Reply: ...
+    def _register(self, stamp_ms: int) -> Reply:
+        """Open a session, in a log entry with the timestamp `stamp_ms`."""
 
     @abstractmethod
     def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
-        """Apply a command. Its `position` is a session id, a number and waiting-from."""
+        """Apply a command in a session, in a log entry with the timestamp `stamp_ms`.
+
+        `position` is (session id, sequence number, oldest unacknowledged sequence number).
+        """
 
     @abstractmethod
     def _draw_command(self, rng: Random) -> bytes | None: ...
 
     @abstractmethod
     def _execute_plainly(self, command: bytes) -> bytes:
-        """Execute a command on the twin, and return its result."""
+        """Execute a command on the reference machine, which has no sessions; return its result."""
 
     @action(share=1)
     def open_session(self, _rng: Random) -> None:
+        """Open a session, check that its id is new, and model any eviction of the oldest one."""
         session_id = sessions.registered(self._register(self._now_ms - self._lag_ms))
         self.journal.log_event(f"session {session_id} is opened")
         if any(client.session_id == session_id for client in self._clients):
@@ -86,14 +92,18 @@ class SessionClients(Walk):
 
     @action(share=1, weight=8)
     def send(self, rng: Random) -> None:
-        """Send a new command, which may be delayed. It may acknowledge earlier results."""
+        """Create a client's next command, and mostly deliver it; otherwise `repeat` may do so
+        later.
+
+        The command may acknowledge earlier results, by raising the oldest unacknowledged number.
+        """
         client, command = self._choose_client(rng), self._draw_command(rng)
         if client is None or command is None:
             return
-        waiting_from = client.sent[-1][1] if client.sent else 1
-        while waiting_from in client.results and rng.randrange(3):
-            waiting_from += 1
-        client.sent.append((len(client.sent) + 1, waiting_from, command))
+        oldest_unacknowledged = client.sent[-1][1] if client.sent else 1
+        while oldest_unacknowledged in client.results and rng.randrange(3):
+            oldest_unacknowledged += 1
+        client.sent.append((len(client.sent) + 1, oldest_unacknowledged, command))
         if rng.randrange(5):
             self._deliver(client, *client.sent[-1])
 
@@ -111,7 +121,8 @@ class SessionClients(Walk):
         delay_ms = rng.choice((1, ttl_ms // 4, ttl_ms // 4, ttl_ms // 2, ttl_ms))
         self.journal.log_event(f"{delay_ms} ms pass")
         self._now_ms, self._lag_ms = self._now_ms + delay_ms, 0
-        self._perform((0, 1, 1), b"", self._now_ms)  # any entry brings the time
+        # An entry for no session, only to advance the log's timestamp.
+        self._perform((0, 1, 1), b"", self._now_ms)
         self._lag_ms = rng.choice((0, 0, ttl_ms // 2))
 
     def _choose_client(self, rng: Random) -> _Client | None:
@@ -120,32 +131,42 @@ class SessionClients(Walk):
     def _is_live(self, client: _Client) -> bool:
         return client.is_open and self._now_ms - client.active_ms <= sessions.SESSION_TTL_MS
 
-    def _deliver(self, client: _Client, number: int, waiting_from: int, command: bytes) -> None:
-        position = client.session_id, number, waiting_from
-        self.journal.log_event(f"session, number, waiting from {position}: {command!r:.100}")
-        reply = self._perform(position, command, self._now_ms - self._lag_ms)
-        expected = self._expected_reply(client, number, waiting_from, command)
+    def _deliver(
+        self, client: _Client, sequence_number: int, waiting_from: int, command: bytes
+    ) -> None:
+        """Apply a client's command, and fail unless the reply is the one that the model predicts.
+
+        `waiting_from` is the oldest sequence number whose result the client has not acknowledged.
+        """
+        header = client.session_id, sequence_number, waiting_from
+        self.journal.log_event(f"session, number, waiting from {header}: {command!r:.100}")
+        reply = self._perform(header, command, self._now_ms - self._lag_ms)
+        expected = self._expected_reply(client, sequence_number, waiting_from, command)
         if reply != expected:
-            explanation = f"{command!r:.100} as {position} returns {reply}, not {expected}"
+            explanation = f"{command!r:.100} as {header} returns {reply}, not {expected}"
             raise PropertyViolated(EXECUTED_ONCE, explanation)
 
     def _expected_reply(
-        self, client: _Client, number: int, waiting_from: int, command: bytes
+        self, client: _Client, sequence_number: int, waiting_from: int, command: bytes
     ) -> Reply:
-        """Update the model for a command that has arrived, and return the reply that is due."""
+        """Update the session model for a command that has arrived, and return the expected reply.
+
+        `waiting_from` is the oldest sequence number whose result the client has not acknowledged. A
+        new command is executed on the reference machine.
+        """
         if not self._is_live(client):
             return Reply(Verdict.NO_SESSION)
         self._clients.remove(client)
         self._clients.append(client)
         client.active_ms, client.waiting_from = self._now_ms, max(client.waiting_from, waiting_from)
-        if number < client.waiting_from:
+        if sequence_number < client.waiting_from:
             return Reply(Verdict.FORGOTTEN)
-        if number not in client.results:
+        if sequence_number not in client.results:
             cached_count = sum(earlier >= client.waiting_from for earlier in client.results)
             if cached_count >= table.COMMANDS_IN_FLIGHT_MAX:
                 return Reply(Verdict.TOO_MANY)
-            client.results[number] = self._execute_plainly(command)
-        return Reply(Verdict.DONE, client.results[number])
+            client.results[sequence_number] = self._execute_plainly(command)
+        return Reply(Verdict.DONE, client.results[sequence_number])
 
 
 class SessionWalk(SessionClients):
@@ -155,6 +176,7 @@ class SessionWalk(SessionClients):
     limit_choices = {**SessionClients.limit_choices, "sessions_max": (None, 1, 3)}  # noqa: RUF012
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Create a reference machine (the twin), and an active and a spare one with sessions."""
         super().__init__(scenario, system, traced=traced)
         self._twin, self._machine, self._spare = (system.new_machine() for _ in range(3))
         self._sessions, self._spare_sessions = (
@@ -163,6 +185,7 @@ class SessionWalk(SessionClients):
         )
 
     def finish(self) -> None:
+        """Fail unless the machine has the same content as the reference machine."""
         actual = content_checked("the node", self._machine)
         check_equal(SAME_CONTENT, actual, content_checked("the twin", self._twin))
 
@@ -179,7 +202,7 @@ class SessionWalk(SessionClients):
         self.journal.log_event("another node restores a snapshot")
         content = self._sessions.snapshot()
         self._spare_sessions.restore(content)
-        if not self.system.has_user_machine:  # whose snapshots may differ for equal states
+        if not self.system.has_user_machine:  # a user's snapshots may differ for equal states
             check_equal(RESTORE_ROUND_TRIPS, self._spare_sessions.snapshot(), content)
         self._sessions, self._spare_sessions = self._spare_sessions, self._sessions
         self._machine, self._spare = self._spare, self._machine
@@ -189,12 +212,15 @@ class SessionWalk(SessionClients):
         return reply_of(call_checked("the node", "apply", self._sessions.apply, command))
 
     def _register(self, stamp_ms: int) -> Reply:
+        """Open a session, in a log entry with the timestamp `stamp_ms`."""
         return self._apply(sessions.register(stamp_ms))
 
     def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+        """Apply a command; `position` is (session id, sequence number, oldest unacknowledged)."""
         return self._apply(sessions.perform(*position, command, stamp_ms=stamp_ms))
 
     def _draw_command(self, rng: Random) -> bytes | None:
+        """Draw a write from the workload, without its header; None if it drew no write."""
         workload = self.system.workload
         for request in workload.draw(rng, _PROFILE):
             if isinstance(request, Propose):
@@ -202,6 +228,7 @@ class SessionWalk(SessionClients):
         return None
 
     def _execute_plainly(self, command: bytes) -> bytes:
+        """Execute a command on the reference machine, which has no sessions; return its result."""
         return call_checked("the twin", "apply", self._twin.apply, command)
 
 

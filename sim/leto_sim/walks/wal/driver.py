@@ -1,4 +1,4 @@
-"""The real write-ahead log on a simulated disk, and its comparison with the model.
+"""A test driver that runs the write-ahead log on a simulated disk, and checks it by a model.
 
 The driver keeps the model's state after each write. A recovery must return one of those states,
 and none from before the last acknowledged write. If a file is damaged, recovery may instead report
@@ -59,14 +59,15 @@ class LogDriver:
 
     log: WriteAheadLog
 
-    def __init__(self, sizes: Sizes, founding: Stored, journal: Journal) -> None:
+    def __init__(self, sizes: Sizes, initial_state: Stored, journal: Journal) -> None:
+        """Start with an empty directory. `initial_state` is what a newly created log will hold."""
         self.directory = SimulatedDirectory()
         self.sizes = sizes
         self.has_space = True
         self.is_open = False  # the steps that open the log are complete
         self._journal = journal
         self._queue: deque[Step | Callable[[], None]] = deque()
-        self._states = [founding]  # after each write
+        self._states = [initial_state]  # the model's state after each write
         self._incarnation = 0  # the last one that was opened
         self._had_peers = False  # according to an acknowledged write
         # Positions in `_states`: the last acknowledged one, the last one that a later frame proves
@@ -108,27 +109,37 @@ class LogDriver:
         write: Write | None = None,
         then: Callable[[], None] | None = None,
     ) -> None:
-        """Queue the steps of a call that may add frames to the log, and track what they prove.
+        """Queue the disk steps of a log call, and update the model when they are durable.
+
+        A durable frame or segment proves that earlier writes were durable too, which limits what
+        recovery may lose after damage.
 
         Args:
-            make_steps: The call.
+            make_steps: The log call, which returns its disk steps.
             write: Its effect on the stored state, if any. It is acknowledged after the steps.
             then: A function to call after the steps.
         """
-        start, acknowledged, before = self.log.end, self._acknowledged, len(self._states) - 1
+        start, acknowledged, state_index_before = (
+            self.log.end,
+            self._acknowledged,
+            len(self._states) - 1,
+        )
         steps, end = make_steps(), self.log.end
         if write is not None and end != start:
             self._states.append(self.latest.after(write))
-        after = len(self._states) - 1
+        state_index_after = len(self._states) - 1
 
         def on_durable() -> None:
             if end.segment != start.segment:
-                self._proven_by_segment, self._last_frame = before, Position(end.segment, 0)
+                self._proven_by_segment, self._last_frame = (
+                    state_index_before,
+                    Position(end.segment, 0),
+                )
             elif end != start:
                 self._proven_by_frame, self._last_frame = acknowledged, start
             if write is not None:
-                self._acknowledged = after
-                self._had_peers |= _has_peers(self._states[after])
+                self._acknowledged = state_index_after
+                self._had_peers |= _has_peers(self._states[state_index_after])
                 self.log.synced(end)
             if then is not None:
                 then()
@@ -157,7 +168,10 @@ class LogDriver:
             directory.perform_partly(step, rng)
 
     def start(self) -> SnapshotPart | None:
-        """Recover the log, and queue the steps that open it. Return any partial snapshot."""
+        """Recover the log, check its state, and queue the disk steps that open it.
+
+        Return the partly received snapshot, if there is one.
+        """
         self._queue.clear()
         self.is_open = False
         recovered, segment_bytes = self.recover(self.directory), self.sizes.segment_bytes
@@ -192,7 +206,11 @@ class LogDriver:
     def recover(
         self, directory: SimulatedDirectory, damage: Damage | None = None
     ) -> Recovered | None:
-        """Read a directory and check the result. Return None if `damage` was detected."""
+        """Run recovery on a directory, and fail the test if the result is not allowed.
+
+        Return the recovered state, or None if recovery reported the injected `damage` as
+        corruption.
+        """
         recovery = Recovery(
             ((file.name, file.size_bytes) for file in directory.listing()),
             chunk_bytes=self.sizes.chunk_bytes,
@@ -224,22 +242,34 @@ class LogDriver:
         return None
 
     def _check_recovered(self, recovered: Recovered, damage: Damage | None) -> None:
-        head, part = recovered.head, recovered.part
+        """Fail unless the recovered state is one that was written, and is recent enough.
+
+        Without injected `damage`, also check the `had_peers` flag and any partly received snapshot.
+        """
+        head, partial_snapshot = recovered.head, recovered.part
         if head is None:
             if self._incarnation:
                 raise PropertyViolated(ACKNOWLEDGED_SURVIVES, "the directory looks empty")
             return
         state, oldest = _state_of(recovered), self._oldest_allowed(damage)
         if state not in self._states[oldest:]:
-            name = ACKNOWLEDGED_SURVIVES if state in self._states else READS_WHAT_WAS_WRITTEN
+            property_name = (
+                ACKNOWLEDGED_SURVIVES if state in self._states else READS_WHAT_WAS_WRITTEN
+            )
             explanation = f"recovers {state}; durable was {self._states[oldest]}"
-            raise PropertyViolated(name if damage is None else NO_DAMAGE_RESTORED, explanation)
+            raise PropertyViolated(
+                property_name if damage is None else NO_DAMAGE_RESTORED, explanation
+            )
         if damage is not None:
             return
         if self._had_peers and not head.had_peers:
             raise PropertyViolated(ACKNOWLEDGED_SURVIVES, "the node forgets that it had peers")
-        if part and part.checksum != crc32(content_of(part.last_included, part.size_bytes)):
-            raise PropertyViolated(READS_WHAT_WAS_WRITTEN, f"resumes a transfer after torn {part}")
+        if partial_snapshot and partial_snapshot.checksum != crc32(
+            content_of(partial_snapshot.last_included, partial_snapshot.size_bytes)
+        ):
+            raise PropertyViolated(
+                READS_WHAT_WAS_WRITTEN, f"resumes a transfer after torn {partial_snapshot}"
+            )
 
     def _oldest_allowed(self, damage: Damage | None) -> int:
         """Return the position in `_states` of the oldest state that recovery may return."""
@@ -255,6 +285,7 @@ class LogDriver:
 
 
 def _state_of(recovered: Recovered) -> Stored:
+    """Convert the result of a recovery to the model's representation."""
     head = recovered.head
     assert head is not None, "the directory has a log"
     return Stored(

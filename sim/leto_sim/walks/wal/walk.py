@@ -1,4 +1,4 @@
-"""The walk over the write-ahead log: every call that a node may make, with crashes in between.
+"""A randomized test (walk) of the write-ahead log: random calls, with crashes in between.
 
 Calls only queue disk steps. After each action the disk performs a few of them, so crashes hit every
 point of a rollover, a compaction or a recovery. Some actions crash or damage a copy of the
@@ -48,7 +48,7 @@ class _Incarnation:
 
 
 class WalWalk(Walk):
-    """A walk over one node's log and snapshot files."""
+    """A test run on one node's log and snapshot files. Each `@action` is a kind of random step."""
 
     level = "wal-walk"
     step_counts = (15, 40, 100)
@@ -64,19 +64,24 @@ class WalWalk(Walk):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Create the driver of a node that bootstraps a cluster or joins with an empty log."""
         super().__init__(scenario, system, traced=traced)
-        founding = Stored(snapshot=SnapshotMark(configuration=_configuration(1)), cluster_id=1)
-        first = Stored() if scenario.option("joins") else founding
-        self._driver = LogDriver(scenario.settings("sizes", Sizes()), first, self.journal)
+        bootstrapped = Stored(snapshot=SnapshotMark(configuration=_configuration(1)), cluster_id=1)
+        initial_state = Stored() if scenario.option("joins") else bootstrapped
+        self._driver = LogDriver(scenario.settings("sizes", Sizes()), initial_state, self.journal)
         self._node = _Incarnation()
         self._commit_index: Index = 0  # entries up to here are never truncated
         self._highest_index: Index = 0
 
     def start(self) -> None:
-        part = self._driver.start()
+        """Recover and open the log, and resume any snapshot that was partly received."""
+        partial_snapshot = self._driver.start()
         self._node = _Incarnation()
-        if part is not None:
-            self._node.receiving, self._node.received_bytes = part.last_included, part.size_bytes
+        if partial_snapshot is not None:
+            self._node.receiving, self._node.received_bytes = (
+                partial_snapshot.last_included,
+                partial_snapshot.size_bytes,
+            )
 
     def take(self, step: Step, rng: Random) -> None:
         """Perform the action, and some disk steps. Only a crash can interrupt the log's opening."""
@@ -127,6 +132,7 @@ class WalWalk(Walk):
 
     @action(share=0.6, weight=2)
     def truncate(self, rng: Random) -> None:
+        """Replace the uncommitted entries from a random index on, if there are any."""
         last_index = self._driver.latest.last.index
         if self._commit_index < last_index:
             self._append(rng, rng.randint(self._commit_index + 1, last_index))
@@ -145,14 +151,16 @@ class WalWalk(Walk):
         self._driver.write(write)
 
     def _payload_of(self, entry_id: EntryId) -> Payload:
-        number = crc32(f"{self.scenario.seed} {entry_id}".encode())
-        data = content_of(entry_id, _COMMAND_SIZES[number % len(_COMMAND_SIZES)])
+        """Return a pseudo-random payload, which depends only on the seed and the entry's id."""
+        id_hash = crc32(f"{self.scenario.seed} {entry_id}".encode())
+        data = content_of(entry_id, _COMMAND_SIZES[id_hash % len(_COMMAND_SIZES)])
         payloads: list[Payload] = [Noop(), _configuration(2), Command(data, crc32(data))]
         payloads += [Command(data)] * 7
-        return payloads[number % len(payloads)]
+        return payloads[id_hash % len(payloads)]
 
     @action()
     def vote(self, rng: Random) -> None:
+        """Write a random vote, in the current or the next term."""
         voted_for = rng.choice((None, NodeId(rng.getrandbits(64) | 1)))
         hard_state = HardState(self._term + rng.randrange(2), voted_for, bool(rng.randrange(2)))
         self._driver.write(Write(seq=0, hard_state=hard_state))
@@ -279,6 +287,7 @@ class WalWalk(Walk):
 
     @action(share=0.7)
     def compact(self, _rng: Random) -> None:
+        """Delete what the latest snapshot replaces, unless another snapshot is being written."""
         node, driver, state = self._node, self._driver, self._driver.latest
         if node.taking is None and not node.is_recording and state.snapshot is not None:
             compact, has_space = Compact(state.before_log, state.last_included), driver.has_space
@@ -288,16 +297,16 @@ class WalWalk(Walk):
 
     @action(share=0.3)
     def send_snapshot(self, rng: Random) -> None:
-        """Read the snapshot for a follower. If a bit flips on the way, that must be detected."""
+        """Read snapshot chunks as for a follower, maybe damaging one, which must be detected."""
         driver, mark = self._driver, self._driver.possible[0].snapshot
         if mark is None or not mark.size_bytes or self._node.is_recording:
             return
-        offsets, transfer = range(0, mark.size_bytes, driver.sizes.chunk_bytes), rng.randrange(3)
+        offsets, transfer_id = range(0, mark.size_bytes, driver.sizes.chunk_bytes), rng.randrange(3)
         damaged_offset = rng.choice((None, rng.choice(offsets)))
-        verdicts, count = [], rng.choice((1, len(offsets), len(offsets)))
-        for offset in offsets[:count]:
+        corruption_reports, chunk_count = [], rng.choice((1, len(offsets), len(offsets)))
+        for offset in offsets[:chunk_count]:
             request = ReadSnapshotChunk(
-                transfer=transfer,
+                transfer=transfer_id,
                 last_included=mark.last_included,
                 offset=offset,
                 size_bytes=min(driver.sizes.chunk_bytes, mark.size_bytes - offset),
@@ -305,9 +314,11 @@ class WalWalk(Walk):
             data = driver.directory.perform(read_chunk(request)) or b""
             if offset == damaged_offset:
                 data = rng.choice((flip_bit(data, rng), data[:-1]))
-            verdicts.append(self._node.verifier.check(request, mark, data))
-        if count == len(offsets) and any(verdicts) != (damaged_offset is not None):
-            explanation = f"the damaged chunk is at {damaged_offset}; reported are {verdicts}"
+            corruption_reports.append(self._node.verifier.check(request, mark, data))
+        if chunk_count == len(offsets) and any(corruption_reports) != (damaged_offset is not None):
+            explanation = (
+                f"the damaged chunk is at {damaged_offset}; reported are {corruption_reports}"
+            )
             raise PropertyViolated(NO_DAMAGE_RESTORED, explanation)
 
     # --- Faults ---
@@ -320,7 +331,7 @@ class WalWalk(Walk):
     def crash(self, rng: Random) -> None:
         """Kill the process or cut the power, and start again."""
         self._crash(self._driver.directory, rng)
-        self._commit_index = 0  # `take` raises it again
+        self._commit_index = 0  # the next step restores it from the snapshot
         self.start()
 
     @action(share=0.3)
@@ -334,16 +345,19 @@ class WalWalk(Walk):
 
     @action(share=0.7, weight=4)
     def crash_a_copy(self, rng: Random) -> None:
+        """Simulate a crash on a copy of the directory, and check what recovery returns."""
         self._driver.recover(self._crash(deepcopy(self._driver.directory), rng))
 
     @action(share=0.5, weight=4)
     def damage_a_copy(self, rng: Random) -> None:
+        """Crash a copy of the directory, damage one of its files, and check the recovery."""
         directory = self._crash(deepcopy(self._driver.directory), rng)
         if damage := damage_a_file(directory, rng):
             self.journal.log_event(damage.description)
             self._driver.recover(directory, damage)
 
     def _crash(self, directory: SimulatedDirectory, rng: Random) -> SimulatedDirectory:
+        """Interrupt the next disk step in `directory`, mostly cut the power too, and return it."""
         self._driver.interrupt(directory, rng)
         if rng.randrange(3):
             self.journal.log_event("the power fails")
