@@ -1,4 +1,5 @@
 """Access control lists (ACL): users and their permissions, with Redis's rule syntax.
+The *command level* is the cluster-wide version of the commands that all nodes support.
 
 This module applies rules to users, formats users for ACL LIST and ACL GETUSER, and checks a
 request's command, keys and channels. Users are replicated like keys: each one is stored as text in
@@ -270,9 +271,10 @@ class User:
         return self.check_command(command, request) if isinstance(command, Command) else None
 
     def with_legacy_sort_check(self) -> User:
-        """Return a copy that takes any argument `GET` or `BY` of SORT for an option, even a key.
+        """Return a copy of this user that checks SORT requests as earlier releases did.
 
-        Log entries below `EXACT_SORT_CHECK_LEVEL` are checked in this way.
+        That check mistakes any argument `GET` or `BY` for an option, even a key of that name. It is
+        kept so that old log entries (below `EXACT_SORT_CHECK_LEVEL`) give the same results.
         """
         selectors = [attrs.evolve(other, has_legacy_sort_check=True) for other in self.selectors]
         return attrs.evolve(self, selectors=tuple(selectors))
@@ -412,10 +414,11 @@ def drop_unsupported_rules(rules: Sequence[bytes], command_level: int) -> tuple[
 
 
 def _is_unsupported(rule: bytes, command_level: int) -> bool:
-    """Return whether a rule names a command that nodes of this level lack, and can be dropped.
+    """Return whether an ACL rule names a command that the cluster lacks, so that it is dropped.
 
-    Clients expect the commands of Redis 7.2 on every server, so a rule for one of them is dropped
-    if Leto added it late. A rule for a newer command requires a level instead.
+    That is true for Redis commands that Leto never supports. It is also true for commands of Redis
+    7.2 or older that Leto added only at `REDIS_8_LEVEL`, while `command_level` is below that:
+    clients expect such rules to be accepted everywhere. Rules for newer commands are kept.
     """
     if rule[:1] in {b"+", b"-"} and rule[1:].lower() in _UNSUPPORTED_COMMANDS.encode().split():
         return True
@@ -634,21 +637,24 @@ def _is_allowed(rules: tuple[bytes, ...], command: Command) -> bool:
 
 
 def _sort_pattern_options(command: Command, request: Request, *, is_legacy: bool) -> Request:
-    """Return the BY and GET options through which a SORT request could read other keys."""
+    """Return the BY and GET options through which a SORT request could read other keys.
+
+    With `is_legacy`, the values of options are also taken for option names, as in earlier releases.
+    """
     if command.name not in {"sort", "sort_ro"}:
         return ()
     arg_counts = option_arg_counts(b"sort")
-    found: list[bytes] = []
-    skipped_count = 0  # the arguments that still belong to the last option
+    options: list[bytes] = []
+    args_to_skip = 0  # the arguments that still belong to the last option
     for arg, next_arg in pairwise(request[2:]):
-        if skipped_count and not is_legacy:
-            skipped_count -= 1
+        if args_to_skip and not is_legacy:
+            args_to_skip -= 1
             continue
         option = arg.upper()
-        skipped_count = arg_counts.get(option, 0)
+        args_to_skip = arg_counts.get(option, 0)
         if option == b"GET" or (option == b"BY" and b"*" in next_arg):
-            found.append(option)
-    return tuple(found)
+            options.append(option)
+    return tuple(options)
 
 
 def _channels_of(command: Command, request: Request) -> Request:

@@ -1,4 +1,6 @@
-"""The execution of control commands, which servers write into the log on their own behalf.
+"""The handlers of control commands, which servers (not clients) write into the log.
+Each handler gets the arguments after the command's name. An `Incremental` is a reply that is
+computed in short steps, between which other clients are served.
 
 `leto.control_commands` and `leto.kv.requests.envelope` give their formats. The machine itself
 dispatches the three that contain other requests: TRANSACTION, OUTCOME and FORWARDED.
@@ -19,15 +21,18 @@ ControlHandler: TypeAlias = Callable[[KeyValueState, Request], Reply | Increment
 
 
 def _raise_level(state: KeyValueState, args: Request) -> Reply:
+    """Raise the cluster's command level (its feature version) to `args[0]`; never lower it."""
     state.set_command_level(max(int(args[0]), state.command_level))
     return OK
 
 
 def _change_users(state: KeyValueState, args: Request) -> Reply:
+    """Apply a change to the ACL users."""
     return state.change_users(args)
 
 
 def _change_settings(state: KeyValueState, args: Request) -> Reply:
+    """Store the cluster-wide settings in `args`, which alternate between names and values."""
     state.change_settings(dict(zip(args[::2], args[1::2], strict=True)))
     return OK
 
@@ -38,15 +43,18 @@ def _change_shard_map(state: KeyValueState, args: Request) -> Reply:
 
 
 def _correct_clock(state: KeyValueState, args: Request) -> Incremental[Reply]:
+    """Set the offset from log timestamps to Unix time to `args[0]` milliseconds."""
     return Incremental(_ok_after(state.correct_time(int(args[0]))))
 
 
 def _check_consistency(state: KeyValueState, args: Request) -> Incremental[Reply]:
+    """Start a comparison of the replicas. `args` are the check's id and the nodes to repair."""
     check_id, *nodes_to_repair = map(int, args)
     return Incremental(_ok_after(state.run_consistency_check(check_id, nodes_to_repair)))
 
 
 def _publish_relayed(state: KeyValueState, args: Request) -> Reply:
+    """Deliver another shard's Pub/Sub message. `args` are the command name, channel and message."""
     state.publish(args[1], args[2], args[0].upper() == b"SPUBLISH")
     return OK
 

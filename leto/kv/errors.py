@@ -307,7 +307,7 @@ too_many_unanswered: Final = _error_template(
 
 
 def too_many_arguments(command: str, arguments_max: int) -> ErrorReply:
-    """Return the error for too many arguments to a command that cannot run in steps."""
+    """Return the error for too many arguments to a command that cannot be split into chunks."""
     return ErrorReply(f"ERR '{command}' takes at most {arguments_max} arguments at once")
 
 

@@ -1,4 +1,6 @@
-"""Keyspace notifications, which are enabled with CONFIG SET notify-keyspace-events.
+"""Redis's keyspace notifications (CONFIG SET notify-keyspace-events).
+An event *class* is one of that setting's letters, such as `g` for generic or `h` for hash. A long
+command runs in *steps*, as a generator that yields so that other clients are served.
 
 Events have the same names and Pub/Sub channels as in Redis. While they are enabled, a node applies
 the log through `KeyspaceEvents`; otherwise this module costs nothing.
@@ -113,6 +115,7 @@ class _ObservedWrite:
     def __init__(
         self, db_index: int, keyspace: Keyspace, command: Command, request: Request
     ) -> None:
+        """Record the state of the command's keys before it runs, to derive its events later."""
         self.db_index, self.keyspace, self.command, self.request = (
             db_index,
             keyspace,
@@ -148,7 +151,10 @@ class _ObservedWrite:
         keyspace.blocking_keys, keyspace.ready_keys = blocking_keys, ready_keys
 
     def watch_steps(self, steps: Steps[Reply]) -> Steps[Reply]:
-        """Run the command's steps, but watch only during each, since clients may block between."""
+        """Run a long command's steps, and collect the keys that each one modifies.
+
+        Watching is suspended between steps, because other clients may then block on keys.
+        """
         while True:
             with self.watching():
                 try:
@@ -214,7 +220,7 @@ class KeyspaceEvents:
         return reply
 
     def _observe(self, db_index: int, request: Request) -> _ObservedWrite | None:
-        """Note the state before a request, or return None if it has no events of its own.
+        """Capture the state of a write's keys before it runs. Return None if it has no events.
 
         For a transaction or script, each inner command is observed separately.
         """

@@ -1,4 +1,8 @@
-"""The key-value state machine, which executes requests in log order and returns replies.
+"""The key-value state machine, which executes Redis requests in log order and returns replies.
+A *stamp* is a log entry's timestamp. The *command level* is the cluster-wide feature version. A
+long command returns an `Incremental`, whose short *steps* let other clients be served in between. A
+*fork* is a temporary copy-on-write copy, on which the leader runs scripts before it logs their
+writes.
 
 It dispatches commands, scripts, transactions, session commands (§6.3) and the server's control
 commands to the modules that implement them.
@@ -121,6 +125,7 @@ class KeyValueMachine(KeyValueState):
         users: Users | None = None,
         sandbox: Sandbox | None = None,
     ) -> None:
+        """Create an empty machine, or one that uses the given databases, users and Lua sandbox."""
         super().__init__(databases, users)
         self.sandbox = sandbox or Sandbox()
         self.on_publish: Callable[[Request], None] | None = None  # relays messages to other shards
@@ -181,7 +186,10 @@ class KeyValueMachine(KeyValueState):
         return reply
 
     def _end_step(self, reply: Reply | Incremental[Reply]) -> Incremental[Reply]:
-        """Delay a reply by one step, so that the caller serves other clients after much work."""
+        """Return a reply as an `Incremental` that pauses first, and reset the work budget.
+
+        The pause lets the caller serve other clients after much work has been done.
+        """
         self.meter.end_step()
         return reply if isinstance(reply, Incremental) else Incremental(_after_yield(reply))
 
@@ -200,7 +208,11 @@ class KeyValueMachine(KeyValueState):
         return self._execute_command(db_index, request)
 
     def _execute_command(self, db_index: int, wrapped: Request) -> Reply | Incremental[Reply]:
-        """Execute a client's command, which may have the prefixes `DENY_GROWTH` and `AS_USER`."""
+        """Execute a client's command by dispatching on its kind, and return its reply.
+
+        `wrapped` is the request with its optional prefixes: `DENY_GROWTH` (memory or a disk is
+        full) and `AS_USER` (the sender). SESSION is the one write that is left for the last case.
+        """
         request = unwrap_envelope(wrapped)
         command = command_for(request)
         if isinstance(command, ErrorReply):
@@ -230,9 +242,11 @@ class KeyValueMachine(KeyValueState):
         )
 
     def _write_executor(self, request: Request) -> Execute:
-        """Return the executor for the inner commands of a script or session in the log.
+        """Build the function that executes the inner commands of a logged script or SESSION
+        request.
 
-        It makes each check that applies: slot ownership, command level, memory and ACL rules.
+        It wraps plain execution in each check that applies: slot ownership, command level, full
+        memory (the request's `DENY_GROWTH` prefix) and ACL rules (its `AS_USER` prefix).
         """
         execute = self._restricted_to_shard(self._execute_nested)
         if self.command_level < REDIS_8_LEVEL:
@@ -333,10 +347,10 @@ class KeyValueMachine(KeyValueState):
             self._execute_nested(db_index, request)
 
     def _needs_acl_check(self, name: bytes, request: Request) -> bool:
-        """Return whether the commands that a request executes are checked against a user's rules.
+        """Return whether the commands inside a request must be checked against user `name`'s ACL.
 
         The server has already checked the command in SESSION PERFORM, but it cannot check what a
-        script calls. Below command level 6, every request with `AS` is checked.
+        script calls. Below `SESSION_OWNERS_LEVEL`, every request that names a user is checked.
         """
         if self.command_level < SESSION_OWNERS_LEVEL:
             return True
@@ -410,9 +424,9 @@ class KeyValueMachine(KeyValueState):
         return partial(view.begin_read, unix_ms=unix_ms)
 
     def begin_stale_read(self, request: Request, unix_ms: int) -> Reply | Incremental[Reply]:
-        """Start a read like `begin_read`, but hide keys that expire by `unix_ms`.
+        """Start a read that may be stale, and treat keys that expire by `unix_ms` as missing.
 
-        They are hidden even if the log's time has not reached their expiry yet.
+        Unlike in `begin_read`, they are hidden even if no log entry has expired them yet.
         """
         with self._databases.viewed_at(unix_ms):
             return self.begin_read(request, unix_ms)
@@ -531,6 +545,7 @@ class KeyValueMachine(KeyValueState):
 
 
 def _after_yield(reply: Reply) -> Steps[Reply]:
+    """Pause for one step, then return `reply`."""
     yield
     return reply
 

@@ -1,4 +1,6 @@
-"""The leader's check that a request fits in memory, before its entry is proposed.
+"""The leader's check that a request fits in memory, before its log entry is proposed.
+A risky request gets a *trial*: a dry run on a *fork* (a temporary copy-on-write copy of the state
+machine), whose *meter* counts work and enforces memory limits.
 
 Every node applies every entry, and again after each restart, so an entry must never need more
 memory than the nodes have. For most writes, the size of the request bounds that memory. The others,
@@ -69,7 +71,7 @@ def returns_string(command: Command) -> bool:
 
 
 class MemoryGuard:
-    """The limits for the trials of one entry.
+    """The memory and work budgets for the trial runs of the requests in one log entry.
 
     Args:
         machine: The leader's machine, which has applied the whole log.
@@ -84,7 +86,10 @@ class MemoryGuard:
         self._old_data_bytes = self._old_work = 0  # of the fork, when the current trial began
 
     def release_replies(self) -> None:
-        """Forget the replies so far. Call this between requests, but not within a transaction."""
+        """Reset the budget for temporary memory, because the replies so far are no longer held.
+
+        Call this between requests, but not within a transaction.
+        """
         self._temporary_bytes_left = self._temporary_bytes_max
 
     def count_work(self, work: int) -> None:
@@ -111,7 +116,7 @@ class MemoryGuard:
         return command.expands is not None and _MEMBER_EXPANSION_MAX * input_bytes < bytes_left
 
     def begin_trial(self, fork: KeyValueState, *, is_script: bool) -> None:
-        """Set the limits for the next request on the fork."""
+        """Set the fork's memory limits for the next request, and note its current size and work."""
         meter = fork.meter
         self._old_data_bytes, self._old_work = fork.data_bytes, meter.work_done
         data_bytes_max = max(self._data_bytes_max, self._old_data_bytes)
@@ -129,7 +134,10 @@ class MemoryGuard:
     def end_command_trial(
         self, fork: KeyValueState, request: Request, reply: Reply
     ) -> ErrorReply | None:
-        """Remove the limits. Return the error if the command must not be applied, or else None."""
+        """Remove the limits, and deduct the command's work and reply size from the budgets.
+
+        Return the error if the command must not be applied, or else None.
+        """
         meter = fork.meter
         if fork.data_bytes > meter.data_bytes_max and may_grow(request):
             meter.refusal = NEEDS_TOO_MUCH_MEMORY

@@ -1,4 +1,6 @@
-"""The recording of a script's writes on the leader's fork, and their replay on every node.
+"""Script effects replication: the leader runs a script on a *fork* (a temporary copy-on-write copy
+of its state) and records the writes, which every node then replays from an OUTCOME request in the
+log. Long replays run in *steps*, yielding so that other clients are served.
 
 `leto.kv.script_effects` explains effects replication, and builds the OUTCOME request that carries
 the recorded writes.
@@ -135,6 +137,7 @@ def apply_script_effects(
 
 
 def _reply_after(steps: Steps[None], encoded_reply: bytes) -> Steps[Reply]:
+    """Pause once, run `steps` to their end, and then return the decoded reply."""
     yield
     yield from steps
     return decode_reply(encoded_reply)

@@ -1,4 +1,7 @@
 """The state of the key-value machine: its databases, users, sessions and time.
+Time comes from *stamps*, the timestamps of log entries, plus a replicated correction that gives
+Unix time. The *command level* is the cluster-wide feature version. Long work runs in *steps*,
+yielding so that other clients are served.
 
 This module handles everything that concerns the state as a whole: statistics, advancing time, and
 taking and restoring snapshots. `leto.kv.machine` executes requests on it.
@@ -64,6 +67,7 @@ class KeyValueState:
     """The databases, users, sessions and time of the key-value machine."""
 
     def __init__(self, databases: Databases | None = None, users: Users | None = None) -> None:
+        """Start with empty state and no hooks, unless `databases` and `users` are given."""
         self.correction_ms = 0  # added to a stamp to get Unix time; replicated
         self.command_level = 1  # the level that the log has reached; replicated
         self._databases = Databases() if databases is None else databases
@@ -389,7 +393,10 @@ class KeyValueState:
         return hasher.digest()
 
     def session_table(self) -> SessionTable:
-        """Return the session table, advanced to the log's time. A fork copies it on first use."""
+        """Return the session table, after advancing its time to the latest log timestamp.
+
+        A fork (a temporary copy of the machine) copies its parent's table here on first use.
+        """
         if self._parent_sessions is not None:
             self._sessions, self._parent_sessions = self._parent_sessions.fork(), None
         self._sessions.advance_time(self.stamp_ms)

@@ -1,4 +1,7 @@
-"""The execution of transactions. `leto.kv.requests.transactions` has their format in the log.
+"""The execution of MULTI/EXEC transactions.
+A *WATCH token* is a fingerprint of a key's value and expiry when it was watched. Long work runs in
+*steps*: a generator yields so that other clients are served. `leto.kv.requests.transactions` has
+the format in the log.
 
 No command runs if a watched key has changed, or if the keys are not all in one slot of this shard.
 """
@@ -77,19 +80,28 @@ def read_transaction(
 def _read_all(
     state: KeyValueState, read: Read, freeze: Callable[[], Read], requests: bytes
 ) -> Steps[Reply]:
+    """Execute the encoded reads of a transaction in steps, and return their replies.
+
+    Before the first pause, switch from `read` to the function that `freeze` returns, which reads a
+    point-in-time view. A reply that exceeds the memory limit is replaced with an error.
+    """
     on_progress, meter, is_frozen = state.on_transaction_progress, state.meter.copy(), False
     replies: list[Reply] = []
     for request in decode_requests(requests):
         if on_progress is not None:
             on_progress(requests, len(replies))
-        started = read(request)
-        if isinstance(started, Incremental) or (len(replies) + 1) % _REQUESTS_PER_STEP == 0:
+        reply_or_steps = read(request)
+        if isinstance(reply_or_steps, Incremental) or (len(replies) + 1) % _REQUESTS_PER_STEP == 0:
             if not is_frozen:
                 read, is_frozen = freeze(), True
             yield
-        reply = (yield from started.steps) if isinstance(started, Incremental) else started
-        refusal = call_or_error_reply(meter.keep_reply, reply)
-        replies.append(reply if refusal is None else refusal)
+        reply = (
+            (yield from reply_or_steps.steps)
+            if isinstance(reply_or_steps, Incremental)
+            else reply_or_steps
+        )
+        memory_error = call_or_error_reply(meter.keep_reply, reply)
+        replies.append(reply if memory_error is None else memory_error)
     if on_progress is not None:
         on_progress(requests, -1)
     return tuple(replies)
@@ -123,7 +135,7 @@ def read_watch_tokens(keyspace: Keyspace, keys: Request) -> Reply | Incremental[
 
 
 def _watch_tokens_in_steps(keyspace: Keyspace, keys: Request) -> Steps[Reply]:
-    """Compute the WATCH tokens of keys, and continue on a view if that takes several steps."""
+    """Compute the WATCH tokens of keys. Before the first pause, switch to a point-in-time view."""
     tokens: dict[bytes, bytes] = {}
     is_view = False
     for count, key in enumerate(keys, 1):

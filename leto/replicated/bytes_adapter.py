@@ -1,4 +1,5 @@
-"""An adapter from `Machine` to the byte-level `StateMachine` interface.
+"""An adapter from `Machine` (a class with replicated fields and `@command` methods) to the
+byte-level `StateMachine` interface.
 
 The simulator and custom drivers need that interface. Build commands with `encode_call`, and decode
 their results with `decode_response`.
@@ -20,6 +21,7 @@ class BytesAdapter:
     """A `StateMachine` that wraps a `Machine`. From then on, only `apply` may change the fields."""
 
     def __init__(self, machine: Machine) -> None:
+        """Wrap `machine` and end its construction phase, after which only commands change it."""
         self.machine = machine
         self.commands = CommandTable(machine)
         context_of(machine).undo_log.commit()
@@ -37,7 +39,7 @@ class BytesAdapter:
         return b"".join([_SIZE.pack(len(line)) + line for line in self.snapshot_lines()])
 
     def snapshot_lines(self) -> Iterable[bytes]:
-        """Return the lines of a snapshot of the current fields."""
+        """Return a snapshot of the current fields as serialized records, one for each chunk."""
         return encode_lines(freeze(self.machine))
 
     def restore(self, content: bytes) -> None:

@@ -1,4 +1,6 @@
-"""Encoding and execution of calls to a machine's commands.
+"""Encoding and execution of calls to the `@command` methods of a replicated machine. *Plain data*
+means JSON values and bytes. The *command level* is the cluster-wide version of the encoding, which
+is raised after all nodes are upgraded.
 
 The response to a call is the command's result or the exception that it raised. If it raised, its
 changes are rolled back. Both are serialized with `encoding`:
@@ -113,6 +115,7 @@ class CommandTable:
     """The commands of a machine and its nested machines, by dotted name."""
 
     def __init__(self, machine: Machine) -> None:
+        """Collect every `@command` method of `machine` and of the machines nested in its fields."""
         self._context = context_of(machine)
         self._class_name = type(machine).__name__
         self._entries: dict[str, CommandEntry] = {}
@@ -194,7 +197,7 @@ class CommandTable:
         return response
 
     def decode_result(self, name: str, response: bytes) -> Any:  # noqa: ANN401 - any result
-        """Decode the response to the command `name`, and return its result.
+        """Decode the response to the command `name`: return its result, or re-raise its exception.
 
         Raises:
             Exception: The exception that the command raised.
@@ -244,9 +247,10 @@ def encode_call(name: str, arguments: list[object], by_name: Mapping[str, object
 
 
 def comparable_outcome(answer: bytes) -> bytes:
-    """Return the part of a response that must be equal on all nodes.
+    """Return the part of an encoded response (`answer`) that must be equal on all nodes.
 
-    For an exception, that is only its class name, because messages vary between Python versions.
+    A result is a JSON array, and is compared whole. For an exception, only its class name is
+    compared, because messages vary between Python versions.
     """
     return answer if answer.startswith(b"[") else cast("str", from_bytes(answer)["raised"]).encode()
 

@@ -1,4 +1,7 @@
-"""The dict, list and set types of a machine's fields, which only commands may change.
+"""The dict, list and set types for the fields of a replicated machine.
+They record each change in an undo log, so that a failed command can be rolled back. They also
+*normalize* inserted values: validate them, and convert them to the form that they would have after
+a snapshot is restored.
 
 Each change is recorded in the undo log before it is made. Inserted values are immutable, and are
 normalized (`Codec.normalize`) to the form that they would have after restoring a snapshot.

@@ -1,4 +1,6 @@
 """Serialization of the exception that a command raised, so that its caller can re-raise it.
+`NotPlain` is raised for a value that cannot be serialized. The *legacy* format is that of earlier
+releases, which lacks the exception's attributes.
 
 The class, message and attributes are preserved. The class's own constructor is bypassed, because
 its parameters are unknown. Builtin exceptions keep some values outside their attributes, such as
@@ -33,7 +35,11 @@ _ERROR, _ENCLOSING, _LIST, _TUPLE, _DICT, _VALUE = (
 
 
 def encode_exception(error: Exception, level: int) -> bytes:
-    """Serialize an exception as a command's response, in a form that `level` can read."""
+    """Serialize an exception as a command's response.
+
+    `level` is the cluster-wide version of the encoding. At the legacy level, the exception's full
+    state (`made_of`) is left out if older nodes could not parse it.
+    """
     text = _safe_str(error)
     try:
         arguments = _LEGACY_ARGS_CODEC.encode(list(error.args))
@@ -74,6 +80,7 @@ def _add_text_note(error: Exception, text: str) -> Exception:
 
 
 def _safe_str(error: Exception) -> str:
+    """Return `str(error)`, or an empty string if that raises."""
     try:
         return str(error)
     except Exception:  # noqa: BLE001 - a custom `__str__` may raise anything

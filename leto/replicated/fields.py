@@ -1,4 +1,6 @@
-"""The fields of a machine: its annotated attributes, which make up its snapshot.
+"""The fields of a replicated machine: its annotated attributes, which make up its snapshot.
+Values are serialized as chunks of *plain data* (JSON values and bytes); `NotPlain` is raised if
+that is impossible. The *command level* is the cluster-wide version of that encoding.
 
 A field object knows the field's initial value, validates assignments, and serializes the value.
 Dicts, lists and sets are serialized in chunks.
@@ -60,7 +62,10 @@ class Field:
         return self.codec.normalize(value)
 
     def convert(self, stored: object, old_field: "Field", undo_log: UndoLog) -> object:
-        """Convert a value that `old_field` stored at another command level to this level."""
+        """Re-encode a value after the command level has changed, and return its new stored form.
+
+        `stored` is the value that `old_field`, this field's definition at the old level, held.
+        """
         converted = self.empty_value(undo_log)
         if old_field.is_level_independent:
             return self.fill(converted, shallow_copy(stored))
@@ -70,7 +75,7 @@ class Field:
 
     @property
     def is_level_independent(self) -> bool:
-        """True if the field's values are the same at all command levels."""
+        """True if the field's values need no conversion when the encoding's version changes."""
         return is_level_independent(self.codec.kind)
 
     def empty_value(self, _undo_log: UndoLog) -> object:
@@ -130,6 +135,7 @@ class DictField(Field):
 
     @property
     def is_level_independent(self) -> bool:
+        """True if neither keys nor values need conversion when the encoding's version changes."""
         return is_level_independent(self.key.kind) and super().is_level_independent
 
 
@@ -213,38 +219,41 @@ class NestedMachine:
 
 
 def fields_of(
-    owner: type[Any], root: type[Any], variables: Mapping[Any, Type], level: int
+    machine_class: type[Any],
+    machine_base: type[Any],
+    type_variables: Mapping[Any, Type],
+    level: int,
 ) -> dict[str, Field | NestedMachine]:
     """Return a machine class's fields by name, starting with those of its base classes.
 
     Args:
-        owner: The machine class.
-        root: The base class of all machines, by which nested machines are recognized.
-        variables: The types that the class's type variables stand for.
+        machine_class: The class whose annotations are read.
+        machine_base: The base class of all machines, by which nested machines are recognized.
+        type_variables: The types that the class's type variables stand for.
         level: The command level; see `converters`.
 
     Raises:
         NotPlain: A field cannot be replicated. The message gives the reason.
     """
     try:
-        hints = typing.get_type_hints(owner)
+        hints = typing.get_type_hints(machine_class)
     except NameError as error:
-        raise NotPlain(f"{owner.__name__}: {describe_unknown_type(error)}") from error
+        raise NotPlain(f"{machine_class.__name__}: {describe_unknown_type(error)}") from error
     fields: dict[str, Field | NestedMachine] = {}
     for name, hint in hints.items():
         if origin_of(hint) is ClassVar:
             continue
-        if any(_is_method(base.__dict__.get(name)) for base in owner.__mro__):
+        if any(_is_method(base.__dict__.get(name)) for base in machine_class.__mro__):
             raise NotPlain(
-                f"{owner.__name__}.{name}: a machine has a method of that name: choose another"
+                f"{machine_class.__name__}.{name}: a machine has a method of that name: choose another"
             )
-        annotation = substitute_type_variables(hint, variables)
-        default = getattr(owner, name, _NO_DEFAULT)
+        annotation = substitute_type_variables(hint, type_variables)
+        default = getattr(machine_class, name, _NO_DEFAULT)
         try:
-            fields[name] = _create_field(name, annotation, default, root, level)
+            fields[name] = _create_field(name, annotation, default, machine_base, level)
         except TypeError as error:
             raise NotPlain(
-                f"{owner.__name__}.{name}: {format_type(annotation)}: {error}"
+                f"{machine_class.__name__}.{name}: {format_type(annotation)}: {error}"
             ) from error
     return fields
 
@@ -268,15 +277,15 @@ def _create_field(
     name: str,
     annotation: Type,
     default: Any,  # noqa: ANN401 - anything
-    root: type[Any],
+    machine_base: type[Any],
     level: int,
 ) -> Field | NestedMachine:
     """Create the field object for an annotation, or raise `NotPlain` if it is unsupported.
 
-    `root` is the base class of all machines, by which a nested machine is recognized.
+    `machine_base` is the base class of all machines, by which a nested machine is recognized.
     """
     origin, type_args = origin_of(annotation), get_args(annotation)
-    if isinstance(origin, type) and issubclass(origin, root):
+    if isinstance(origin, type) and issubclass(origin, machine_base):
         if default is not _NO_DEFAULT:
             raise NotPlain("a machine in a machine begins as a new one: leave the default out")
         return NestedMachine(name, origin, type_variables_of(annotation))

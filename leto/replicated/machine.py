@@ -1,4 +1,6 @@
-"""The sans-IO base class of replicated machines.
+"""The sans-IO base class of replicated machines: objects whose annotated attributes (*fields*) are
+changed only by `@command` methods, which every node runs in log order. A machine's own bookkeeping
+is kept in its `__dict__`, because `__setattr__` accepts only fields.
 
 `Machine` initializes the annotated fields, and rejects changes outside commands. Replication is up
 to the driver, which sets `MachineContext.caller`.
@@ -150,7 +152,10 @@ def walk_machines(machine: Machine) -> Iterator[tuple[str, Machine]]:
 
 
 def convert_to_level(machine: Machine, level: int) -> None:
-    """Switch a machine and its nested machines to a command level, converting their fields."""
+    """Switch a machine and its nested machines to another version of the value encoding.
+
+    `level` is that version, the *command level*. Each field's value is converted to it.
+    """
     context = context_of(machine)
     if context.level == level:
         return

@@ -66,13 +66,13 @@ def save_values(variables: list[Variable]) -> SavedValues:
     ]
 
 
-def restore_values(saved: SavedValues) -> list[tuple[Variable, str]]:
+def restore_values(saved_values: SavedValues) -> list[tuple[Variable, str]]:
     """Reset the variables that a command changed to their saved values.
 
     Return each changed variable, with a suggested annotation for turning it into a field.
     """
     changed: list[tuple[Variable, str]] = []
-    for variable, value, containers in saved:
+    for variable, value, containers in saved_values:
         current_value = variable.get()
         if current_value is not value or any(
             container != saved_copy for container, saved_copy in containers
@@ -214,9 +214,7 @@ class _VariableFinder:
             yield from self._yield_if_mutable(variable, is_assigned=is_assigned)
 
     def _yield_if_mutable(self, variable: Variable, *, is_assigned: bool) -> Iterator[Variable]:
-        """Yield a variable, once only, if the code assigns to it (`is_stored`) or it is a
-        container.
-        """
+        """Yield a variable if the code assigns to it or it is a container, unless already seen."""
         is_mutable = is_assigned or isinstance(variable.get(), _CONTAINERS)
         if is_mutable and variable.location not in self._seen:
             self._seen.add(variable.location)

@@ -1,4 +1,6 @@
 """Snapshots of a machine's fields: copied at once, then serialized and restored in chunks.
+Each *line* of a snapshot holds a field's dotted path, one chunk of its value, and an optional flag
+that the value is the default.
 
 Each line is `[path, chunk]`, or `[path, chunk, true]` if the field has its default value.
 

@@ -1,4 +1,7 @@
-"""The types that fields, arguments and results may have, and the codec for each.
+"""The types that a replicated machine's fields, arguments and results may have, and the codec that
+converts each to *plain data* (JSON values and bytes) or raises `NotPlain`. The *command level* is
+the cluster-wide version of that encoding, and the *legacy level* is the version of earlier
+releases.
 
 Invariants:
     1. A value arrives unchanged, or is rejected by the sender. To ensure this, each encoded value
@@ -174,10 +177,11 @@ def check_immutable(annotation: Type) -> str | None:
 
 
 def is_level_independent(annotation: Type) -> bool:
-    """Return whether a type's values are the same at all command levels.
+    """Return whether values of a type decode identically under the old and the current encoding.
 
-    Subclasses of scalars, such as string and integer enums, are not: the legacy level loses their
-    class.
+    Such values need no conversion when the cluster switches encodings. This is false if the type
+    is, or has as a type argument, a subclass of str, int, float or bytes other than bool. For
+    example, the old encoding decodes a member of a string enum as a plain string.
     """
     if (
         isinstance(annotation, type)

@@ -1,4 +1,6 @@
-"""The client's side of sessions: encoding commands for `Sessions`, and decoding its replies.
+"""The client's side of exactly-once sessions (Raft thesis §6.3): pure functions that encode
+commands for the `Sessions` state machine and decode its replies. The caller proposes the encoded
+bytes to Raft.
 
 command   kind (1 byte) | timestamp in ms (8) | session id (8) | sequence number (8)
           | lowest unanswered sequence number (8) | the wrapped machine's command
@@ -27,7 +29,9 @@ class Kind(IntEnum):
 
 
 def register(stamp_ms: int) -> bytes:
-    """Encode a command that opens a session. Use `registered` to get the id from its reply.
+    """Encode a command that will open a session once it is proposed and applied.
+
+    Use `registered` to get the session id from its reply.
 
     Args:
         stamp_ms: The current time, which is used to expire sessions.
@@ -41,17 +45,21 @@ def register(stamp_ms: int) -> bytes:
 def perform(
     session_id: int, number: int, waiting_from: int, body: bytes, *, stamp_ms: int
 ) -> bytes:
-    """Encode a command that executes `body` at most once, however often it is proposed.
+    """Encode a PERFORM command, which wraps `body` with its session id and sequence number.
+
+    This only builds the bytes. When they are applied, `Sessions` executes `body` at most once,
+    however often they were proposed.
 
     Args:
         session_id: The session that the command belongs to.
         number: The command's sequence number, which must be unique within the session.
-        waiting_from: The lowest sequence number whose reply the client still needs.
+        waiting_from: The lowest sequence number for which the client is still waiting for a reply.
+            It acknowledges all earlier replies, so that the server can discard them.
         body: The command for the wrapped state machine.
-        stamp_ms: The current time, which is used to expire sessions.
+        stamp_ms: The current timestamp, which is used to expire idle sessions.
 
     Returns:
-        The command to propose.
+        The encoded command to propose.
     """
     return COMMAND.pack(Kind.PERFORM, stamp_ms, session_id, number, waiting_from) + body
 
@@ -125,7 +133,10 @@ class Session:
     _unanswered: dict[int, None] = attrs.field(factory=dict[int, None])  # used as an ordered set
 
     def command(self, body: bytes, stamp_ms: int) -> tuple[int, bytes]:
-        """Give a command the next sequence number, and encode it.
+        """Assign the next sequence number to a command, mark it as unanswered, and encode it.
+
+        Nothing is sent or executed here. The encoded command also carries the lowest unanswered
+        sequence number, which lets the server discard its cached replies to earlier commands.
 
         Args:
             body: The command for the wrapped state machine.
@@ -134,14 +145,16 @@ class Session:
         Returns:
             The sequence number to pass to `answered`, and the bytes to propose.
         """
-        number = self._next_number
+        sequence_number = self._next_number
         self._next_number += 1
-        self._unanswered[number] = None
-        waiting_from = next(iter(self._unanswered))
-        return number, perform(self.session_id, number, waiting_from, body, stamp_ms=stamp_ms)
+        self._unanswered[sequence_number] = None
+        lowest_unanswered = next(iter(self._unanswered))
+        return sequence_number, perform(
+            self.session_id, sequence_number, lowest_unanswered, body, stamp_ms=stamp_ms
+        )
 
     def answered(self, number: int) -> None:
-        """Record that a command's reply has arrived, so that its cached result can be discarded.
+        """Mark a command as answered. The next command then lets the server drop its cached result.
 
         Args:
             number: The sequence number that `command` returned.

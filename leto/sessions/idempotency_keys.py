@@ -1,8 +1,9 @@
-"""Deduplication of calls by an idempotency key, which the caller chooses.
+"""Deduplication of calls by an idempotency key: a unique name that the caller gives to a call.
+A call with a given key is executed at most once. Timestamps (`stamp_ms`) come from the log entries,
+so they are the same on every node.
 
-A call with a given key (`name`) is executed at most once. Unlike a session, a key outlives a
-restart of the client: it is kept for a week, or until `NAMES_MAX` newer keys evict it. The tests
-are in `tests/leto/server/program/test_calls.py`.
+Unlike a session, a key outlives a restart of the client: it is kept for a week, or until
+`NAMES_MAX` newer keys evict it. The tests are in `tests/leto/server/program/test_calls.py`.
 
 Invariants:
     1. Keys are stored in insertion order, and their timestamps never decrease.
@@ -19,18 +20,20 @@ _SWEPT_PER_CALL: Final = 2  # more than one, so that keys expire faster than the
 
 
 class NamedAnswers:
-    """A cache of the results of calls, by idempotency key."""
+    """A cache from the names of calls (their idempotency keys) to their answers (encoded results).
+    Each entry is a (timestamp, result) pair, and a result of None marks a cancelled call.
+    """
 
     def __init__(self) -> None:
         # A plain dict is slow to find its first item after many deletions at the front.
         self._results: OrderedDict[str, tuple[int, bytes | None]] = OrderedDict()  # None: cancelled
 
     def perform(self, name: str, stamp_ms: int, do: Callable[[], bytes | None]) -> bytes | None:
-        """Execute a call unless its key is already known.
+        """Execute a call and cache its result, unless its idempotency key is already cached.
 
         Args:
-            name: The idempotency key.
-            stamp_ms: The current log time.
+            name: The call's idempotency key.
+            stamp_ms: The timestamp of the log entry that contains the call.
             do: A function that executes the call and returns its result.
 
         Returns:
@@ -41,11 +44,12 @@ class NamedAnswers:
         return self._results[name][1]
 
     def settle(self, name: str, stamp_ms: int) -> bytes | None:
-        """Return the result of a call, or cancel the call if it has not been executed yet.
+        """Decide a call's outcome: return its cached result, or else cancel it so that it never
+        runs.
 
         Args:
-            name: The idempotency key.
-            stamp_ms: The current log time.
+            name: The call's idempotency key.
+            stamp_ms: The timestamp of the current log entry.
 
         Returns:
             The result, or None if the call is cancelled.
@@ -53,7 +57,7 @@ class NamedAnswers:
         return self.perform(name, stamp_ms, lambda: None)
 
     def answer_to(self, name: str) -> bytes | None:
-        """Return what `perform` or `settle` returned for the key `name`.
+        """Return the cached result for the idempotency key `name`, or None if it was cancelled.
 
         Raises:
             KeyError: The key was never used, or has been evicted.
@@ -61,15 +65,19 @@ class NamedAnswers:
         return self._results[name][1]
 
     def _remember(self, name: str, stamp_ms: int, result: bytes | None) -> None:
-        """Store a result, after evicting a few old keys that are expired or over the limit."""
+        """Cache a call's result under its idempotency key, after evicting a few of the oldest keys.
+
+        A key is evicted if it is older than its time to live (`NAME_TTL_MS`), or if the cache has
+        reached its capacity (`NAMES_MAX` keys).
+        """
         for _ in range(_SWEPT_PER_CALL):
-            oldest = next(iter(self._results), None)
-            if oldest is None:
+            oldest_key = next(iter(self._results), None)
+            if oldest_key is None:
                 break
-            is_expired = self._results[oldest][0] < stamp_ms - NAME_TTL_MS
+            is_expired = self._results[oldest_key][0] < stamp_ms - NAME_TTL_MS
             if not is_expired and len(self._results) < NAMES_MAX:
                 break
-            del self._results[oldest]
+            del self._results[oldest_key]
         self._results[name] = stamp_ms, result
 
     # --- snapshots -----------------------------------------------------------------------

@@ -71,17 +71,22 @@ class Sessions:
     def _execute(self, command: bytes) -> Reply:
         """Decode a session command, advance the time to its timestamp, and run it on the table."""
         try:
-            kind, stamp_ms, session_id, sequence_number, waiting_from = COMMAND.unpack_from(command)
+            kind, timestamp_ms, session_id, sequence_number, lowest_unanswered = (
+                COMMAND.unpack_from(command)
+            )
         except StructError:
             return Reply(Verdict.MALFORMED)
-        self._table.advance_time(stamp_ms)
+        self._table.advance_time(timestamp_ms)
         match kind:
             case Kind.REGISTER:
                 return Reply(Verdict.DONE, SESSION.pack(self._table.register()))
             case Kind.PERFORM:
                 body = command[COMMAND.size :]
                 return self._table.perform(
-                    session_id, sequence_number, waiting_from, lambda: self._machine.apply(body)
+                    session_id,
+                    sequence_number,
+                    lowest_unanswered,
+                    lambda: self._machine.apply(body),
                 )
             case Kind.CLOSE:
                 return Reply(self._table.close(session_id))

@@ -1,4 +1,6 @@
 """The serialization of a session table, as one section of a state machine's snapshot.
+A session's `waiting_from` is its lowest unanswered sequence number, and its owner is the user who
+may use it.
 
 The reader is incremental: it accepts input that is split anywhere, and reports where its section
 ends.
@@ -49,7 +51,9 @@ def write_sessions(frozen: FrozenSessions, *, with_owners: bool = False) -> Iter
 
 
 class SessionsReader:
-    """An incremental parser that restores a session table from a snapshot."""
+    """An incremental parser that restores a session table from a snapshot.
+    `wanted_bytes` is the number of input bytes that it needs before it can parse the next item.
+    """
 
     def __init__(self, table: SessionTable, *, with_owners: bool = False) -> None:
         self.is_done = False
@@ -85,13 +89,17 @@ class SessionsReader:
 
     def _read_header(self, data: bytes, offset: int) -> int:
         """Reset the table from the header, and return the offset after it."""
-        stamp_ms, registered, self._sessions_remaining = _HEADER.unpack_from(data, offset)
-        self._table.restore(stamp_ms, registered)
+        stamp_ms, registered_count, self._sessions_remaining = _HEADER.unpack_from(data, offset)
+        self._table.restore(stamp_ms, registered_count)
         self._has_read_header = True
         return offset + _HEADER.size
 
     def _read_owner_and_session(self, data: bytes, offset: int) -> int:
-        """Restore a session with its owner; return its end, or `offset` if it is incomplete."""
+        """Restore a session with its owner; return its end, or `offset` if it is incomplete.
+
+        The owner's name is preceded by a tag: 0 if there is no owner, or else 1 + the name's
+        length.
+        """
         owner_tag: int = _OWNER.unpack_from(data, offset)[0]
         name_offset = offset + _OWNER.size
         session_offset = name_offset + max(owner_tag - 1, 0)

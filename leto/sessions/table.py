@@ -1,4 +1,8 @@
 """The table of client sessions and their cached results (§6.3).
+It makes retried commands execute only once. Its clock (`stamp_ms`) is the latest timestamp in the
+log. A session's `waiting_from` is the lowest sequence number whose result the client still needs.
+Snapshots share sessions by copy-on-write: a session from an older *generation* is copied before it
+is changed.
 
 A command is identified by its session and sequence number. It is executed when it first arrives,
 and its result is cached until the client acknowledges it. A session ends when it is closed, expires
@@ -103,7 +107,8 @@ class FrozenSessions:
 
 
 class SessionTable:
-    """The sessions of one state machine, with the cached results of their commands.
+    """The client sessions of one state machine, with the cached results of their commands.
+    Sessions are ordered from least to most recently used.
 
     Args:
         ttl_ms: The idle time after which a session expires, in log time.
@@ -309,6 +314,7 @@ class SessionTable:
     # --- internals -----------------------------------------------------------------------
 
     def _add(self, session: LiveSession) -> None:
+        """Insert a session as the most recently used, and count the memory of its owner's name."""
         self._sessions[session.session_id] = session
         self._owner_bytes += len(session.owner or b"")
 
@@ -316,11 +322,11 @@ class SessionTable:
         return session.active_ms < self._stamp_ms - self._ttl_ms
 
     def _expired_count(self, sessions: Sequence[LiveSession]) -> int:
-        """Return how many of `sessions` have expired. These come first (invariant 2)."""
+        """Return how many of `sessions` have expired. They are sorted by their last activity."""
         return bisect_left(sessions, self._stamp_ms - self._ttl_ms, key=_active_ms)
 
     def _mark_active(self, session: LiveSession) -> LiveSession:
-        """Mark a session as the most recently used and return it, copying it if shared."""
+        """Mark a session as most recently used and return it, copied if a snapshot shares it."""
         if session.generation != self._generation:
             session = self._sessions[session.session_id] = session.copy(self._generation)
         session.active_ms = self._stamp_ms
@@ -328,7 +334,7 @@ class SessionTable:
         return session
 
     def _drop_acknowledged_results(self, session: LiveSession, waiting_from: int) -> None:
-        """Discard the session's cached results with sequence numbers below `waiting_from`."""
+        """Advance the session's `waiting_from`, and discard the results numbered below it."""
         if waiting_from <= session.waiting_from:
             return
         session.waiting_from = waiting_from

@@ -110,7 +110,11 @@ def build_key_specs(
 
 
 def _iter_key_specs(name: str, arguments: Sequence[Argument]) -> Iterator[tuple[str, KeySpec]]:
-    """Yield an argument name and a key spec, without access flags, for each key in the syntax."""
+    """Yield an argument name and a key spec, without access flags, for each key in the syntax.
+
+    `name` is the command's name, such as `get` or `object|encoding`, and `arguments` is its parsed
+    syntax. `position` tracks the index in a request at which each argument starts.
+    """
     position = len(name.split("|"))
     follows_numkeys = False
     for index, argument in enumerate(arguments):

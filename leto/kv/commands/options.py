@@ -31,9 +31,9 @@ class Options:
         self._values: dict[str, list[Request]] = {}
         self._numbers: dict[str, int] = {}
 
-    def add(self, idempotent_id: str, values: Request) -> None:
+    def add(self, name: str, values: Request) -> None:
         """Record one occurrence of an option, with the arguments that follow it."""
-        self._values.setdefault(idempotent_id, []).append(values)
+        self._values.setdefault(name, []).append(values)
 
     def add_number(self, name: str, number: int) -> None:
         """Record a parsed integer under its option's name, or its argument's name for later values.
@@ -43,9 +43,10 @@ class Options:
         self._numbers[name] = number
 
     def resolve_conflicts(self, conflicts: Iterable[str], *, last_wins: bool) -> bool:
-        """Return whether an option that conflicts with these other options may be added.
+        """Return whether an option may be added, given the names of the options that conflict with
+        it.
 
-        If `last_wins` is set, remove the conflicting options and return True.
+        If `last_wins` is set, remove those conflicting options and return True.
         """
         given = [name for name in conflicts if name in self._values]
         for name in given if last_wins else ():

@@ -1,4 +1,6 @@
-"""Helpers for commands that process many elements, and therefore run in steps.
+"""Helpers for commands that process many elements, and therefore run in *steps*: a generator,
+wrapped in an `Incremental`, yields so that other clients are served. Work and memory are charged to
+the keyspace's *meter*, which enforces their limits.
 
 A write may be applied between two steps of a read. These helpers protect the values that the
 command has already fetched, so that such a write changes a copy.
@@ -20,7 +22,10 @@ _ELEMENT_BYTES: Final = 64  # the least memory that an element needs
 def run_stepwise(
     keyspace: Keyspace, steps: Steps[Result], count: int
 ) -> Result | Incremental[Result]:
-    """Run steps that process `count` elements, or return an `Incremental` if that is many."""
+    """Charge the work for `count` elements, and run `steps` at once if they are few.
+
+    Otherwise return an `Incremental`, whose steps the caller runs later.
+    """
     keyspace.charge_work(_WORK_PER_ELEMENT * count)
     if count <= ELEMENTS_AT_ONCE:
         return run_steps(steps)
@@ -72,7 +77,10 @@ def reserve_elements(keyspace: Keyspace, count: int, element_bytes: int) -> None
 
 
 def reserve_sample(keyspace: Keyspace, count: int, element_count: int) -> int:
-    """Reserve memory for a random sample with the `count` of SRANDMEMBER, and return its size."""
+    """Reserve memory for a random sample from `element_count` elements, and return its size.
+
+    As in SRANDMEMBER, a negative `count` asks for `-count` elements, which may repeat.
+    """
     size = min(count, element_count) if count >= 0 else -count * bool(element_count)
     keyspace.meter.reserve_temporary(_ELEMENT_BYTES * size)
     return size

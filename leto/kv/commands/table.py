@@ -1,4 +1,6 @@
-"""The command table: how commands are declared and looked up.
+"""The table of Redis commands: how they are declared and looked up.
+A *container* is a command with subcommands, which are named like `client|list`. A *command level*
+is a cluster-wide feature version.
 
 A declaration decorates the command's function:
 

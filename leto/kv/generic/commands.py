@@ -1,7 +1,6 @@
 """The basic commands on keys of any type: DEL, RENAME, EXISTS, EXPIRE, TTL, TYPE and KEYS.
-
-For a write, `stamp_ms` is the log's time, and relative expiry times are counted from it. For a
-read, it is the reader's time, which may be later, and TTLs are reported relative to it.
+`stamp_ms` is the current time: the log entry's timestamp for a write, and the reader's clock for a
+read. Long commands run in *steps*, between which other clients are served.
 """
 
 from collections.abc import Callable
@@ -175,6 +174,7 @@ def type_of(value: Value | None) -> Simple:
 
 @server_command("DBSIZE", "readonly fast @keyspace; 1.0.0", "Count the keys")
 def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Count the keys. While keys of other shards are still stored, count the rest one by one."""
     if keyspace.key_filter is None:
         return keyspace.key_count
     return run_stepwise(keyspace, _count_visible_keys(keyspace.view()), keyspace.key_count)

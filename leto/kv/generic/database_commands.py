@@ -45,7 +45,10 @@ def flushall(databases: Databases, _db_index: int, arguments: Request, _stamp_ms
 def holdexpiry(
     databases: Databases, _db_index: int, arguments: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    """Pause the expiry of keys for the given duration. A duration of 0 ends the pause."""
+    """Pause the expiry of keys for the given duration. A duration of 0 ends the pause.
+
+    Keys that have already expired are deleted first, in steps that let other clients be served.
+    """
     duration_ms = read_integer(arguments[1])
     if not 0 <= duration_ms <= EXPIRY_PAUSE_MS_MAX:
         return errors.NOT_AN_INTEGER
@@ -62,11 +65,11 @@ def holdexpiry(
     "SWAPDB index1 index2", "write fast @keyspace @dangerous; 4.0.0", "Swap two databases"
 ).with_databases
 def swapdb(databases: Databases, _db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
-    first = required(parse_integer(arguments[1]), errors.INVALID_FIRST_DATABASE)
-    second = required(parse_integer(arguments[2]), errors.INVALID_SECOND_DATABASE)
-    if not (0 <= first < DATABASE_COUNT and 0 <= second < DATABASE_COUNT):
+    db_index = required(parse_integer(arguments[1]), errors.INVALID_FIRST_DATABASE)
+    other_index = required(parse_integer(arguments[2]), errors.INVALID_SECOND_DATABASE)
+    if not (0 <= db_index < DATABASE_COUNT and 0 <= other_index < DATABASE_COUNT):
         return errors.NO_SUCH_DATABASE
-    databases.swap(first, second)
+    databases.swap(db_index, other_index)
     return OK
 
 

@@ -1,4 +1,7 @@
 """DUMP and RESTORE, which serialize a single value.
+A payload is in Redis's RDB format, or in Leto's own older format, depending on the *command level*
+(the cluster-wide feature version). Long work runs in *steps*: a generator yields so that other
+clients are served. A *chunk* is a batch of a value's strings.
 
 There are two payload formats. Redis's format is a value in RDB encoding (`leto.kv.rdb`), followed
 by a 2-byte RDB version and a CRC-64. Below command level 3, only Leto's own format is used. RESTORE
@@ -76,20 +79,23 @@ _LIBRARY_BYTES_MAX: Final = 64 * 1024 * 1024  # the total size of the sources in
 
 @command("DUMP key", "readonly; 2.6.0", "Serialize a value for RESTORE")
 def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Serialize a key's value, in Redis's format unless the cluster's command level is too old."""
     value = keyspace.get(arguments[1])
     if value is None:
         return None
     # The parts of the payload, and the payload.
     keyspace.meter.reserve_temporary(2 * _dump_bytes_estimate(value))
     if keyspace.command_level >= REDIS_DUMP_FORMAT_LEVEL:
-        count = (
+        element_count = (
             len(value) // _STRING_BYTES_PER_ELEMENT
             if isinstance(value, STRING_TYPES)
             else len(value)
         )
         if dump_bytes_min(value) > _STRING_BYTES_PER_ELEMENT * ELEMENTS_AT_ONCE:
-            count = max(count, ELEMENTS_AT_ONCE + 1)  # a few large elements need steps, too
-        return run_stepwise(keyspace, _dump_for_redis(value), count)
+            element_count = max(
+                element_count, ELEMENTS_AT_ONCE + 1
+            )  # a few large elements need steps, too
+        return run_stepwise(keyspace, _dump_for_redis(value), element_count)
     keyspace.charge_work(
         len(value) // BYTES_PER_WORK_UNIT if isinstance(value, STRING_TYPES) else 10 * len(value)
     )

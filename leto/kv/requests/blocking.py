@@ -105,7 +105,7 @@ class BlockingCommand:
 
 
 def undo_with_expiry(undo: Request, expires_at_ms: int, command_level: int) -> Request:
-    """Convert an undo request into a RESTORE that also restores the key's expiry time.
+    """Convert `undo`, a push or ZADD that puts popped elements back, into a RESTORE with an expiry.
 
     This is for a key that was deleted when its last element was popped. If the key exists again,
     the RESTORE changes nothing and fails with `BUSY_KEY`.

@@ -1,4 +1,5 @@
-"""Execution in steps of requests with very many arguments.
+"""Execution of requests with very many arguments as a sequence of smaller requests, whose replies
+are merged. Each runs in its own *step*, and other clients are served between steps.
 
 For commands such as DEL, MSET and SADD, a large request is equivalent to a sequence of smaller
 requests whose replies are merged. Each step executes one of them.

@@ -1,4 +1,6 @@
 """Properties of a request that the server needs before it appends the request to the log.
+The *command level* is the cluster-wide feature version. `SESSION PERFORM` wraps a write so that it
+runs exactly once, and an *envelope* is the prefixes (database, user) before a command in the log.
 
 These functions also look inside requests that wrap another one, such as SESSION PERFORM.
 """

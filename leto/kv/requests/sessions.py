@@ -1,4 +1,7 @@
 """The SESSION command, which executes a write exactly once even if it is retried (§6.3).
+A client opens a session with REGISTER, and wraps each write in PERFORM with a sequence number and
+*waiting-from*, the lowest sequence number whose reply it still needs. The *command level* is the
+cluster-wide feature version.
 
 This module parses the command and builds its replies. `leto.sessions.table` implements the
 deduplication, and the machine holds that table and executes the inner command.
@@ -45,6 +48,7 @@ Execute: TypeAlias = Callable[[Request], Reply]
 
 
 def _find_options(request: Request) -> Request:
+    """Return the names of a SESSION request's options. The only one is `FOR key`."""
     return () if session_routing_key(request) is None else (b"FOR",)
 
 
@@ -132,12 +136,14 @@ def parse_session_position(arguments: Request) -> tuple[int, int, int] | ErrorRe
 
 def _perform(table: SessionTable, arguments: Request, execute: Execute, user: bytes) -> Reply:
     """Execute SESSION PERFORM: run the inner command, or return its cached reply on a retry."""
-    position = parse_session_position(arguments)
-    if isinstance(position, ErrorReply):
-        return position
+    session_numbers = parse_session_position(arguments)
+    if isinstance(session_numbers, ErrorReply):
+        return session_numbers
     request = session_inner_request(arguments)
-    outcome = table.perform(*position, lambda: encode_reply(execute(request), RESP3), user=user)
-    return _to_redis_reply(outcome, *position[:2])
+    outcome = table.perform(
+        *session_numbers, lambda: encode_reply(execute(request), RESP3), user=user
+    )
+    return _to_redis_reply(outcome, *session_numbers[:2])
 
 
 def _round_to_doubles(reply: Reply) -> Reply:

@@ -1,4 +1,6 @@
 """The log requests that change the shard map, and the storage of that map.
+The map has one *row* for each shard. A *split* gives a shard's upper hash slots to a new shard, and
+the *sweep* then deletes the keys of those slots, a range of hash buckets at a time.
 
 Each request starts with `DATABASE 0 GROUPS`. `own-id` is the id of the shard that owns the log.
 
@@ -113,21 +115,27 @@ class StoredShardMap:
     def apply(self, shard_map: ShardMap | None, args: Request) -> None:
         """Apply a shard map change, given the current map and the request's arguments.
 
+        `args[0]` is the subcommand. `args[1]` is this shard's id, or for a sweep the first bucket.
         Store the updated map, restart the sweep if this shard's slots have changed, and set or
         clear the pending split.
         """
-        subcommand, number = args[0], int(args[1])
+        subcommand, shard_id_or_bucket = args[0], int(args[1])
         if subcommand == _SWEEP:
-            self._sweep(range(number, int(args[2])))
+            self._sweep(range(shard_id_or_bucket, int(args[2])))
             return
         rows = () if shard_map is None else shard_map.rows
         if subcommand in {SPLIT, _LEARN}:
             rows += _decode_logged_rows(args[-1])
         elif subcommand == _RESTORED and shard_map is not None:
-            rows = tuple([_row_after_restore(row, shard_map, number, int(args[2])) for row in rows])
+            rows = tuple(
+                [
+                    _row_after_restore(row, shard_map, shard_id_or_bucket, int(args[2]))
+                    for row in rows
+                ]
+            )
         if not rows:
             return  # a restored backup of a cluster that was never split
-        new_map, stored = ShardMap(rows, number), self._databases[SHARD_MAP_DB]
+        new_map, stored = ShardMap(rows, shard_id_or_bucket), self._databases[SHARD_MAP_DB]
         stored.put(_OWN_SHARD_ID_KEY, args[1])
         stored.put(_ROWS_KEY, encode_shards(new_map.rows))
         if new_map.own_shard is None:

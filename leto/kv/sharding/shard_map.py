@@ -1,4 +1,6 @@
 """The shard map: which shard owns which hash slots, and the addresses of its nodes.
+Each shard is a Raft cluster, and has one *row* (a `Shard`) in the map, identified by its first
+slot.
 
 A *shard* is a Raft cluster with its own log, and has one *row* in the map. It owns the slots from
 its first slot up to the first slot of the next shard. A split gives away the upper slots, so a

@@ -1,4 +1,6 @@
 """Hash slots as in Redis Cluster: each key belongs to one of 16,384 slots.
+A request's slot is `NO_SLOT` if it has no keys, and `SEVERAL_SLOTS` if its keys are in different
+slots.
 
 This module computes the slot of a key and of a request. A request may have no keys (`NO_SLOT`), or
 keys in different slots (`SEVERAL_SLOTS`).
@@ -42,7 +44,10 @@ def _hash_tag_of(key: bytes) -> bytes:
 
 
 def first_session_id(first_slot: int) -> int:
-    """Return the base of a shard's session ids. It is unique, because each first slot is."""
+    """Return the lowest session id of the shard whose slots start at `first_slot`.
+
+    The slot goes in the high bits, so that the ids of different shards never collide.
+    """
     return first_slot << _SESSION_BITS
 
 
@@ -137,7 +142,10 @@ def _slots_of_patterns(request: Request) -> list[int]:
 
 
 def slot_of_transaction(watched: bytes, requests: bytes) -> Steps[int]:
-    """Compute the common slot of a transaction's encoded watched keys and commands, in steps."""
+    """Compute the common slot of a transaction's encoded watched keys and commands.
+
+    This generator yields between chunks of the input, so that other clients can be served.
+    """
     slot = NO_SLOT
     for chunk_index, tokens in enumerate(decode_request_chunks(watched)):
         if chunk_index:

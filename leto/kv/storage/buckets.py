@@ -1,4 +1,6 @@
 """A copy-on-write dictionary with linear hashing, which stores the elements of hashes and sets.
+The high bits of a key's CRC-32 checksum select its bucket. The first `_split_count` buckets of the
+current round have already been split in two, by one more bit.
 
 It keeps operations on very large values short: it can be copied without copying its elements,
 scanned with a cursor, and sampled at random.
@@ -183,20 +185,22 @@ class BucketedDict(Generic[Value]):
     def _split_next_bucket(self) -> None:
         """Split the next unsplit bucket in two, by the next bit of each key's checksum."""
         next_bit = 1 << self._shift - 1
-        first: dict[bytes, Value] = {}
-        second: dict[bytes, Value] = {}
+        low_bucket: dict[bytes, Value] = {}
+        high_bucket: dict[bytes, Value] = {}
         for key, value in self._buckets[2 * self._split_count].items():
             if crc32(key) & next_bit:
-                second[key] = value
+                high_bucket[key] = value
             else:
-                first[key] = value
-        self._replace_buckets(2 * self._split_count, 1, [first, second])
+                low_bucket[key] = value
+        self._replace_buckets(2 * self._split_count, 1, [low_bucket, high_bucket])
 
     def _merge_last_split(self) -> None:
         """Merge the two buckets that were split most recently."""
-        bits = (len(self._buckets) - 1).bit_length() - 1
-        first = 2 * (len(self._buckets) - 1 - (1 << bits))
-        self._replace_buckets(first, 2, [self._buckets[first] | self._buckets[first + 1]])
+        unsplit_bits = (len(self._buckets) - 1).bit_length() - 1
+        low_index = 2 * (len(self._buckets) - 1 - (1 << unsplit_bits))
+        self._replace_buckets(
+            low_index, 2, [self._buckets[low_index] | self._buckets[low_index + 1]]
+        )
 
     def _replace_buckets(
         self, first: int, count: int, new_buckets: list[dict[bytes, Value]]
@@ -206,7 +210,7 @@ class BucketedDict(Generic[Value]):
         The new buckets are marked as unshared.
         """
         self._buckets[first : first + count] = new_buckets
-        before, after = self._is_unshared[:first], self._is_unshared[first + count :]
-        self._is_unshared = b"%b%b%b" % (before, b"\1" * len(new_buckets), after)
+        flags_before, flags_after = self._is_unshared[:first], self._is_unshared[first + count :]
+        self._is_unshared = b"%b%b%b" % (flags_before, b"\1" * len(new_buckets), flags_after)
         bits = len(self._buckets).bit_length() - 1
         self._shift, self._split_count = _CHECKSUM_BITS - bits, len(self._buckets) - (1 << bits)

@@ -168,11 +168,11 @@ class ChunkedList:
         if not chunks[chunk_index]:
             self._remove_chunk(chunk_index)
             return
-        for first in (chunk_index - 1, chunk_index):
-            if 0 <= first < len(chunks) - 1:
-                merged_length = len(chunks[first]) + len(chunks[first + 1])
+        for left_index in (chunk_index - 1, chunk_index):
+            if 0 <= left_index < len(chunks) - 1:
+                merged_length = len(chunks[left_index]) + len(chunks[left_index + 1])
                 if merged_length * 2 <= CHUNK_LENGTH:
-                    chunk = self._writable_chunk(first)
-                    chunk += chunks[first + 1]
-                    self._remove_chunk(first + 1)
+                    chunk = self._writable_chunk(left_index)
+                    chunk += chunks[left_index + 1]
+                    self._remove_chunk(left_index + 1)
                     return

@@ -25,7 +25,9 @@ _REBUILD_FACTOR: Final = 4
 
 
 class CowSortedList(SortedList[Element]):
-    """A `SortedList` whose copies share their chunks until they change them."""
+    """A `SortedList` whose copies share their chunks (`_lists`) until they change them.
+    A *fork* is a cheaper, temporary copy that even shares the list of chunks with its parent.
+    """
 
     _lists: list[list[Element]]
     _maxes: list[Element]

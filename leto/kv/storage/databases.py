@@ -1,4 +1,7 @@
-"""The databases of a machine: one keyspace for each, all with the same time.
+"""The numbered Redis databases of a state machine: one keyspace for each, all with the same clock.
+Clients can select the first sixteen, and *internal* ones after those hold scripts, users and
+settings. A *fork* is a temporary copy-on-write copy, on which the leader runs a script to record
+its writes.
 
 Clients can select sixteen databases. Internal databases after those hold scripts, function
 libraries, users, settings and the shard map. Most clients use only database 0, so the others are
@@ -128,22 +131,33 @@ class ScriptRecord:
 
 
 class Databases:
-    """The keyspaces of a machine, by database index."""
+    """The keyspaces of a machine, by database index.
+    `first` is database 0, and the others are created on first use.
+    """
 
     def __init__(self, first: Keyspace | None = None, meter: Meter | None = None) -> None:
+        """Start with only database 0.
+
+        Args:
+            first: The keyspace of database 0. The default is an empty one.
+            meter: The work counter and memory limits that all keyspaces share. The default is a new
+                meter without limits.
+        """
         # Database 0, which nearly every command uses.
         self.first = Keyspace() if first is None else first
         self._keyspaces = {0: self.first}
         self.meter = self.first.meter = Meter() if meter is None else meter
-        self._undo: UndoLog | None = None  # set inside `undoable`
-        self._dirty_keys: DirtyKeys | None = None
-        self._command_level = 1
+        self._undo: UndoLog | None = None  # set inside `undoable`, while changes may be rolled back
+        self._dirty_keys: DirtyKeys | None = None  # the modified keys, while they are tracked
+        self._command_level = 1  # the cluster-wide feature version; a new log starts at the lowest
         # The number of calls from scripts, by command name.
         self.script_calls: dict[str, int] = defaultdict(int)
-        self.scripts_have_read = False  # set by scripts; cleared by `pop_script_read_flag`
+        # Whether a script has read keys, which client-side caching needs to know.
+        self.scripts_have_read = False
         # Reports the commands of scripts, for MONITOR.
         self.on_script_call: Callable[[int, Request], None] | None = None
-        self.script_record: ScriptRecord | None = None  # set only on a fork
+        # The running script's writes; only on a fork.
+        self.script_record: ScriptRecord | None = None
         self.on_flush: FlushHook = lambda _command, _key_count: None
 
     def __getitem__(self, db_index: int) -> Keyspace:
@@ -182,6 +196,7 @@ class Databases:
         return self._copy(Keyspace.view, self.meter.copy())
 
     def _copy(self, copy_keyspace: Callable[[Keyspace], Keyspace], meter: Meter) -> "Databases":
+        """Return a copy of all databases, each made by `copy_keyspace`, that shares `meter`."""
         copy = Databases(copy_keyspace(self.first), meter)
         for db_index, keyspace in self._keyspaces.items():
             if db_index:
@@ -202,11 +217,12 @@ class Databases:
 
     @property
     def command_level(self) -> int:
-        """The command level that the log has reached. Some replies depend on it."""
+        """The cluster-wide feature version that the log has reached. Some replies depend on it."""
         return self._command_level
 
     @command_level.setter
     def command_level(self, level: int) -> None:
+        """Set the cluster-wide feature version in every keyspace."""
         self._command_level = level
         for keyspace in self._keyspaces.values():
             keyspace.command_level = level
@@ -289,17 +305,21 @@ class Databases:
             yield
 
     def swap(self, db_index: int, other_index: int) -> None:
-        """Swap the contents of two databases, for SWAPDB.
+        """Swap the contents of two databases, for SWAPDB, and record how to undo that.
 
-        Blocked clients stay with their database index, so all their keys are marked as ready.
+        Blocked clients keep waiting on the same database index. So the keys that they wait for are
+        swapped back, and all are marked as ready, which makes the clients check them again.
         """
-        first, second = self[db_index], self[other_index]
-        self._keyspaces[db_index], self._keyspaces[other_index] = second, first
-        first.blocking_keys, second.blocking_keys = second.blocking_keys, first.blocking_keys
-        for keyspace in (first, second):
-            keyspace.ready_keys = keyspace.blocking_keys.copy()
+        keyspace, other_keyspace = self[db_index], self[other_index]
+        self._keyspaces[db_index], self._keyspaces[other_index] = other_keyspace, keyspace
+        keyspace.blocking_keys, other_keyspace.blocking_keys = (
+            other_keyspace.blocking_keys,
+            keyspace.blocking_keys,
+        )
+        for swapped in (keyspace, other_keyspace):
+            swapped.ready_keys = swapped.blocking_keys.copy()
         if self._dirty_keys is not None:
-            self._dirty_keys[None] = None
+            self._dirty_keys[None] = None  # the key None means that every key has changed
         self.first = self._keyspaces[0]
         if self._undo is not None:
             self._undo.add(partial(self.swap, db_index, other_index))

@@ -1,4 +1,6 @@
 """A frozen view of the machine's state at one log entry, for consistency checks and snapshots.
+To locate differences between replicas, the keys are partitioned by hash into *parts*, each with its
+own digest.
 
 Nodes compare digests to find out whether their states are equal, and which keys differ. The keys
 are partitioned into `PART_COUNT` parts by their bucket, and each part has a digest. One more digest

@@ -1,4 +1,8 @@
 """The keyspace of one database: its keys, values and expiry times, with copy-on-write views.
+Keys are hashed into *buckets*, which are grouped in *rows*. Taking a view or a *fork* (a temporary,
+writable copy) shares them, and anything from an older *generation* is copied before it is written.
+Expired keys are hidden at once, and are *unswept* until a *sweep* deletes them. `stamp_ms` is the
+current time, taken from the log.
 
 This module stores data and expires it, in such a way that no call takes long only because the
 keyspace is large. It does not implement any commands.
@@ -166,6 +170,7 @@ class FrozenKeyspace:
         )
 
     def _visible_entries(self, buckets: Iterable[_Bucket]) -> Iterator[Entry]:
+        """Yield (key, value, expiry time) for each key in these buckets that had not expired."""
         for bucket in buckets:
             for key, value in bucket.values.items():
                 expires_at_ms = bucket.expires_at_ms.get(key)
@@ -178,11 +183,12 @@ class FrozenKeyspace:
 
 class Keyspace:
     """The keys, values and expiry times of one database.
-
-    A key is *visible* if it is stored and has not expired.
+    A key is *visible* if it is stored and has not expired. A *collection* is a value with elements,
+    such as a hash, whose elements may expire too.
     """
 
     def __init__(self, rows: list[_Row] | None = None, expiry: ExpiryIndex | None = None) -> None:
+        """Create an empty keyspace, or for a copy, one with the given rows and expiry index."""
         self.stamp_ms = 0  # the current Unix time of this keyspace
         self._generation = 0
         self._rows = _EMPTY_ROWS.copy() if rows is None else rows
@@ -399,7 +405,7 @@ class Keyspace:
                 self._lazy_free.free_elements()
 
     def protect_values(self) -> None:
-        """Start a new generation, so that the values that were fetched so far never change."""
+        """Start a new generation, so that later writes copy the values that were fetched so far."""
         self._generation += 1
 
     # Writing.
@@ -447,9 +453,9 @@ class Keyspace:
     def _next_version(self, key: bytes) -> int:
         """Return a new version for the collection at this key, so that WATCH detects the change.
 
-        From command level 4 on, the version is derived from the key and the log index instead of a
-        shared counter. Corruption of one key on one node then does not change the versions of other
-        keys, and WATCH still works for them on that node.
+        Older clusters (below `LOG_INDEX_VERSIONS_LEVEL`) increment a shared counter. Newer ones
+        pack the database's id bits, a flag, and the log index mixed with the key's checksum.
+        Corruption of one key on one node then does not change the versions of other keys.
         """
         if not self.entry_index or self.command_level < LOG_INDEX_VERSIONS_LEVEL:
             self.change_count += 1
@@ -464,7 +470,8 @@ class Keyspace:
     def next_prng(self) -> Prng:
         """Return the random generator for one write, which is the same on every node and fork.
 
-        From command level 4 on, each command gets its own generator, so the number of draws does
+        Older clusters (below `LOG_INDEX_VERSIONS_LEVEL`) share one generator. In newer ones, this
+        advances the replicated seed and creates a generator from it, so the number of draws does
         not affect later commands. Corruption of one key on one node then does not change the random
         choices for other keys.
         """
@@ -504,10 +511,10 @@ class Keyspace:
 
     def persist(self, key: bytes) -> bool:
         """Remove the expiry time of a key, and return whether it had one."""
-        would_expire = self._remove_expiry(self._writable_bucket(key), key)
-        if would_expire:
+        had_expiry = self._remove_expiry(self._writable_bucket(key), key)
+        if had_expiry:
             self._signal_key_modified(key)
-        return would_expire
+        return had_expiry
 
     def remove(self, key: bytes) -> bool:
         """Delete a key, and return whether it was visible."""
@@ -526,7 +533,10 @@ class Keyspace:
         return self._pop_from_bucket(self._writable_bucket(key), key)
 
     def clear(self) -> None:
-        """Delete all keys, and free their memory incrementally. The time does not change."""
+        """Delete all keys, and free their memory incrementally. The time does not change.
+
+        Also save the keys in the undo log if there is one, and wake all blocked clients.
+        """
         if self.undo is not None:
             for key in reversed(list(self)):
                 self.undo.add(
@@ -534,7 +544,7 @@ class Keyspace:
                 )
         self.ready_keys = self.blocking_keys.copy()
         if self.dirty_keys is not None:
-            self.dirty_keys[None] = None
+            self.dirty_keys[None] = None  # the key None means that every key has changed
         self._lazy_free.add_buckets([bucket.values for bucket in _iter_buckets(self._rows)])
         self._rows = _EMPTY_ROWS.copy()
         self._expiry.clear()
@@ -578,7 +588,10 @@ class Keyspace:
         return self._expiry.paused_until_ms
 
     def advance_time(self, stamp_ms: int) -> None:
-        """Advance the time, expire keys and elements, and sweep a little. Time never goes back."""
+        """Advance the time, expire keys and elements, and sweep a little. Time never goes back.
+
+        Forks and views, whose generation is at least `_FORK_GENERATION`, do not sweep.
+        """
         if stamp_ms > self.stamp_ms:
             if self._expiry.elements:
                 run_steps(self.expire_elements(stamp_ms))

@@ -1,4 +1,6 @@
-"""Lazy freeing: deleted data is freed a little at a time, so that no deletion takes long."""
+"""Lazy freeing: deleted data is freed a little at a time, so that no deletion takes long.
+A *bucket* is one dict of a keyspace's keys and values, and a *step* is about 0.5 ms of work.
+"""
 
 from collections.abc import Iterable
 from typing import Final

@@ -1,4 +1,5 @@
-"""The count of the work that commands do, and the limits on the memory that they may allocate.
+"""Resource accounting for commands: a count of their CPU work, and limits on the memory that they
+may allocate. A *step* is the amount of work after which the server pauses to serve other clients.
 
 A command *charges* the work that its number of arguments does not explain. Whoever runs many
 commands yields to other clients when enough work has accumulated.
@@ -41,7 +42,9 @@ class Headroom(NamedTuple):
 
 
 class Meter:
-    """The work counter and the memory limits that all databases of a machine share.
+    """The CPU work counter and the memory limits that all databases of a machine share.
+    No memory limit is enforced while `temporary_bytes_left` is None. `refusal` holds the error for
+    the last limit that was exceeded.
 
     Attributes:
         work_done: The units of work so far.
@@ -72,7 +75,7 @@ class Meter:
         return copy
 
     def charge(self, work: int) -> None:
-        """Count units of work."""
+        """Add units of work (about 50 ns each), and set `is_step_full` if it is time to pause."""
         self.work_done += work
         if self.work_done >= self._step_end:
             self.is_step_full = True
@@ -82,7 +85,7 @@ class Meter:
         self.is_step_full, self._step_end = False, self.work_done + WORK_PER_STEP
 
     def check_data(self, data_bytes: int) -> None:
-        """Take the new size of the data into account, and set `refusal` if it is too large."""
+        """Recompute how much the data may still grow, and set `refusal` if it is over the limit."""
         self.growth_bytes_left = self.data_bytes_max - data_bytes
         if self.temporary_bytes_left is not None and self.growth_bytes_left < 0:
             self.refusal = NEEDS_TOO_MUCH_MEMORY
@@ -95,12 +98,12 @@ class Meter:
             self.growth_bytes_left -= size_bytes
 
     def reserve_temporary(self, size_bytes: int) -> None:
-        """Reserve memory for a reply or a temporary value, or raise `CommandError`."""
+        """Raise `CommandError` if a reply or temporary value would not fit. Nothing is deducted."""
         if self.temporary_bytes_left is not None and size_bytes > self.temporary_bytes_left:
             self._refuse(NEEDS_TOO_MUCH_MEMORY)
 
     def keep_reply(self, reply: Reply) -> None:
-        """Count a reply that is kept until its transaction ends, or raise `CommandError`."""
+        """Deduct a reply that is kept until its transaction ends, or raise `CommandError`."""
         if self.temporary_bytes_left is not None:
             size_bytes = reply_memory_bytes(reply)
             self.reserve_temporary(size_bytes)

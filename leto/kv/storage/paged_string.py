@@ -23,7 +23,9 @@ _ZERO_GROUP: Final = (_ZERO_PAGE,) * _PAGES_PER_GROUP
 
 
 class PagedString:
-    """An immutable byte string in pages. All pages and groups are full, padded with zero bytes."""
+    """An immutable byte string, stored as a tuple of groups, each a tuple of fixed-size pages.
+    All pages and groups are full, padded with zero bytes.
+    """
 
     __slots__ = ("_groups", "_length")
 
@@ -44,9 +46,9 @@ class PagedString:
             yield page if size_bytes == PAGE_BYTES else page[offset : offset + size_bytes]
             start += size_bytes
 
-    def overwritten(self, offset: int, part: bytes) -> "PagedString":
-        """Return this string with `part` written at `offset`, padding it with zeros if needed."""
-        end = offset + len(part)
+    def overwritten(self, offset: int, data: bytes) -> "PagedString":
+        """Return a copy with `data` written at `offset`, padded with zeros if needed."""
+        end = offset + len(data)
         groups = list(self._groups)
         groups += [_ZERO_GROUP] * (-(-end // _GROUP_BYTES) - len(groups))
         position = offset
@@ -55,11 +57,13 @@ class PagedString:
             pages = list(groups[group_index])
             while position < min(end, (group_index + 1) * _GROUP_BYTES):
                 page_index, start = divmod(position % _GROUP_BYTES, PAGE_BYTES)
-                piece = part[position - offset : position - offset + PAGE_BYTES - start]
-                old = pages[page_index]
-                new = b"".join((old[:start], piece, old[start + len(piece) :]))
-                pages[page_index] = _ZERO_PAGE if new == _ZERO_PAGE else new
-                position += len(piece)
+                page_data = data[position - offset : position - offset + PAGE_BYTES - start]
+                old_page = pages[page_index]
+                new_page = b"".join(
+                    (old_page[:start], page_data, old_page[start + len(page_data) :])
+                )
+                pages[page_index] = _ZERO_PAGE if new_page == _ZERO_PAGE else new_page
+                position += len(page_data)
             groups[group_index] = tuple(pages)
         return PagedString(tuple(groups), max(self._length, end))
 
@@ -78,16 +82,16 @@ def read_range(value: String, start: int, stop: int) -> bytes:
     return b"".join(value.pages(start, stop))
 
 
-def overwrite_range(value: String, offset: int, part: bytes) -> String:
-    """Return `value` with `part` written at `offset`, padding a short value with zero bytes.
+def overwrite_range(value: String, offset: int, data: bytes) -> String:
+    """Return `value` with `data` written at `offset`, padding a short value with zero bytes.
 
     A long `bytes` value is copied into pages first, which happens only once.
     """
     if isinstance(value, PagedString):
-        return value.overwritten(offset, part)
-    if max(len(value), offset + len(part)) > FLAT_BYTES_MAX:
-        return PagedString().overwritten(0, value).overwritten(offset, part)
-    return value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
+        return value.overwritten(offset, data)
+    if max(len(value), offset + len(data)) > FLAT_BYTES_MAX:
+        return PagedString().overwritten(0, value).overwritten(offset, data)
+    return value[:offset].ljust(offset, b"\0") + data + value[offset + len(data) :]
 
 
 def iter_parts(value: String) -> Iterable[bytes]:

@@ -100,22 +100,28 @@ def write_snapshot(
 def _write_parts(
     databases: FrozenDatabases, sessions: FrozenSessions, command_level: int
 ) -> Iterator[bytes]:
-    """Yield the headers, sessions and entries of a snapshot, in the oldest suitable version."""
-    first = databases[0]
-    has_only_strings = command_level == 1 and len(databases) == 1 and first.state == KeyspaceState()
+    """Yield the headers, sessions and entries of a snapshot, in the oldest suitable version.
+
+    `command_level` is the cluster's feature version. The header's last field is the key count in
+    the strings-only versions, and otherwise packs the end of the expiry pause with that level.
+    """
+    database_0 = databases[0]
+    has_only_strings = (
+        command_level == 1 and len(databases) == 1 and database_0.state == KeyspaceState()
+    )
     if not has_only_strings:
         magic = (
             _MAGIC_WITH_OWNERS if command_level >= SESSION_OWNERS_LEVEL else _MAGIC_WITH_COLLECTIONS
         )
-        header_field = first.expiry_paused_until_ms << _LEVEL_BITS | command_level
+        header_field = database_0.expiry_paused_until_ms << _LEVEL_BITS | command_level
     else:
         magic = _MAGIC_WITH_SESSIONS if sessions.registered else _MAGIC_WITHOUT_SESSIONS
-        header_field = first.key_count
-    yield _HEADER.pack(magic, first.stamp_ms, header_field)
+        header_field = database_0.key_count
+    yield _HEADER.pack(magic, database_0.stamp_ms, header_field)
     if magic != _MAGIC_WITHOUT_SESSIONS:
         yield from write_sessions(sessions, with_owners=magic == _MAGIC_WITH_OWNERS)
     if has_only_strings:
-        for key, value, expires_at_ms in first.entries():
+        for key, value, expires_at_ms in database_0.entries():
             assert isinstance(value, STRING_TYPES), "a collection has changed the state"
             yield b"%b%b" % (_ENTRY.pack(len(key), len(value), expires_at_ms or 0), key)
             yield from iter_parts(value)
@@ -172,7 +178,6 @@ class _PartialString:
 
 class SnapshotReader:
     """An incremental reader that loads a snapshot into the databases and the session table.
-
     Its `_read_*` methods consume as much of the data as they can, and return the offset of the
     first unconsumed byte. They set `_needed_bytes` to the number of bytes that the next read needs.
     """
@@ -249,7 +254,11 @@ class SnapshotReader:
         raise SnapshotUnreadable(f"{len(data) - offset} bytes follow the snapshot's last entry")
 
     def _read_header(self, data: bytes) -> int:
-        """Read the snapshot's header, set up the reader for its version, and return its size."""
+        """Read the snapshot's header, set up the reader for its version, and return its size.
+
+        The header's last field is the number of entries in versions 1 and 2. In later versions it
+        packs the end of the expiry pause and the command level (the cluster's feature version).
+        """
         magic, self._stamp_ms, self._remaining_entries = _HEADER.unpack_from(data)
         if magic not in {
             _MAGIC_WITHOUT_SESSIONS,
@@ -296,20 +305,24 @@ class SnapshotReader:
         return offset + _DATABASE.size
 
     def _read_strings(self, data: bytes, offset: int) -> int:
-        """Load consecutive complete string entries in one batch, and return the new offset."""
+        """Load consecutive complete string entries in one batch, and return the new offset.
+
+        Stop at a collection or an incomplete entry. At a very long string, read only its key, and
+        leave its value to `_read_pages`.
+        """
         assert self._remaining_entries is not None, "entries follow the header"
-        unpack, end, code_bytes = _ENTRY.unpack_from, len(data), int(self._has_collections)
-        header_bytes = code_bytes + _ENTRY.size
+        unpack, end, type_code_bytes = _ENTRY.unpack_from, len(data), int(self._has_collections)
+        header_bytes = type_code_bytes + _ENTRY.size
         keys: list[bytes] = []
         values: list[bytes] = []
         expiries: list[tuple[int, bytes]] = []
         self._needed_bytes = 1
         for _ in range(self._remaining_entries):
             key_start = offset + header_bytes
-            if key_start > end or (code_bytes and data[offset]):
+            if key_start > end or (type_code_bytes and data[offset]):
                 self._needed_bytes = header_bytes
                 break
-            key_bytes, value_bytes, expires_at_ms = unpack(data, offset + code_bytes)
+            key_bytes, value_bytes, expires_at_ms = unpack(data, offset + type_code_bytes)
             value_start = key_start + key_bytes
             entry_end = value_start + value_bytes
             if value_bytes > _FLAT_BYTES_MAX:

@@ -10,10 +10,10 @@ class UndoLog:
         self._steps: list[Callable[[], object]] = []
         self._is_open = True
 
-    def add(self, step: Callable[[], object]) -> None:
+    def add(self, callback: Callable[[], object]) -> None:
         """Add a callback that reverts one change. Do nothing after `undo` or `discard`."""
         if self._is_open:
-            self._steps.append(step)
+            self._steps.append(callback)
 
     def discard(self) -> None:
         """Keep all changes: drop the callbacks and stop recording."""

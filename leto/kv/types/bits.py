@@ -1,4 +1,6 @@
 """Bitmap commands on string values: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD.
+A long string is processed one *window* (range of bits) at a time, by a generator of *steps* that
+yields so that other clients are served.
 
 Bit 0 is the most significant bit of the first byte. Bits beyond the end of a string read as 0.
 
@@ -113,7 +115,10 @@ def _windows(bit_range: _Range) -> list[_Range]:
 def _run_over_bytes(
     keyspace: Keyspace, steps: Steps[Reply], size_bytes: int
 ) -> Reply | Incremental[Reply]:
-    """Run steps that process `size_bytes`, or return an `Incremental` if that is much."""
+    """Charge the work for `size_bytes`, and run `steps` now if that is at most one window.
+
+    Otherwise return an `Incremental`, whose steps the caller runs later.
+    """
     keyspace.charge_work(size_bytes // BYTES_PER_WORK_UNIT)
     return run_steps(steps) if size_bytes <= _WINDOW_BYTES else Incremental(steps)
 
@@ -134,6 +139,7 @@ def bitcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | 
 
 
 def _count_bits(value: String, bit_range: _Range) -> Steps[Reply]:
+    """Count the set bits in a range, yielding after each window."""
     count = 0
     for window in _windows(bit_range):
         count += _extract_bits(value, window).bit_count()

@@ -1,7 +1,6 @@
 """INCREX: a counter with bounds and an expiry, as used for rate limiting.
-
-`leto.kv.types.floats` represents floating-point numbers as scaled integers, so BYINT and BYFLOAT
-share the same arithmetic.
+Floating-point numbers are represented as scaled integers (`leto.kv.types.floats`), so BYINT and
+BYFLOAT share the same arithmetic. `stamp_ms` is the current time, from the log.
 """
 
 from collections.abc import Callable
@@ -150,6 +149,10 @@ class _Options:
     "Increment a number within bounds and set its expiry",
 )
 def increx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Increment a counter, and reply with its new value and the increment that was applied.
+
+    A result outside the bounds is clamped with SATURATE. Without it, nothing changes.
+    """
     _, key, *args = arguments
     options = _Options()
     options.read(args)

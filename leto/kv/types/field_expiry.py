@@ -1,7 +1,6 @@
 """Commands for the expiry of hash fields: the HEXPIRE and HTTL families, HGETEX, HSETEX, HGETDEL.
-
-Relative times count from `stamp_ms`, the timestamp in the log, so all nodes compute the same expiry
-time.
+Relative times count from `stamp_ms`, the log entry's timestamp, so all nodes compute the same
+expiry time.
 """
 
 from collections.abc import Callable
@@ -108,7 +107,9 @@ class _Options:
 
 @attrs.frozen(kw_only=True)
 class _Syntax:
-    """The option parser for HEXPIRE, HGETEX or HSETEX, configured for one of these commands."""
+    """The option parser for HEXPIRE, HGETEX or HSETEX, configured for one of these commands.
+    `non_time_expiry_option` is PERSIST for HGETEX, KEEPTTL for HSETEX, and empty for HEXPIRE.
+    """
 
     command: str
     conditions: tuple[bytes, ...] = ()

@@ -1,4 +1,6 @@
 """HyperLogLog, which estimates a number of distinct elements in 12 KB: PFADD, PFCOUNT, PFMERGE.
+Values use Redis's dense or sparse format. An element's hash selects a register, which keeps the
+highest *rank* (position of the first 1 bit) seen so far.
 
 A HyperLogLog is a string in Redis's format, so Leto and Redis can read each other's values and
 compute the same estimate.
@@ -144,12 +146,18 @@ def _decode_registers(value: bytes | None) -> bytearray:
     """Decode a dense or sparse HyperLogLog to one byte per register. None gives all zeros."""
     if _is_dense(value):
         # Every three bytes hold four 6-bit registers.
-        a, b, c = [value[_HEADER_BYTES + offset :: 3] for offset in range(3)]
+        first_bytes, second_bytes, third_bytes = [
+            value[_HEADER_BYTES + offset :: 3] for offset in range(3)
+        ]
         dense = bytearray(_REGISTERS)
-        dense[0::4] = a.translate(_SHIFT_TABLES[0])
-        dense[1::4] = _bitwise_or(a.translate(_SHIFT_TABLES[6]), b.translate(_SHIFT_TABLES[-2]))
-        dense[2::4] = _bitwise_or(b.translate(_SHIFT_TABLES[4]), c.translate(_SHIFT_TABLES[-4]))
-        dense[3::4] = c.translate(_SHIFT_TABLES[2])
+        dense[0::4] = first_bytes.translate(_SHIFT_TABLES[0])
+        dense[1::4] = _bitwise_or(
+            first_bytes.translate(_SHIFT_TABLES[6]), second_bytes.translate(_SHIFT_TABLES[-2])
+        )
+        dense[2::4] = _bitwise_or(
+            second_bytes.translate(_SHIFT_TABLES[4]), third_bytes.translate(_SHIFT_TABLES[-4])
+        )
+        dense[3::4] = third_bytes.translate(_SHIFT_TABLES[2])
         return dense
     ranks = _decode_sparse(value)
     registers = bytearray(_REGISTERS)

@@ -1,4 +1,7 @@
-"""The set type, a collection of unique members, and its commands."""
+"""The set type, a collection of unique members, and its commands.
+Long commands run in *steps*: a generator, wrapped in an `Incremental`, yields so that other clients
+are served.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
@@ -227,6 +230,7 @@ def _sort_like_intset(members: tuple[bytes, ...]) -> tuple[bytes, ...]:
 
 
 def _ordered_members_reply(members: tuple[bytes, ...]) -> SetReply:
+    """Build a set reply, sorted numerically if Redis would store the members as an intset."""
     return SetReply(_sort_like_intset(members))
 
 

@@ -1,7 +1,7 @@
 """Commands on string values: GET, SET and their variants, counters, APPEND, MGET and MSET.
-
-Relative times count from `stamp_ms`, the timestamp in the log, so all nodes compute the same expiry
-time.
+`stamp_ms` is the log entry's timestamp, from which all nodes count relative expiry times. The
+*command level* is the cluster-wide feature version. A long string may be stored in pages
+(`PagedString`).
 """
 
 from collections.abc import Sequence
@@ -105,7 +105,7 @@ class _Options:
     expiry_time: bytes = b""
 
     def are_supported(self, command_level: int) -> bool:
-        """Return whether a log of this level accepts the value condition, if there is one."""
+        """Return whether the cluster's command level supports the IFEQ-style condition, if any."""
         if self.value_condition is None:
             return True
         if self.condition is not None:  # NX or XX after a value condition
@@ -302,7 +302,10 @@ def write_range(keyspace: Keyspace, key: bytes, old: String, offset: int, part: 
 
 
 def prepare_edit(keyspace: Keyspace, value: String, offset: int) -> None:
-    """Reserve the padding up to `offset`, and charge the copy that an edit of `value` makes."""
+    """Account for an edit of `value` at `offset`, or raise `CommandError` if memory is short.
+
+    Reserve memory for the zero padding up to `offset`, and charge the work of copying the string.
+    """
     keyspace.meter.reserve_growth(offset - len(value))
     if isinstance(value, bytes):
         keyspace.charge_work(len(value) // COPIED_BYTES_PER_WORK_UNIT)

@@ -1,4 +1,6 @@
 """The sorted set type, and the commands that add, look up, remove or pop members.
+An *entry* is a (score, member) pair. Long commands run in *steps*: a generator yields so that other
+clients are served. `release` iterates over a list while it frees it.
 
 `ranges` has the commands on ranges, and `algebra` those that combine several sorted sets.
 """

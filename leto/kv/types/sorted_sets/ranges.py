@@ -1,4 +1,6 @@
 """Commands that read, count, store or remove a range of a sorted set.
+A range by rank, score or name is parsed into a *selector*: a function that returns the selected
+ranks for a given sorted set.
 
 A range is given by rank, by score or lexicographically. In each case its members have consecutive
 ranks, so it is parsed into a selector: a function that returns those ranks as a Python `range` for

@@ -1,6 +1,6 @@
 """Commands on the entries of a stream: XADD, XLEN, XRANGE, XDEL, XTRIM, XSETID and XCFGSET.
-
-Generated ids are based on `stamp_ms`, the timestamp in the log, so they are the same on all nodes.
+Generated ids are based on `stamp_ms`, the log entry's timestamp, so they are the same on all nodes.
+The *command level* is the cluster-wide feature version, on which newer options depend.
 """
 
 from collections.abc import Callable
@@ -70,6 +70,7 @@ _OPTION_LEVELS: Final = OptionLevels(
     option_levels=_OPTION_LEVELS,
 )
 def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Append an entry and trim the stream, or return the earlier id if IDMP finds a duplicate."""
     options = _Options(keyspace.command_level, lowest_new_id=make_id(stamp_ms, 0))
     options.read(arguments, is_adding=True)
     key, fields_and_values = arguments[1], arguments[options.next_arg_index + 1 :]
@@ -391,9 +392,11 @@ def _xrange(
     entries = stream.entries
     records = entries.between_reversed(*bounds) if is_reversed else entries.between(*bounds)
     selected = islice(records, count)
-    prefix = list(islice(selected, ELEMENTS_AT_ONCE + 1))
-    keyspace.meter.reserve_temporary(sum(map(len, prefix)))
-    return build_reply(keyspace, map(entry_reply, chain(prefix, selected)), len(prefix), tuple)
+    first_records = list(islice(selected, ELEMENTS_AT_ONCE + 1))
+    keyspace.meter.reserve_temporary(sum(map(len, first_records)))
+    return build_reply(
+        keyspace, map(entry_reply, chain(first_records, selected)), len(first_records), tuple
+    )
 
 
 def reserve_entries(keyspace: Keyspace, stream: Stream, count: int | None) -> None:

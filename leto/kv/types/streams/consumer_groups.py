@@ -1,7 +1,7 @@
 """Commands on the consumer groups of a stream: XGROUP, XREADGROUP, XACK and XPENDING.
-
-Delivery times come from `stamp_ms`, the timestamp in the log. Read commands compute idle times from
-their own timestamp.
+A `Delivery` is an entry's record in a group's pending list. `stamp_ms` is the current time: the log
+entry's timestamp for a write, and the reader's clock for a read. The *command level* is the
+cluster-wide feature version.
 """
 
 from collections.abc import Iterable, Iterator
@@ -199,8 +199,8 @@ _READ_OPTION_LEVELS: Final = OptionLevels({b"CLAIM": REDIS_8_LEVEL}, _find_read_
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     options = XreadOptions(keyspace.command_level)
     options.read(arguments, is_group=True)
-    claims = options.claim_min_idle_ms is not None
-    if claims and not _READ_OPTION_LEVELS.allows(b"CLAIM", keyspace.command_level):
+    has_claim_option = options.claim_min_idle_ms is not None
+    if has_claim_option and not _READ_OPTION_LEVELS.allows(b"CLAIM", keyspace.command_level):
         return errors.SYNTAX
     assert options.group is not None, "it was read"
     after_ids: list[StreamId] = []
@@ -221,7 +221,11 @@ def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply |
 def _reserve_deliveries(
     keyspace: Keyspace, options: XreadOptions, after_ids: list[StreamId]
 ) -> None:
-    """Reserve memory and charge the work for the entries that XREADGROUP may deliver."""
+    """Reserve memory and charge the work for the entries that XREADGROUP may deliver.
+
+    `after_ids` has one id per stream. `LAST_ID` stands for `>`, which reads new entries; any other
+    id reads the consumer's pending entries.
+    """
     reply_bytes = 0
     for (key, _), after_id in zip(options.streams, after_ids, strict=True):
         stream = required(keyspace.get_collection(key, Stream), errors.NO_SUCH_KEY)

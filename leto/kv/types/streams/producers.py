@@ -1,4 +1,6 @@
 """Idempotent producers: XADD IDMP and IDMPAUTO do not add a retried entry twice.
+A *part* is one string of a stream's serialized form: `p` and the settings, or `i` and one
+remembered id. `stamp_ms` is the current time, from the log.
 
 A producer gives each entry an idempotent id, or lets the server derive one from the entry's
 content. The stream remembers these ids for a limited time, and up to a limited number per producer.

@@ -1,4 +1,7 @@
 """The stream type: entries ordered by id, and the consumer groups that read them.
+Both are stored as *records*, byte strings that start with the id. A *dump* serializes a stream as
+*parts*, each starting with a type letter: entry (`e`), state (`s`), producers (`p`, `i`), group
+(`g`), consumer (`c`) or delivery (`d`).
 
 This module defines the value, its counters and its snapshot format. `commands` and
 `consumer_groups` implement the commands.
@@ -161,18 +164,18 @@ class Stream(Collection):
 
     def _append(self, record: bytes) -> None:
         """Append an encoded entry, and update the size, `last_id` and `added_count`."""
-        before_bytes = self.entries.size_bytes
+        old_size_bytes = self.entries.size_bytes
         self.entries.put(record)
-        self.size_bytes += self.entries.size_bytes - before_bytes
+        self.size_bytes += self.entries.size_bytes - old_size_bytes
         self.last_id = record[:ID_BYTES]
         self.added_count += 1
 
     def remove(self, stream_id: StreamId) -> bool:
         """Delete an entry, and return whether it existed."""
-        before_bytes = self.entries.size_bytes
+        old_size_bytes = self.entries.size_bytes
         if self.entries.remove(stream_id) is None:
             return False
-        self.size_bytes += self.entries.size_bytes - before_bytes
+        self.size_bytes += self.entries.size_bytes - old_size_bytes
         self.max_deleted_id = max(self.max_deleted_id, stream_id)
         return True
 
@@ -241,9 +244,9 @@ class Stream(Collection):
         """Apply `change` to the deduplication state, creating it if needed, and update the size."""
         if self.producers is None:
             self.producers = Producers()
-        before_bytes = self.producers.size_bytes
+        old_size_bytes = self.producers.size_bytes
         change(self.producers)
-        self.size_bytes += self.producers.size_bytes - before_bytes
+        self.size_bytes += self.producers.size_bytes - old_size_bytes
 
     # Consumer groups.
 
@@ -284,31 +287,31 @@ class Stream(Collection):
     def deliver(self, group: ConsumerGroup, delivery: Delivery) -> None:
         """Record a delivery or release in the pending lists, replacing the entry's previous one."""
         self.acknowledge(group, delivery.stream_id)
-        before_bytes = group.pending.size_bytes
+        old_size_bytes = group.pending.size_bytes
         group.pending.put(delivery.encode())
-        self.size_bytes += group.pending.size_bytes - before_bytes
+        self.size_bytes += group.pending.size_bytes - old_size_bytes
         if not delivery.is_released:
             pending = group.consumers[delivery.consumer].pending
-            before_bytes = pending.size_bytes
+            old_size_bytes = pending.size_bytes
             pending.put(delivery.stream_id)
-            self.size_bytes += pending.size_bytes - before_bytes
+            self.size_bytes += pending.size_bytes - old_size_bytes
 
     def acknowledge(self, group: ConsumerGroup, stream_id: StreamId) -> bool:
         """Remove an entry from the group's and its owner's pending lists.
 
         Return whether the entry was pending.
         """
-        before_bytes = group.pending.size_bytes
+        old_size_bytes = group.pending.size_bytes
         record = group.pending.remove(stream_id)
         if record is None:
             return False
-        self.size_bytes += group.pending.size_bytes - before_bytes
+        self.size_bytes += group.pending.size_bytes - old_size_bytes
         delivery = Delivery.decode(record)
         if not delivery.is_released:
             pending = group.consumers[delivery.consumer].pending
-            before_bytes = pending.size_bytes
+            old_size_bytes = pending.size_bytes
             pending.remove(stream_id)
-            self.size_bytes += pending.size_bytes - before_bytes
+            self.size_bytes += pending.size_bytes - old_size_bytes
         return True
 
     # Copying, dumping and loading.

@@ -42,6 +42,11 @@ command = CommandGroup("stream")
     differs="With `BLOCK`, a follower needs `-writes forward` or `-writes readonly`.",
 )
 def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Return each stream's entries after the given id, without blocking.
+
+    Only a prefix of each range is read at first. If these are long, the reply is built in steps,
+    between which other clients are served.
+    """
     options = XreadOptions()
     options.read(arguments, is_group=False)
     # For each stream: the key, a prefix of its records, and the rest.
