@@ -33,6 +33,7 @@ class NodeView:
     """
 
     def __init__(self, name: str, now: Callable[[], MachineState]) -> None:
+        """Create a view of the node `name`. Calling `now` returns its current state."""
         self._name = name
         self._get_state = now
 

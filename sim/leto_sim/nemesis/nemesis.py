@@ -1,8 +1,9 @@
-"""Fault injection for both simulation levels.
+"""Fault injection for both simulation levels (bare Raft nodes, and complete servers). A run has a
+fault phase, in which the nemesis injects faults, and then heals the cluster. A fault's victim is a
+node's index, or a role such as `LEADER` that is resolved when the fault is injected.
 
-The nemesis injects the faults of a scenario's plan, and those that a user's test requests. It heals
-the cluster when the fault phase ends. This module implements the faults that both levels have; each
-level's own `nemesis` module adds the rest.
+The nemesis injects the faults of a scenario's plan, and those that a user's test requests. This
+module implements the faults that both levels have; each level's own `nemesis` module adds the rest.
 """
 
 from abc import ABC, abstractmethod
@@ -71,14 +72,14 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 | f.SlowLinks()
             ):
                 self._inject_on_links(fault)
-            case f.Freeze(left, for_us):
-                for name in _select_by_mask(self._names, left):
+            case f.Freeze(node_mask, for_us):
+                for name in _select_by_mask(self._names, node_mask):
                     self._inject_on_node(f.Pause(0, for_us), name)
-            case f.IsolateLeaderAndRestart(left, for_us):
+            case f.IsolateLeaderAndRestart(node_mask, for_us):
                 leader = self.resolve_victim(f.LEADER)
                 if leader is not None:
                     self._partition_for([leader], for_us)
-                    for name in _select_by_mask(self._names, left):
+                    for name in _select_by_mask(self._names, node_mask):
                         if name != leader:
                             self._crash_and_restart(name, _IMMEDIATE_US)
             case f.AddNode():
@@ -97,33 +98,39 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     def _inject_on_links(self, fault: f.LinkFault) -> None:
         """Inject a network fault, and schedule its end."""
         match fault:
-            case f.CutLinks(left, right, one_way, for_us):
-                links = self._links_between(left, right)
+            case f.CutLinks(source_mask, target_mask, one_way, for_us):
+                links = self._links_between(source_mask, target_mask)
                 self._cut_for(links if one_way else _both_ways(links), for_us)
             case f.CutRing(for_us):
                 names = self._names
-                non_adjacent_steps = range(2, len(names) - 1)
-                chords = [
-                    (a, (n + step) % len(names))
-                    for n, a in enumerate(names)
-                    for step in non_adjacent_steps
+                non_adjacent_distances = range(2, len(names) - 1)
+                non_adjacent_pairs = [
+                    (source, (position + distance) % len(names))
+                    for position, source in enumerate(names)
+                    for distance in non_adjacent_distances
                 ]
-                self._cut_for([(name, names[index]) for name, index in chords], for_us)
-            case f.FlapLinks(left, right, one_way, period_us, times):
-                cut = f.CutLinks(left, right, one_way, period_us)
+                self._cut_for([(name, names[index]) for name, index in non_adjacent_pairs], for_us)
+            case f.FlapLinks(source_mask, target_mask, one_way, period_us, times):
+                cut = f.CutLinks(source_mask, target_mask, one_way, period_us)
                 for index in range(times):
                     self.after(2 * index * period_us, self._inject_on_links, cut)
-            case f.Swizzle(victims, healed, step_us):
+            case f.Swizzle(victims, healing_order, step_us):
                 for index, victim in enumerate(victims):
-                    steps = len(victims) - index + [*healed, victim].index(victim) % len(victims)
-                    isolate = f.Isolate(victim, f.Direction.BOTH, steps * step_us)
+                    isolated_steps = (
+                        len(victims) - index + [*healing_order, victim].index(victim) % len(victims)
+                    )
+                    isolate = f.Isolate(victim, f.Direction.BOTH, isolated_steps * step_us)
                     self.after(index * step_us, self._inject_common, isolate)
-            case f.ClogLinks(left, right, mean_us):
+            case f.ClogLinks(source_mask, target_mask, mean_us):
                 draws = Draws(self.cluster.scenario.seed, "clog", self.now_us)
-                for index, link in enumerate(_both_ways(self._links_between(left, right))):
+                for index, link in enumerate(
+                    _both_ways(self._links_between(source_mask, target_mask))
+                ):
                     self.clog(*link, exponential_us(mean_us, draws.roll(index)[0]))
-            case f.SlowLinks(left, right, factor, for_us):
-                self.after(for_us, self.slow_links(self._links_between(left, right), factor))
+            case f.SlowLinks(source_mask, target_mask, factor, for_us):
+                self.after(
+                    for_us, self.slow_links(self._links_between(source_mask, target_mask), factor)
+                )
             case _:
                 assert_never(fault)
 
@@ -206,10 +213,11 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             return None if self.leader is None else self.leader.name
         return self.machines[victim % len(self.machines)].name
 
-    def _links_between(self, left: int, right: int) -> Sequence[Link]:
-        """Return the links from each endpoint in bit mask `left` to each in bit mask `right`."""
+    def _links_between(self, source_mask: int, target_mask: int) -> Sequence[Link]:
+        """Return the links from each endpoint in one bit mask to each endpoint in the other."""
         pairs = product(
-            _select_by_mask(self.endpoint_names, left), _select_by_mask(self.endpoint_names, right)
+            _select_by_mask(self.endpoint_names, source_mask),
+            _select_by_mask(self.endpoint_names, target_mask),
         )
         return [(source, target) for source, target in pairs if source != target]
 
@@ -250,7 +258,13 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     def _partition_for(self, side: Collection[str], for_us: Micros) -> None:
         """Cut all links between the nodes in `side` and the other nodes for `for_us`."""
         names = self._names
-        links = [(a, b) for a in names if a in side for b in names if b not in side]
+        links = [
+            (inside, outside)
+            for inside in names
+            if inside in side
+            for outside in names
+            if outside not in side
+        ]
         self._cut_for(_both_ways(links), for_us)
 
     # --- Ending the fault phase ---
@@ -266,35 +280,35 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.heal()
         self.cluster.log_event("everything is healed")
 
-    def heal_quorum(self, core: Collection[str], rng: Random) -> None:
-        """End the fault phase, but heal only the quorum `core`; the other nodes stay faulty.
+    def heal_quorum(self, quorum: Collection[str], rng: Random) -> None:
+        """End the fault phase, but heal only the nodes in `quorum`; the other nodes stay faulty.
 
         This checks that a healthy quorum is enough for the cluster to make progress.
         """
         self.stop_faults()
-        for name in core:
+        for name in quorum:
             self.heal_node(name)
         leader, others = (
             self.resolve_victim(f.LEADER),
-            [name for name in self._names if name not in core],
+            [name for name in self._names if name not in quorum],
         )
         if leader in others and not self.is_changing and rng.random() < _STARVED_LEADER_PROBABILITY:
             # The leader reaches only followers with full disks and one healed node. It cannot
-            # commit, so it must hand over its leadership.
+            # commit, so it must transfer its leadership.
             for name in others:
                 self.heal_node(name)
                 self.fill_disk(name, is_full=name != leader)
-            self.sever(_links_of(leader, list(core)[1:], f.Direction.BOTH))
+            self.sever(_links_of(leader, list(quorum)[1:], f.Direction.BOTH))
         else:
             for name in others:
-                self._leave_broken(name, list(core), rng)
+                self._leave_broken(name, list(quorum), rng)
         self.cluster.checker_set.coverage.record(CoveragePoint.CORE_ALONE_HEALED)
-        self.cluster.log_event(f"only {', '.join(core)} are healed")
+        self.cluster.log_event(f"only {', '.join(quorum)} are healed")
 
-    def _leave_broken(self, name: str, core: Sequence[str], rng: Random) -> None:
-        """Give a node outside the healed quorum `core` a random permanent fault."""
-        # A node whose only fault is a full disk can still admit joining nodes, after which `core`
-        # would no longer be a quorum. So exclude "full" during a membership change.
+    def _leave_broken(self, name: str, quorum: Sequence[str], rng: Random) -> None:
+        """Give a node outside the healed `quorum` a random permanent fault."""
+        # A node whose only fault is a full disk can still admit joining nodes, after which the
+        # healed nodes would no longer be a quorum. So exclude "full" during a membership change.
         failure_modes = ("down", "paused", *f.Direction, *(() if self.is_changing else ("full",)))
         failure_mode = rng.choice(failure_modes)
         if (
@@ -302,11 +316,11 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             and "full" in failure_modes
             and rng.random() < _FULL_LEADER_PROBABILITY
         ):
-            failure_mode = "full"  # the leader must then hand over its leadership
+            failure_mode = "full"  # the leader must then transfer its leadership
         self.cluster.log_event(f"{name} stays {failure_mode}")
         match failure_mode:
             case f.Direction():
-                self.sever(_links_of(name, core, failure_mode))
+                self.sever(_links_of(name, quorum, failure_mode))
             case "down":
                 self.crash(name, with_power=False)
             case "paused":
@@ -332,6 +346,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         return self._names
 
     def machine(self, name: str) -> MachineT:
+        """Return the machine of the named node, or raise `KeyError`."""
         for machine in self.machines:
             if machine.name == name:
                 return machine

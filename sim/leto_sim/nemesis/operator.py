@@ -1,4 +1,5 @@
-"""The simulated administrator, which changes the membership and recovers from a lost quorum.
+"""The simulated administrator, which changes the membership and recovers from a lost quorum. A
+forced recovery makes a surviving node adopt a configuration without the lost members.
 
 This module has the logic that both simulation levels share. Each level implements how a request
 reaches a node: as an event for a Raft core, or as a command for a server.
@@ -99,6 +100,7 @@ class Operator(ABC, Generic[MachineT]):
     """The base class of both levels' operators. Unsafe requests are ignored."""
 
     def __init__(self, world: World, *, round_us: Micros) -> None:
+        """Create an operator that advances a quorum loss or recovery once every `round_us`."""
         self.has_lost_quorum = False  # True until the survivors have a working quorum again
         self._world = world
         self._mistake_rng = stream(world.scenario.seed, "recovery")
@@ -223,7 +225,8 @@ class Operator(ABC, Generic[MachineT]):
     def _destroy_quorum(self) -> None:
         """Destroy just enough voters to leave no quorum, provided that a survivor could recover.
 
-        With `_best_first`, postpone this for some rounds until it would lose a committed entry.
+        With `_best_first` (longest logs first), postpone this for some rounds until it would lose a
+        committed entry.
         """
         machines = self.machine_states()
         victims = [
@@ -240,8 +243,10 @@ class Operator(ABC, Generic[MachineT]):
         self._rounds_left -= 1
         if not _lack_quorum(survivors) or not any(map(_is_in_configuration, survivors)):
             return
-        committed = self._world.checker_set.committed_log.last
-        committed_survives = any(machine.durable_state.contains(committed) for machine in survivors)
+        last_committed = self._world.checker_set.committed_log.last
+        committed_survives = any(
+            machine.durable_state.contains(last_committed) for machine in survivors
+        )
         if self._best_first and self._rounds_left > 0 and committed_survives:
             return
         self._victims = ()
@@ -249,6 +254,7 @@ class Operator(ABC, Generic[MachineT]):
         self._destroy_nodes([machine for machine in machines if machine not in survivors])
 
     def _destroy_nodes(self, machines: Collection[MachineState]) -> None:
+        """Stop these nodes permanently, and log their loss."""
         for machine in machines:
             if machine.node_id is not None:
                 self._world.log_event(f"{machine.name} is lost for good")

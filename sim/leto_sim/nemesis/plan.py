@@ -1,4 +1,5 @@
-"""Random fault plans for both simulation levels, drawn from a seed.
+"""Random fault plans for both simulation levels, drawn from a seed. A plan lists faults with their
+times. A victim is the node that a fault affects: an index, or a role such as `LEADER`.
 
 Each seed enables a random subset of the fault types (swarm testing). Some plans also contain
 scripted sequences of faults that independent random choices would hardly ever produce.
@@ -203,18 +204,19 @@ def _draw_half_of_nodes(rng: Random, bounds: PlanBounds) -> tuple[f.Victim, ...]
 
 
 def _up_to_victims(count_max: int) -> "FieldGenerator":
-    """Return a generator of tuples of at most `count_max` victims."""
+    """Return a function that draws a tuple of at most `count_max` victims for a fault's field."""
     return lambda rng, bounds, _: _draw_half_of_nodes(rng, bounds)[: rng.randint(0, count_max)]
 
 
 def _timeout_fraction(*fractions: float) -> "FieldGenerator":
-    """Return a generator of durations up to one of `fractions` of the election timeout."""
+    """Return a function that draws a duration up to one of `fractions` of the election timeout."""
     return lambda rng, bounds, _: int(
         bounds.election_timeout_us * rng.choice(fractions) * (1 - rng.random())
     )
 
 
 def _one_of(*values: object) -> "FieldGenerator":
+    """Return a function that draws one of `values` for a fault's field."""
     return lambda rng, _, __: rng.choice(values)
 
 
@@ -225,7 +227,10 @@ def _draw_left_mask(rng: Random, bounds: PlanBounds, _: Mapping[str, object]) ->
 
 
 def _draw_right_mask(rng: Random, bounds: PlanBounds, fields: Mapping[str, object]) -> int:
-    """Draw the bit mask of the other side of a partition; a node on neither side is a bridge."""
+    """Draw the bit mask of the other side of a partition, given the first side in `fields`.
+
+    Some endpoints may be on neither side; they can reach both.
+    """
     mask_limit = 1 << bounds.nodes + bounds.clients
     others = ~cast("int", fields["left"]) & (mask_limit - 1)
     return others & rng.randrange(mask_limit) if rng.random() < 0.3 else others  # noqa: PLR2004 - probability

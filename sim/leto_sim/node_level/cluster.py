@@ -1,4 +1,6 @@
-"""A cluster of Raft nodes on simulated hosts, which can start, crash and lose their disks."""
+"""A cluster of bare Raft nodes, each on a simulated machine (a host) that can start, crash and lose
+its disk. A trap is a fault that waits for a node to send a certain type of message.
+"""
 
 import zlib
 from itertools import count
@@ -53,6 +55,7 @@ class Host:
 
     @property
     def state_label(self) -> str:
+        """The node's role and term, or that it is down, as a short label for traces."""
         if self.live_process is None:
             return DOWN
         return format_state_label(
@@ -66,6 +69,7 @@ class Cluster:
     def __init__(
         self, scenario: Scenario, parts: SystemUnderTest = REGISTERS, *, traced: bool = False
     ) -> None:
+        """Create and start the scenario's nodes. `parts` has their state machine and workload."""
         self.scenario = scenario
         self.system = parts
         self.seed = scenario.seed
@@ -137,6 +141,7 @@ class Cluster:
             self.log_event(f"{host.name} starts")
 
     def crash(self, host: Host) -> None:
+        """End the host's process as by a power cut, and notify peers if the scenario says so."""
         process, host.process = host.process, None
         if process is not None:
             process.end()
@@ -156,6 +161,7 @@ class Cluster:
         host.is_gone = True
 
     def add_blank_host(self, name: str | None = None) -> Host:
+        """Create and start a host with an empty disk, whose node is not a member yet."""
         host = self._new_host(name or f"id{len(self.hosts) + 1}", DurableState())
         self.start(host)
         return host
@@ -191,38 +197,43 @@ class Cluster:
             self.network.recorder.on_arrival(source, target, message, is_handled_now=is_handled_now)
         host.process.receive(source, message)  # ignored if the process has ended
 
-    def _notify_peers_of_crash(self, dead: Host) -> None:
-        """Schedule `PeerGone` at each reachable host, as if its connection to `dead` had closed."""
+    def _notify_peers_of_crash(self, crashed: Host) -> None:
+        """Schedule `PeerGone` at each reachable host, as if `crashed` had closed its socket."""
         delay_us = 2 * self.scenario.weather.delay_least_us
         for host in self.hosts:
-            if host is not dead and (dead.node_id, host.node_id) not in self.network.cut_links:
-                self.scheduler.after(delay_us, self._deliver_peer_gone, host, dead)
+            if (
+                host is not crashed
+                and (crashed.node_id, host.node_id) not in self.network.cut_links
+            ):
+                self.scheduler.after(delay_us, self._deliver_peer_gone, host, crashed)
 
-    def _deliver_peer_gone(self, host: Host, dead: Host) -> None:
-        # A real node confirms the crash by a refused connection, so `dead` must still be down.
-        if host.live_process is not None and dead.live_process is None:
-            host.live_process.deliver(PeerGone(dead.node_id))
+    def _deliver_peer_gone(self, host: Host, crashed: Host) -> None:
+        # A real node confirms the crash by a refused connection, so `crashed` must still be down.
+        if host.live_process is not None and crashed.live_process is None:
+            host.live_process.deliver(PeerGone(crashed.node_id))
 
     def _bootstrap(self) -> None:
         """Create and start the initial members, each with the same initial snapshot."""
-        scenario, content = self.scenario, self.system.new_machine().snapshot()
+        scenario, snapshot_content = self.scenario, self.system.new_machine().snapshot()
         node_ids = [self._new_node_id() for _ in range(scenario.nodes)]
         roles = [MemberRole.VOTER] * (scenario.nodes - scenario.learners)
         roles += [MemberRole.LEARNER] * scenario.learners
         priorities = [*scenario.priorities, *[1] * scenario.nodes]
-        numbered = zip(count(1), node_ids, roles, priorities, strict=False)
+        member_fields = zip(count(1), node_ids, roles, priorities, strict=False)
         members = [
             attrs.evolve(make_member(node_id, f"id{ordinal}", role), priority=priority)
-            for ordinal, node_id, role, priority in numbered
+            for ordinal, node_id, role, priority in member_fields
         ]
         initial_snapshot = SnapshotMark(
             configuration=Configuration(tuple(members), lease_us=scenario.lease_us),
-            size_bytes=len(content),
-            checksum=zlib.crc32(content),
+            size_bytes=len(snapshot_content),
+            checksum=zlib.crc32(snapshot_content),
         )
         for member in members:
             self.start(
-                self._new_host(member.name, DurableState(initial_snapshot, content), member.node_id)
+                self._new_host(
+                    member.name, DurableState(initial_snapshot, snapshot_content), member.node_id
+                )
             )
 
     def _new_host(

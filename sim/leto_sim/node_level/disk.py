@@ -1,4 +1,5 @@
-"""A node's simulated disk, which decides when writes become durable and which a crash loses.
+"""A node's simulated disk, which decides when writes become durable and which a crash loses. Random
+values come in rolls: tuples of uniform integers that are derived from the seed.
 
 There are two modes. In the first, a sync covers all writes that were submitted before it began. In
 the second, each write completes separately and in any order, and crash recovery keeps the writes
@@ -28,6 +29,7 @@ class DiskSpeed:
     completes_separately: bool = False  # each write has its own sync; no group commit
 
     def sync_us(self, roll: Roll) -> Micros:
+        """Return the duration of one sync, given random integers."""
         return self.sync_least_us + exponential_us(self.sync_tail_us, roll[0])
 
     def with_tail_capped(self, tail_max_us: Micros) -> "DiskSpeed":
@@ -74,7 +76,9 @@ class Disk:
         self._stalled_until = max(self._stalled_until, time_us)
 
     def set_trap(self, trigger: Callable[[], None]) -> None:
-        """Call `trigger` as soon as a write is outstanding, which may be now."""
+        """Call `trigger`, which injects a fault, as soon as a write is outstanding; that may be
+        now.
+        """
         if self._outstanding:
             trigger()
         else:
@@ -85,7 +89,7 @@ class Disk:
         self._is_failing = True
 
     def heal(self) -> None:
-        """Cancel any failure, stall or trap that has not taken effect yet."""
+        """Cancel any failure, stall or waiting fault (`set_trap`) that has not taken effect yet."""
         self._is_failing = False
         self._trap = None
         self._stalled_until = 0
@@ -110,39 +114,40 @@ class Disk:
             self._perform_next()
 
     def _roll(self) -> Roll:
+        """Draw the next tuple of random integers."""
         self._roll_count += 1
         return self._draws.roll(self._roll_count)
 
-    def _sync(self, first: Seq) -> None:
-        """Start a sync of the writes from `first` to the last one submitted."""
+    def _sync(self, first_seq: Seq) -> None:
+        """Start a sync of the writes from `first_seq` to the last one submitted."""
         self._is_syncing = True
         sync_us = self.speed.sync_us(self._roll())
-        self._scheduler.after(sync_us, self._finish_sync, first, self._last_submitted)
+        self._scheduler.after(sync_us, self._finish_sync, first_seq, self._last_submitted)
 
-    def _finish_sync(self, first: Seq, last: Seq) -> None:
-        """Complete the sync of writes `first` to `last`, unless the disk is stalled or failing."""
+    def _finish_sync(self, first_seq: Seq, last_seq: Seq) -> None:
+        """Complete the sync of a range of writes, unless the disk is stalled or failing."""
         if self._has_crashed:
             return
         now = self._scheduler.now
         if now < self._stalled_until:  # poll, because `heal` may end the stall early
             retry_at = min(self._stalled_until, now + _STALL_POLL_INTERVAL_US)
-            self._scheduler.at(retry_at, self._finish_sync, first, last)
+            self._scheduler.at(retry_at, self._finish_sync, first_seq, last_seq)
             return
         if self._is_failing:
             self.crash()
             self._on_failed()
             return
-        self._completed.update(range(first, last + 1))
-        durable: list[Seq] = []
+        self._completed.update(range(first_seq, last_seq + 1))
+        durable_seqs: list[Seq] = []
         while self._outstanding and self._outstanding[0].seq in self._completed:
-            durable.append(self._perform_next())
-        self._completed.difference_update(durable)
+            durable_seqs.append(self._perform_next())
+        self._completed.difference_update(durable_seqs)
         if not self.speed.completes_separately:
-            del durable[:-1]  # one `Written` event covers all earlier writes
+            del durable_seqs[:-1]  # one `Written` event covers all earlier writes
             self._is_syncing = False
             if self._outstanding:
                 self._sync(self._outstanding[0].seq)
-        for seq in durable:
+        for seq in durable_seqs:
             self._on_written(seq)
 
     def _perform_next(self) -> Seq:

@@ -1,4 +1,6 @@
-"""Fault injection and healing for a cluster of Raft cores. See `leto_sim.nemesis`."""
+"""Fault injection and healing for a cluster of bare Raft nodes, each on a simulated machine (a
+host). A trap is a fault that waits for a certain event in a node. See `leto_sim.nemesis`.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -45,15 +47,18 @@ class Nemesis(nemesis.Nemesis[Host]):
         leader = self.cluster.leader
         match fault:
             case f.DegradeNetwork(loss, duplication, delay_tail_us, for_us):
-                usual, network = self.cluster.scenario.weather, self.cluster.network
+                normal_conditions, network = self.cluster.scenario.weather, self.cluster.network
                 network.conditions = attrs.evolve(
-                    usual, loss=loss, duplication=duplication, delay_tail_us=delay_tail_us
+                    normal_conditions,
+                    loss=loss,
+                    duplication=duplication,
+                    delay_tail_us=delay_tail_us,
                 )
-                self.after(for_us, setattr, network, "conditions", usual)
+                self.after(for_us, setattr, network, "conditions", normal_conditions)
             case f.ChangeMembers():
                 self.operator.change_members(fault, self._victim_host)
-            case f.RequestInvalidChange(impossible):
-                self.operator.request_invalid_change(impossible)
+            case f.RequestInvalidChange(invalid_change):
+                self.operator.request_invalid_change(invalid_change)
             case f.SetLease(lease_us):
                 self.operator.set_lease(lease_us)
             case f.CorruptDisk(victim):
@@ -69,12 +74,12 @@ class Nemesis(nemesis.Nemesis[Host]):
                         leader, "TimeoutNow", partial(self._pause_transfer_target, leader, for_us)
                     )
                     self.transfer_leadership()
-            case f.CrashNewLeaders(leaders=leaders):
-                self._election_hooks += [partial(self._crash_new_leader, fault)] * leaders
+            case f.CrashNewLeaders(leaders=leader_count):
+                self._election_hooks += [partial(self._crash_new_leader, fault)] * leader_count
             case f.ReadFromLeaders(elections=0):
                 self._read_from_leaders(fault)
-            case f.ReadFromLeaders(elections=elections):
-                self._election_hooks += [lambda _: self._read_from_leaders(fault)] * elections
+            case f.ReadFromLeaders(elections=election_count):
+                self._election_hooks += [lambda _: self._read_from_leaders(fault)] * election_count
             case f.IsolateWithStoppedClock(for_us):
                 if leader is not None:
                     self._isolate_stale_leader(leader, for_us)
@@ -134,6 +139,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             self.cluster.traps[process.node_id] = event, trigger
 
     def _on_elected(self, elected: Process) -> None:
+        """Inject the next fault that is waiting for an election, if any, at the new leader."""
         if self._election_hooks and not self._is_over:
             self._election_hooks.pop(0)(self.machine(elected.name))
 
@@ -150,6 +156,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         self._crash_and_restart(name, down_us)
 
     def _pause_transfer_target(self, leader: Process, for_us: Micros) -> None:
+        """Pause the node to which `leader` is transferring its leadership, if there is one."""
         target = leader.status.transfer_target
         if target is not None and self.cluster.process_of(target) is not None:
             self._inject_on_node(f.Pause(0, for_us), self.cluster.name_of(target))
@@ -172,11 +179,11 @@ class Nemesis(nemesis.Nemesis[Host]):
         # Its outgoing links stay cut for longer. It thus receives a message from the new leader
         # before any node can respond to it with the new term.
         heartbeat_us = self.cluster.scenario.config.heartbeat_interval_us
-        silent_us = for_us + _MUTED_HEARTBEATS * heartbeat_us
+        outgoing_cut_us = for_us + _MUTED_HEARTBEATS * heartbeat_us
         self._partition_for([leader.name], for_us)
-        self._inject_on_node(f.Isolate(0, f.Direction.FROM_IT, silent_us), leader.name)
+        self._inject_on_node(f.Isolate(0, f.Direction.FROM_IT, outgoing_cut_us), leader.name)
         if not self._trusts_clocks:
-            self._inject_on_process(f.StopClock(0, silent_us), leader)
+            self._inject_on_process(f.StopClock(0, outgoing_cut_us), leader)
 
     def _partition_to_minimal_quorum(self, for_us: Micros) -> None:
         """Partition the leader with a minimal quorum that depends on newly added voters.
@@ -217,6 +224,7 @@ class Nemesis(nemesis.Nemesis[Host]):
 
     @property
     def _trusts_clocks(self) -> bool:
+        """True if the run relies on leases, so that clock errors must stay within their bound."""
         scenario = self.cluster.scenario
         return bool(scenario.lease_us) and not scenario.breaks_clock_bound
 

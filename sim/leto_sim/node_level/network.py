@@ -1,4 +1,5 @@
-"""A datagram network that loses, duplicates, delays and reorders messages.
+"""A datagram network that loses, duplicates, delays and reorders messages. Random values come in
+rolls: tuples of eight uniform integers below `DRAW_RANGE`.
 
 What happens to a message depends only on the seed, the link and the message's sequence number on
 that link. Removing one fault from a plan therefore leaves the effects of the others unchanged.
@@ -64,6 +65,7 @@ class MessageRecorder:
     )
 
     def on_send(self, source: NodeId, target: NodeId, message: Message) -> None:
+        """Record that a message is sent during the current event."""
         text, event = describe_message(message), self._journal.events
         flight = MessageFlight(self._name_of(source), self._name_of(target), text, event)
         self._recording.flights.append(flight)
@@ -86,6 +88,8 @@ class MessageRecorder:
 
 
 class DatagramNetwork(Links[NodeId]):
+    """A network that delivers each message separately to `deliver`, under the given conditions."""
+
     def __init__(
         self, scheduler: Scheduler, seed: int, conditions: NetworkConditions, deliver: Deliver
     ) -> None:
@@ -99,7 +103,11 @@ class DatagramNetwork(Links[NodeId]):
         self._traffic: dict[Link, _Traffic] = {}
 
     def send(self, source: NodeId, target: NodeId, message: Message) -> None:
-        """Send a message, which may be lost or duplicated."""
+        """Send a message, which may be lost or duplicated.
+
+        Of the random values, the first decides on loss and the fifth on duplication. The three
+        after each determine that copy's delay.
+        """
         if self.recorder is not None:
             self.recorder.on_send(source, target, message)
         link = (source, target)
@@ -131,7 +139,7 @@ class DatagramNetwork(Links[NodeId]):
         in_flight, flight_id = traffic.in_flight, traffic.flight_count
         in_flight[flight_id] = message
         if len(in_flight) > conditions.capacity:  # drop a random message, possibly the new one
-            # negative, since `send` uses the positive rolls.
+            # The counter is negative, because `send` uses the positive ones.
             random_value = traffic.draws.roll(-flight_id)[0]
             del in_flight[list(in_flight)[random_value % len(in_flight)]]
         self._scheduler.after(delay_us, self._deliver_unless_dropped, link, traffic, flight_id)

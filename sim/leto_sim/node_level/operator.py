@@ -1,4 +1,5 @@
-"""The operator of a cluster of Raft cores, which requests membership changes from the leader.
+"""The simulated administrator (operator) of a cluster of bare Raft nodes, which requests membership
+changes from the leader. Each node runs on a simulated machine (a host).
 
 Each change is retried until the committed configuration reflects it. See
 `leto_sim.nemesis.operator` for which disks may be lost, and for forced recovery.
@@ -48,6 +49,7 @@ class NodeOperator(Operator[Host]):
     """An operator that keeps a queue of membership changes and makes them one at a time."""
 
     def __init__(self, cluster: Cluster) -> None:
+        """Create the operator, and start its periodic attempts to make the queued changes."""
         self._round_us: Micros = cluster.scenario.config.election_timeout_min_us // 2
         super().__init__(cluster, round_us=self._round_us)
         self._cluster = cluster
@@ -82,6 +84,7 @@ class NodeOperator(Operator[Host]):
         return configuration if is_latest and not configuration.is_joint else None
 
     def machine_state(self, machine: Host) -> MachineState:
+        """Return a host's current state, in the form that both simulation levels share."""
         process = machine.live_process
         return MachineState(
             name=machine.name,
@@ -99,11 +102,15 @@ class NodeOperator(Operator[Host]):
         return [self.machine_state(host) for host in self._cluster.hosts if not host.is_gone]
 
     def may_lose(self, machine: Host) -> bool:
-        """Return whether this disk may be lost; other lost disks may still await replacement."""
-        only_replaces = self._replacements == len(self._queue)
-        return only_replaces and not self.has_lost_quorum and super().may_lose(machine)
+        """Return whether it is safe to destroy this host's disk.
+
+        No membership change may be queued, except those that replace other lost disks.
+        """
+        has_only_replacements = self._replacements == len(self._queue)
+        return has_only_replacements and not self.has_lost_quorum and super().may_lose(machine)
 
     def corrupt_disk(self, host: Host) -> None:
+        """Mark a host's disk as corrupt, if the cluster can afford to lose its data."""
         if self.may_lose(host):
             host.is_corrupt = True
             self._cluster.log_event(f"{host.name}'s disk is damaged")
@@ -120,30 +127,38 @@ class NodeOperator(Operator[Host]):
             or set(configuration.voters) - self._intact_node_ids
         ):
             return
-        resulting, changes, changed_ids = configuration, list[ConfigurationChange](), set[NodeId]()
+        planned_configuration, changes, changed_ids = (
+            configuration,
+            list[ConfigurationChange](),
+            set[NodeId](),
+        )
         for node_id, change in self._candidate_changes(fault, resolve_victim, configuration):
-            changed = resulting.with_change(change)
-            if node_id not in changed_ids and can_lead(changed, configuration.is_voter):
+            candidate_configuration = planned_configuration.with_change(change)
+            if node_id not in changed_ids and can_lead(
+                candidate_configuration, configuration.is_voter
+            ):
                 changed_ids.add(node_id)  # a second change could hide the effect of the first
                 changes.append(change)
-                resulting = changed
-        free_seats = MEMBERS_MAX - len(configuration.members)
-        for index in range(min(free_seats, fault.joining + fault.learning)):
+                planned_configuration = candidate_configuration
+        additions_max = MEMBERS_MAX - len(configuration.members)
+        for index in range(min(additions_max, fault.joining + fault.learning)):
             role = MemberRole.VOTER if index < fault.joining else MemberRole.LEARNER
             changes.append(self._new_member(role))
         if changes:
             self._queue.append(tuple(changes))
             role_changed_ids = {item.node_id for item in changes if isinstance(item, ChangeRole)}
-            others = [
+            members_keeping_role = [
                 item for item in configuration.members if item.node_id not in role_changed_ids
             ]
-            self._learners = [item for item in others if item.role is MemberRole.LEARNER]
+            self._learners = [
+                item for item in members_keeping_role if item.role is MemberRole.LEARNER
+            ]
 
-    def request_invalid_change(self, impossible: InvalidChange) -> None:
+    def request_invalid_change(self, invalid_change: InvalidChange) -> None:
         """Request invalid membership changes, and check that the leader refuses each of them."""
         leader = self._cluster.leader
         if leader is not None and leader.status.configuration.members:
-            for changes in _impossible_changes(leader.status.configuration, impossible):
+            for changes in _impossible_changes(leader.status.configuration, invalid_change):
                 request_id = self._cluster.new_request_id()
                 leader.request(ChangeRequested(request_id, changes), {request_id: _expect_refusal})
 
@@ -152,6 +167,7 @@ class NodeOperator(Operator[Host]):
             self._queue.append((ChangeLease(lease_us),))
 
     def attempt_needless_recovery(self, host: Host) -> None:
+        """Request a forced recovery from a node that still has a leader, and so must refuse it."""
         process, name = host.live_process, str(host.node_id)
         if process is None or process.processor.is_deferring or host.is_corrupt:
             return  # it might lose its leader before handling the request, and be the only survivor
@@ -178,6 +194,7 @@ class NodeOperator(Operator[Host]):
         self._replacements += len(replacement)
 
     def _replace_corrupt(self, host: Host) -> None:
+        """Wipe a host whose disk is corrupt, and replace its node unless the quorum is lost."""
         if self.has_lost_quorum:
             self._cluster.wipe(host)
         else:
@@ -229,7 +246,7 @@ class NodeOperator(Operator[Host]):
             leader.request(
                 ChangeRequested(request_id, changes), {request_id: self._on_change_outcome}
             )
-            # Changes are brief, so client reads rarely overlap one.
+            # Also send a read: changes are brief, so the clients' own reads rarely overlap one.
             read_id = self._cluster.new_request_id()
             leader.request(ReadRequested(read_id), {read_id: lambda _: None})
 
@@ -266,6 +283,7 @@ class NodeOperator(Operator[Host]):
     # --- Recovering from a lost quorum ---
 
     def _destroy_node(self, node_id: NodeId) -> None:
+        """Stop a node permanently, drop its messages, and cancel all queued membership changes."""
         self._queue.clear()  # the queued changes may refer to destroyed members
         self._replacements, self._learners = 0, []
         host = self._cluster.host_of(node_id)
@@ -274,6 +292,7 @@ class NodeOperator(Operator[Host]):
         self._cluster.muted_nodes.add(node_id)
 
     def _poll_survivors(self) -> None:
+        """Start a forced recovery from the survivors' statuses, unless one is pending."""
         if not self._pending_recoveries:
             self._start_recovery(
                 [_survivor_of(host) for host in self._cluster.hosts if not host.is_gone]
@@ -286,9 +305,11 @@ class NodeOperator(Operator[Host]):
             return
         # Choose the survivors in the same way as `RAFT RECOVER`.
         known_ids = {process.node_id, *(m.node_id for m in process.status.configuration.everyone)}
-        possible = process.status.possible_members
+        possible_member_ids = process.status.possible_members
         survivors = tuple(
-            node_id for node_id in possible if node_id in known_ids and str(node_id) not in lost
+            node_id
+            for node_id in possible_member_ids
+            if node_id in known_ids and str(node_id) not in lost
         )
         request_id = self._cluster.new_request_id()
         self._pending_recoveries += 1
@@ -316,27 +337,32 @@ class NodeOperator(Operator[Host]):
 
 
 def _impossible_changes(
-    configuration: Configuration, impossible: InvalidChange
+    configuration: Configuration, invalid_change: InvalidChange
 ) -> Sequence[Changes]:
-    """Return changes to `configuration` that are invalid in the way that `impossible` names."""
-    first, last, unknown_id = configuration.members[0], configuration.members[-1], NodeId(0)
-    match impossible:
+    """Return changes to `configuration` that are invalid in the way that `invalid_change` names."""
+    first_member, last_member, unknown_id = (
+        configuration.members[0],
+        configuration.members[-1],
+        NodeId(0),
+    )
+    match invalid_change:
         case InvalidChange.NO_VOTERS:
             return [tuple(RemoveMember(voter) for voter in configuration.voters)]
         case InvalidChange.NOBODY_TO_LEAD:
             return [tuple(ChangePriority(voter, 0) for voter in configuration.voters)]
         case InvalidChange.NAME_TAKEN:
-            return [(AddMember(make_member(unknown_id, first.name)),)]
+            return [(AddMember(make_member(unknown_id, first_member.name)),)]
         case InvalidChange.NO_SUCH_MEMBER:
             return [(RemoveMember(unknown_id),), (ChangeRole(unknown_id, MemberRole.LEARNER),)]
         case InvalidChange.ADDRESS_TAKEN:
-            newcomer = attrs.evolve(make_member(unknown_id, "nobody"), address=last.address)
+            newcomer = attrs.evolve(make_member(unknown_id, "nobody"), address=last_member.address)
             return [(AddMember(newcomer),)]
         case InvalidChange.LEASE_TOO_LONG:
             return [(ChangeLease(LEASE_MAX_US + 1),)]
 
 
 def _expect_refusal(outcome: Outcome | None) -> None:
+    """Fail the run if an invalid membership change was not refused."""
     if outcome is not None and not isinstance(outcome, Refused):
         raise PropertyViolated(IMPOSSIBLE_REFUSED, f"what cannot be is answered by {outcome}")
 

@@ -85,6 +85,7 @@ class Process:
     def __init__(
         self, cluster: Environment, name: str, restored: Restored, durable_state: DurableState
     ) -> None:
+        """Start a Raft node from its `restored` state, and register it with the checkers."""
         identity, scenario = (restored.node_id, restored.incarnation), cluster.scenario
         self.name = name
         self.node_id = restored.node_id
@@ -176,12 +177,14 @@ class Process:
             self._arm_timer()
 
     def slow_down(self, event_us: Micros) -> None:
+        """Make each event and each job of the state machine take `event_us` longer."""
         self.machine_runner.slowed_by_us = event_us
         self.processor.slow_down(event_us)
         if not (self.processor.is_paused or self.has_ended):
             self._arm_timer()
 
     def on_clock_changed(self) -> None:
+        """Reschedule the timer, because the clock has jumped or changed its rate."""
         if not self.has_ended:
             self._timer_at = self._armed_for = None
             self._arm_timer()
@@ -198,16 +201,17 @@ class Process:
             listener(None)
 
     def _handle_traced(self, event: Event) -> None:
-        text = f"{self.name} {describe_event(event, self._world.name_of)}"
+        """Handle an event and add it to the trace, even if it violates a property."""
+        description = f"{self.name} {describe_event(event, self._world.name_of)}"
         if type(event) is MessageReceived and self._world.network.recorder is not None:
             self._world.network.recorder.on_handled(event.sender, self.node_id, event.message)
         try:
             self._handle(event)
         except PropertyViolated:
             self._journal.halt_at = None  # the violation ends the run anyway
-            self._trace(text)
+            self._trace(description)
             raise
-        self._trace(text)
+        self._trace(description)
 
     def _handle(self, event: Event) -> None:
         """Pass an event to the node, perform the resulting actions, and run the checkers."""
@@ -236,10 +240,12 @@ class Process:
             self._arm_timer()
 
     def _trace(self, text: str) -> None:
+        """Add the current event to the trace, with the decisions that the node made in it."""
         steps, self._steps = tuple(self._steps), []
         self._journal.trace(text, steps)
 
     def _record_step(self, trace: act.Trace) -> None:
+        """Keep the description of one of the node's decisions for the current event's trace."""
         self._steps.append(describe(trace.record, self._world.name_of))
 
     def _arm_timer(self) -> None:
@@ -268,6 +274,7 @@ class Process:
             self._arm_timer()
 
     def _write(self, write: act.Write) -> None:
+        """Report a write to the checkers, apply it to the in-memory log, and queue it on disk."""
         if self._journal.is_traced:
             self._journal.on_entries_written(write.entries, self._journal.events)
         self._checkers.on_write_issued(self, write)
@@ -275,6 +282,7 @@ class Process:
         self.disk.submit(write)
 
     def _send(self, send: act.Send) -> None:
+        """Report a message to the checkers, send it, and trigger any fault that waits for it."""
         message = send.message
         for listener in self._send_listeners[type(message)]:
             listener(self, send)
@@ -283,6 +291,7 @@ class Process:
             self._world.fire_trap_if_matched(self.node_id, message)
 
     def _answer(self, answer: act.Answer) -> None:
+        """Report a request's outcome to the checkers and to the request's listener."""
         self._checkers.on_answer(self, answer)
         self._listeners.pop(answer.request_id)(answer.outcome)
 
@@ -300,9 +309,12 @@ class Process:
 
 
 class MachineRunner:
-    """A node's state machine, whose actions complete asynchronously after random delays."""
+    """A node's state machine, whose actions complete asynchronously after random delays. Each
+    action is run as a job.
+    """
 
     def __init__(self, process: "Process", cluster: Environment, draws: Draws) -> None:
+        """Create a new state machine for `process`. `draws` supplies the random delays."""
         system, scenario = cluster.system, cluster.scenario
         self.machine: StateMachine = system.new_machine()
         self.index: Index = 0  # the last applied log index
@@ -358,6 +370,7 @@ class MachineRunner:
         )
 
     def read_chunk(self, action: act.ReadSnapshotChunk) -> None:
+        """Schedule the read of a snapshot chunk. The first read of every other transfer is slow."""
         is_slow = action.transfer % 2 and not action.offset  # simulates a page cache miss
         self._schedule(partial(self._read_chunk, action), self._snapshot_us if is_slow else 0)
 
@@ -365,7 +378,7 @@ class MachineRunner:
         self._schedule(partial(self._read_entries, action))
 
     def _begin_job(self, description: str) -> None:
-        """Mark the machine as busy with an apply or restore job, and trigger any trap."""
+        """Mark the machine as busy with an apply or restore job, and inject any waiting fault."""
         self._check_idle(description)
         self._is_busy = True
         trap, self.trap = self.trap, None
@@ -379,6 +392,7 @@ class MachineRunner:
             raise node_violation(ONE_AT_A_TIME, self._process, description)
 
     def _apply(self, entries: Sequence[Entry]) -> None:
+        """Apply the commands in `entries`, and report that to the checkers and to the node."""
         for entry in entries:
             if type(entry.payload) is Command:
                 self._apply_command(entry.id.index, entry.payload.data[self._command_offset :])
@@ -388,6 +402,7 @@ class MachineRunner:
         self._process.deliver(Applied(self.index))
 
     def _apply_command(self, index: Index, command: bytes) -> None:
+        """Apply one command, store its result, and check that the other nodes got the same one."""
         where = f" at index {index}"
         result = call_checked(self._process.name, "apply", self.machine.apply, command, where=where)
         self.results[index] = result
@@ -396,6 +411,9 @@ class MachineRunner:
         self._checkers.determinism.check_result(self._process, index, command, result, content)
 
     def _restore(self, action: act.RestoreSnapshot) -> None:
+        """Restore the state machine from a snapshot, and report that to the checkers and to the
+        node.
+        """
         content = self._process.durable_state.snapshot_content(action.snapshot)
         last_included = action.snapshot.last_included
         self._journal.on_restored(self._process.name)
@@ -409,13 +427,16 @@ class MachineRunner:
     def _snapshot(self) -> bytes:
         return call_checked(self._process.name, "snapshot", self.machine.snapshot)
 
-    def _store_snapshot(self, last: EntryId, content: bytes) -> None:
-        self._process.durable_state.store_snapshot(last, content)
+    def _store_snapshot(self, last_included: EntryId, content: bytes) -> None:
+        self._process.durable_state.store_snapshot(last_included, content)
         checksum = zlib.crc32(content)
-        taken = SnapshotTaken(last_included=last, size_bytes=len(content), checksum=checksum)
+        taken = SnapshotTaken(
+            last_included=last_included, size_bytes=len(content), checksum=checksum
+        )
         self._process.deliver(taken)
 
     def _read_chunk(self, action: act.ReadSnapshotChunk) -> None:
+        """Deliver a snapshot chunk to the node, with one bit flipped if a fault requests that."""
         durable_state = self._process.durable_state
         data = durable_state.read_snapshot_chunk(
             action.last_included, action.offset, action.size_bytes
@@ -427,6 +448,7 @@ class MachineRunner:
         self._process.deliver(chunk)
 
     def _read_entries(self, action: act.ReadEntries) -> None:
+        """Read old entries from the disk, and deliver a nonempty prefix of them to the node."""
         entries = self._process.durable_state.read_entries(action.first, action.last_index)
         self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
         count = 1 + action.read % len(entries)  # a driver may return only a prefix

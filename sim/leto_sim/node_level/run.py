@@ -1,4 +1,6 @@
-"""A node-level run and its clients. See `leto_sim.runs.run` for the phases of a run."""
+"""A simulation run of bare Raft nodes (the node level), and its clients. Faults are injected first;
+then the cluster is healed and must make progress. See `leto_sim.runs.run` for the phases.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -40,6 +42,7 @@ class NodeClient(Client[Process, NodeId]):
     """A simulated client that passes proposals and reads directly to a node's process."""
 
     def __init__(self, cluster: Cluster, client_index: int, history: list[HistoryEntry]) -> None:
+        """Create a client that records operations in `history`; schedule its first request."""
         name, rng = f"c{client_index + 1}", stream(cluster.seed, "client", client_index)
         workload, profile = cluster.system.workload, cluster.scenario.habits
         super().__init__(name, cluster.scheduler, workload, profile, rng, history)
@@ -80,6 +83,7 @@ class NodeClient(Client[Process, NodeId]):
                 node.request(ReadRequested(request_id, self._draw_policy()), {request_id: listener})
 
     def _draw_policy(self) -> ReadPolicy:
+        """Choose a lease, stale or read-index read, with the profile's probabilities."""
         roll = self._rng.random()
         if roll < self._profile.lease_reads:
             return ReadPolicy.LEASE
@@ -122,6 +126,7 @@ class NodeLevelRun(WorkloadRun):
     def __init__(
         self, scenario: Scenario, parts: SystemUnderTest = REGISTERS, *, traced: bool = False
     ) -> None:
+        """Set up the cluster and its clients. `parts` has the state machine and workload."""
         self._quorum_only_probability = float(scenario.heals_core_only)
         self._progress_timeout_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
         self._progress_timeout_us += _CLIENT_TIMEOUTS_TO_RECOVER * scenario.habits.patience_us
@@ -170,9 +175,13 @@ class NodeLevelRun(WorkloadRun):
 
     def _await_progress(self) -> None:
         """Run until an entry beyond the leader's current log is committed."""
-        ledger, leader = self.cluster.checker_set.committed_log, self.cluster.leader
-        proposed = ledger.last.index if leader is None else leader.status.last_log.index
-        self.run_until(lambda: ledger.last.index > proposed, "nothing is committed")
+        committed_log, leader = self.cluster.checker_set.committed_log, self.cluster.leader
+        last_proposed_index = (
+            committed_log.last.index if leader is None else leader.status.last_log.index
+        )
+        self.run_until(
+            lambda: committed_log.last.index > last_proposed_index, "nothing is committed"
+        )
 
     def _run_after_healing(self) -> None:
         """If the plan changed the membership, make each leader in turn remove itself.
@@ -199,10 +208,10 @@ class NodeLevelRun(WorkloadRun):
         sync_us = scenario.disk.sync_least_us + scenario.disk.sync_tail_us
         entry_us = scenario.machine_us + 2 * sync_us + 4 * MS
         slack_us = (2 * scenario.habits.clients * scenario.habits.burst_max + 20) * entry_us
-        stability = LivenessChecker(self.cluster.checker_set, scenario.config, slack_us)
-        until = self.journal.events + _HEALTHY_EVENTS_MAX
+        liveness_checker = LivenessChecker(self.cluster.checker_set, scenario.config, slack_us)
+        last_event = self.journal.events + _HEALTHY_EVENTS_MAX
         self.run_until(
-            lambda: stability.poll(self.cluster.leader) or self.journal.events > until,
+            lambda: liveness_checker.poll(self.cluster.leader) or self.journal.events > last_event,
             "no leader stays",
         )
 
@@ -210,9 +219,9 @@ class NodeLevelRun(WorkloadRun):
         """Yield hints on why the cluster makes no progress, for the failure report."""
         requests, leader = self.cluster.checker_set.requests, self.cluster.leader
         yield from map(str, [*requests.open_requests.values()][:1])
-        for (node_id, kind), last in requests.last_answers.items():
-            if leader and node_id == leader.node_id and isinstance(last, Refused):
-                yield f"{node_id} has refused its last {kind.__name__}: {last.refusal.name}"
+        for (node_id, request_type), last_outcome in requests.last_answers.items():
+            if leader and node_id == leader.node_id and isinstance(last_outcome, Refused):
+                yield f"{node_id} has refused its last {request_type.__name__}: {last_outcome.refusal.name}"
 
     def _make_idle_check(self) -> IdleMemoryCheck:
         return make_idle_check(lambda: self.cluster.live_processes)
@@ -230,6 +239,9 @@ class NodeLevelRun(WorkloadRun):
         )
 
     def _check_memory(self, number: int) -> None:
+        """Check the memory bounds of one live node; successive values of `number` rotate through
+        them.
+        """
         if alive := self.cluster.live_processes:
             check_busy_memory(alive[number % len(alive)])
 

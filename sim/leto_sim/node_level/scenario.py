@@ -135,7 +135,7 @@ def _estimate_duration_us(
     events_max: int, nodes: int, config: Config, profile: ClientProfile
 ) -> Micros:
     """Estimate how much simulated time it takes for `events_max` events to happen."""
-    heartbeats = (nodes - 1) * 2 * 1_000 * MS / config.heartbeat_interval_us
-    operations = profile.clients * 1_000 * MS / (profile.thinking_us + 10 * MS)
-    events_per_second = heartbeats + operations * 5 * nodes
+    heartbeat_events_per_second = (nodes - 1) * 2 * 1_000 * MS / config.heartbeat_interval_us
+    operations_per_second = profile.clients * 1_000 * MS / (profile.thinking_us + 10 * MS)
+    events_per_second = heartbeat_events_per_second + operations_per_second * 5 * nodes
     return int(events_max / events_per_second * 1_000 * MS)

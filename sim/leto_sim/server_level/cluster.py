@@ -1,4 +1,7 @@
-"""A cluster of complete servers on simulated machines. One bootstraps it, and the others join."""
+"""A cluster of complete servers on simulated machines. One bootstraps it, and the others join. A
+host is a machine's IP address, and an incarnation is one run of a server from its start to its
+exit. The command level is the version of the commands that a server supports.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -65,6 +68,7 @@ class ServerMachine:
 
     @property
     def is_damaged(self) -> bool:
+        """True if injected corruption is still present on the disk."""
         return any(damage.is_present_in(self.directory) for damage in self.damages)
 
     @property
@@ -110,6 +114,7 @@ class ServerMachine:
 
     @property
     def state_label(self) -> str:
+        """The node's role and term, or that it is down, as a short label for traces."""
         if self.process is None or self.incarnation is None:
             return DOWN
         status = self.incarnation.status if self.incarnation.has_started else None
@@ -132,6 +137,11 @@ class ServerCluster:
         reply_checker: ReplyChecker | None = None,
         new_object: Callable[[], LoggedMachine] | None = None,
     ) -> None:
+        """Create the scenario's machines, and start their servers.
+
+        They replicate the state machine of `system` or the object that `new_object` creates, and by
+        default the key-value store.
+        """
         self.scenario = scenario
         self._system = system  # the user's state machine; None for the key-value store
         self._new_object = new_object  # creates a replicated object, if the run uses one
@@ -159,7 +169,7 @@ class ServerCluster:
         ] = {}  # with their event numbers, for reports
         self.clients: dict[str, Process] = {}
         self.event_recorder = EventRecorder(self.journal)
-        self.latest_unix_ms = 0  # the highest log time so far; log time can go back
+        self.latest_unix_ms = 0  # the cluster's clock at its highest; it can go back
         self.machines: list[ServerMachine] = []  # the machines in use
         self.removed: list[ServerMachine] = []  # removed from the cluster; must notice and stop
         self.addresses: list[str] = []  # the client addresses of all current and former machines
@@ -170,10 +180,10 @@ class ServerCluster:
         )
         self.cluster_id: int | None = None  # set by the first node that reports it
         self._older_level = scenario.older_level
-        all_nodes = ",".join(_address(ordinal) for ordinal in range(1, scenario.nodes + 1))
+        all_addresses = ",".join(_address(ordinal) for ordinal in range(1, scenario.nodes + 1))
         for ordinal in range(1, scenario.nodes + 1):
             self._new_machine(
-                all_nodes if scenario.joins_all else _address(1) * (ordinal > 1) or None
+                all_addresses if scenario.joins_all else _address(1) * (ordinal > 1) or None
             )
         for machine in self.machines:
             if scenario.older_level and machine.name == OLD_VERSION_NODE:
@@ -182,7 +192,7 @@ class ServerCluster:
                 self.start(machine)
 
     def record_reply(self, request: Request, reply: Reply) -> None:
-        """Pass on a reply to a client, and remember successful global commands for reports."""
+        """Pass a reply to `on_reply`; keep successful cluster-wide commands for reports."""
         self.on_reply(reply)
         if reply == OK and request and request[0] in _GLOBAL_COMMANDS:
             self.last_admin_commands[request[:3]] = self.journal.events + 1, request
@@ -221,6 +231,7 @@ class ServerCluster:
         return leader is not None and self.machine_of(leader).client_address == client_address
 
     def _clock_readings(self) -> Sequence[Micros]:
+        """Return the current reading of every machine's monotonic clock."""
         now = self.scheduler.now
         return [machine.clock.now(now) for machine in self._by_name.values()]
 
@@ -232,7 +243,7 @@ class ServerCluster:
         return next(node_ids, None)
 
     def log_times_ms(self) -> Sequence[int]:
-        """Return the log time at each running node, by which keys expire on that node."""
+        """Return each running node's reading of the replicated clock, by which its keys expire."""
         incarnations = [
             machine.incarnation for machine in self.machines if machine.incarnation is not None
         ]
@@ -240,11 +251,14 @@ class ServerCluster:
         return [machine.stamp_ms + machine.correction_ms for machine in machines]
 
     def latest_time_ms(self) -> int:
+        """Return the highest reading of the replicated clock at any running node."""
         return max(self.log_times_ms(), default=0)
 
     @property
     def is_fully_formed(self) -> bool:
-        """True if the voters are exactly the machines, at their current ports, and committed."""
+        """True if the committed configuration's voters are exactly the machines, at their current
+        ports, and no membership change is in progress.
+        """
         leader = self.leader
         if leader is None or not leader.status.is_ready:
             return False
@@ -297,12 +311,12 @@ class ServerCluster:
             return
         self.network.restore_power(machine.host)
         machine.incarnation_count += 1
-        is_old = (
+        runs_old_release = (
             self._older_level
             and machine.name == OLD_VERSION_NODE
             and machine.incarnation_count == 1
         )
-        machine.command_level = self._older_level if is_old else COMMAND_LEVEL
+        machine.command_level = self._older_level if runs_old_release else COMMAND_LEVEL
         machine.may_stop = machine.starts_to_fail > 0
         user_machine = None
         if self._system is not None:
@@ -310,12 +324,14 @@ class ServerCluster:
         incarnation = self._new_incarnation(machine, user_machine)
         rng_key = (machine.name, machine.incarnation_count)
         rng = stream(self.scenario.seed, "server", *rng_key)
-        program = None if user_machine is None else ObjectMachine(user_machine, undoes_errors=False)
+        embedded_machine = (
+            None if user_machine is None else ObjectMachine(user_machine, undoes_errors=False)
+        )
         incarnation.server = server = Server(
             self._settings(machine),
             rng,
             incarnation.on_apply,
-            program if self._new_object is None else self._new_object(),
+            embedded_machine if self._new_object is None else self._new_object(),
             show_answer=None if user_machine else incarnation.reply_comparer.record,
         )
         process = self._new_process(machine.name, machine.host, server, machine.clock, incarnation)
@@ -345,6 +361,7 @@ class ServerCluster:
                 self.start(machine)
 
     def kill(self, machine: ServerMachine) -> None:
+        """Kill the machine's server process. Unsynced data survives, as the machine stays on."""
         process = self._end_incarnation(machine)
         if process is not None:
             process.kill()
@@ -386,6 +403,7 @@ class ServerCluster:
         machine.is_gone = True
 
     def replace_destroyed(self, machine: ServerMachine, join: str) -> None:
+        """Bring a destroyed machine back with an empty disk; it joins at the address `join`."""
         self.wipe(machine, join)
         machine.is_gone = False
         self.start(machine)
@@ -406,6 +424,7 @@ class ServerCluster:
             machine.process.deliver(DiskSpaceMeasured(free_bytes[machine.disk_space]))
 
     def change_peer_port(self, machine: ServerMachine) -> None:
+        """Give the machine a new peer port, which its server uses from its next start."""
         machine.peer_port += 1
         self.log_event(f"{machine.name} is to be at {machine.peer_address}")
 
@@ -428,6 +447,7 @@ class ServerCluster:
         return tuple((machine.name, machine.state_label) for machine in self.machines)
 
     def _new_machine(self, join: str | None) -> ServerMachine:
+        """Create and register a machine with an empty disk. `join` is its -join setting."""
         index = len(self._by_name)
         name, host = f"id{index + 1}", _host(index + 1)
         clocks = self.scenario.clocks
@@ -445,10 +465,11 @@ class ServerCluster:
         return ServerIncarnation(self, machine, user_machine)
 
     def _settings(self, machine: ServerMachine) -> Settings:
+        """Return the settings with which the machine's server starts."""
         host = machine.host if self.scenario.names_hosts else ""
         is_old = (
             machine.command_level < COMMAND_LEVEL
-        )  # it only claims to be old, so it must not forward writes
+        )  # it only pretends to be an old release, so it must not forward writes
         return Settings(
             name=machine.name,
             listen=f"{host}:{CLIENT_PORT}",
@@ -477,6 +498,7 @@ class ServerCluster:
         self.on_stop(machine, stop)
 
     def _end_incarnation(self, machine: ServerMachine) -> Process | None:
+        """Detach the process from the machine and notify its observer; return the process."""
         process, incarnation = machine.process, machine.incarnation
         machine.process = machine.incarnation = None
         if incarnation is not None:

@@ -66,14 +66,16 @@ def inject_damage(
         new_bytes = bytes([content[offset] ^ 1 << rng.randrange(8)])
     else:
         offset = SECTOR_BYTES * rng.randrange(-(-size_bytes // SECTOR_BYTES))
-        damaged_bytes = min(SECTOR_BYTES, size_bytes - offset)
+        damaged_length = min(SECTOR_BYTES, size_bytes - offset)
         source_content = (
             files[rng.choice(sorted(files))].synced_content()
             if damage is DiskDamage.MISDIRECTED
             else b""
         )
-        sector = SECTOR_BYTES * rng.randrange(-(-len(source_content) // SECTOR_BYTES) or 1)
-        new_bytes = source_content[sector : sector + damaged_bytes].ljust(damaged_bytes, b"\0")
+        source_offset = SECTOR_BYTES * rng.randrange(-(-len(source_content) // SECTOR_BYTES) or 1)
+        new_bytes = source_content[source_offset : source_offset + damaged_length].ljust(
+            damaged_length, b"\0"
+        )
     is_already_damaged = any(earlier.file is file for earlier in machine.damages)
     if is_already_damaged or content[offset : offset + len(new_bytes)] == new_bytes:
         return None
@@ -86,14 +88,14 @@ def check_damage_detected(machine: DamageableMachine, status: Status) -> None:
     """Check that a running server has not loaded a file that was damaged before it started."""
     snapshot = machine.disk.durable_state.snapshot
     has_restored = snapshot is not None and status.last_applied >= snapshot.last_included.index
-    restored = (
+    restored_file_name = (
         snapshot_name(snapshot.last_included) if snapshot is not None and has_restored else ""
     )
     for damage in machine.damages:
-        is_read = segment_number(damage.name) is not None or damage.name == restored
+        was_loaded = segment_number(damage.name) is not None or damage.name == restored_file_name
         if (
             damage.incarnation < machine.incarnation_count
-            and is_read
+            and was_loaded
             and damage.is_present_in(machine.directory)
         ):
             message = f"{machine.name} has restored {damage}"
@@ -104,14 +106,14 @@ def _damageable_files(machine: DamageableMachine) -> list[tuple[str, int]]:
     """Return the name and damageable length of each file in which corruption must be detected."""
     # Exclude the frames after the last sync marker: damage there looks like a torn write.
     candidates: list[tuple[str, int]] = []
-    synced, files = machine.disk.reader.furthest_synced, machine.directory.durable_files
+    synced_position, files = machine.disk.reader.furthest_synced, machine.directory.durable_files
     for name in sorted(files):
         segment = segment_number(name)
-        if segment is not None and segment <= synced.segment:
+        if segment is not None and segment <= synced_position.segment:
             reader = SegmentReader(segment)
-            reader.feed(files[name].synced_content() if segment < synced.segment else b"")
-            is_last = segment == synced.segment
-            candidates.append((name, synced.offset if is_last else reader.end.offset))
+            reader.feed(files[name].synced_content() if segment < synced_position.segment else b"")
+            is_last = segment == synced_position.segment
+            candidates.append((name, synced_position.offset if is_last else reader.end.offset))
     snapshot = machine.disk.durable_state.snapshot
     if (
         snapshot is not None

@@ -1,4 +1,5 @@
-"""A simulated file system with slow operations, and torn writes after power cuts.
+"""A simulated file system with slow operations, and torn writes after power cuts. A server submits
+disk jobs, each a sequence of operations (steps), and gets each result as an event (a `Fact`).
 
 It guarantees only contract 4 of `leto.server.world`: synced data survives a power cut, and so does
 an arbitrary subset of the unsynced sectors and directory changes. Killing a process loses nothing.
@@ -44,6 +45,7 @@ class SimulatedFile:
         self.content[offset : offset + len(data)] = data
 
     def resize(self, size_bytes: int) -> None:
+        """Truncate the file, or extend it with zeros."""
         size_before = len(self.content)
         self._save_old_sectors(min(size_bytes, size_before), max(size_bytes, size_before))
         del self.content[size_bytes:]
@@ -70,15 +72,19 @@ class SimulatedFile:
                     old[:sector_offset] + bytes([byte]) + old[sector_offset + 1 :]
                 )
 
-    def cut_power(self, rng: Random, loss: float) -> None:
-        """Revert each unsynced sector with probability `loss`, and make the rest durable.
+    def cut_power(self, rng: Random, loss_probability: float) -> None:
+        """Revert each unsynced sector with `loss_probability`, and make the rest durable.
 
         The file's length becomes the old one, the new one or something in between.
         """
-        lost = {sector: old for sector, old in self._old_sectors.items() if rng.random() < loss}
+        lost_sectors = {
+            sector: old
+            for sector, old in self._old_sectors.items()
+            if rng.random() < loss_probability
+        }
         old, new = self.synced_size, len(self.content)
-        between = rng.randint(min(old, new), max(old, new))
-        self.content = self._with_sectors(lost, rng.choice((old, new, between)))
+        intermediate_size = rng.randint(min(old, new), max(old, new))
+        self.content = self._with_sectors(lost_sectors, rng.choice((old, new, intermediate_size)))
         self.sync()
 
     def _with_sectors(self, sectors: dict[int, bytes], size_bytes: int) -> bytearray:
@@ -154,16 +160,17 @@ class SimulatedDirectory:
 
     def cut_power(self, rng: Random) -> None:
         """Lose a random subset of the unsynced directory changes and sectors."""
-        loss = rng.choice((0.0, 0.5, rng.random(), 1.0))
+        loss_probability = rng.choice((0.0, 0.5, rng.random(), 1.0))
         for change in self._unsynced:
-            if rng.random() >= loss:
+            if rng.random() >= loss_probability:
                 self._make_durable(change)
         self._unsynced.clear()
         self._names = dict(self.durable_files)
         for _, file in sorted(self._names.items()):
-            file.cut_power(rng, loss)
+            file.cut_power(rng, loss_probability)
 
     def _set_name(self, name: str, file: SimulatedFile | None) -> None:
+        """Bind `name` to `file`, or delete it if `file` is None. The change is not durable yet."""
         _rename(self._names, name, file)
         self._unsynced.append((name, file))
 
@@ -194,6 +201,8 @@ def _rename(names: dict[str, SimulatedFile], name: str, file: SimulatedFile | No
 
 
 class FreeSpace(Enum):
+    """How much of a disk is free: enough, only the server's reserve, or nothing."""
+
     ENOUGH = "enough"
     RESERVE = "the server's reserve"
     NONE = "none"
@@ -209,6 +218,7 @@ class DiskTiming:
     sync_tail_us: int = 600
 
     def duration_us(self, step: disk_ops.Step, rng: Random) -> Micros:
+        """Draw the time that one disk operation takes."""
         if isinstance(step, disk_ops.SyncFile | disk_ops.SyncDirectory):
             return self.sync_least_us + int(rng.expovariate(1 / self.sync_tail_us))
         return self.step_us + (self.search_us if isinstance(step, disk_ops.ReadAt) else 0)
@@ -237,22 +247,23 @@ class DiskQueue:
         """Queue a job, and schedule its completion after all earlier jobs."""
         if self._closed:
             return
-        begin = (
+        starts_at = (
             max(self._finish_times[-1], self._scheduler.now)
             if self._finish_times
             else self._scheduler.now
         )
-        end = begin + sum(self.timing.duration_us(step, self._rng) for step in job.steps)
+        ends_at = starts_at + sum(self.timing.duration_us(step, self._rng) for step in job.steps)
         self._queue.append(job)
-        self._finish_times.append(end)
+        self._finish_times.append(ends_at)
         if self.on_rename_or_delete is not None and any(
             isinstance(operation, _RENAME_OR_DELETE) for operation in job.steps
         ):
-            self._scheduler.at(self._rng.randint(begin, end), self.on_rename_or_delete)
+            self._scheduler.at(self._rng.randint(starts_at, ends_at), self.on_rename_or_delete)
             self.on_rename_or_delete = None
-        self._scheduler.at(end, self._end_job)
+        self._scheduler.at(ends_at, self._end_job)
 
     def stall(self, duration_us: Micros) -> None:
+        """Delay all queued jobs by `duration_us`."""
         self._finish_times = deque([end + duration_us for end in self._finish_times])
 
     def fail(self) -> None:
@@ -291,7 +302,10 @@ class DiskQueue:
         return self.free_space is FreeSpace.NONE and isinstance(step, disk_ops.WriteAt)
 
     def _perform(self, job: world.DiskJob) -> world.Fact:
-        """Perform a job and return its success or failure fact. A failure closes the queue."""
+        """Perform a job, and return the event for its success or failure.
+
+        A failure closes the queue.
+        """
         steps_done = self._rng.randint(0, len(job.steps)) if self._failing else len(job.steps)
         try:
             results = [self._perform_step(step) for step in job.steps[:steps_done]]

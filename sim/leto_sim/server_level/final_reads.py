@@ -84,6 +84,7 @@ class FinalReader:
     def __init__(
         self, cluster: ServerCluster, machine: ServerMachine, workload: Workload, history: History
     ) -> None:
+        """Start a client that connects only to `machine`, and records its reads in `history`."""
         self._name = f"audit of {machine.name}"
         self.machine = machine
         self._history = history
@@ -103,16 +104,18 @@ class FinalReader:
         """Check that this node's local reads equal those of another node."""
         for args, reply in self.replies.items():
             if reply != other.replies[args]:
-                theirs = f"{other.replies[args]!r} on {other.machine.name}"
-                message = f"{b' '.join(args)!r} is {reply!r} on {self.machine.name}, {theirs}"
+                other_text = f"{other.replies[args]!r} on {other.machine.name}"
+                message = f"{b' '.join(args)!r} is {reply!r} on {self.machine.name}, {other_text}"
                 raise PropertyViolated(SAME_CONTENT, message, node=self.machine.name)
 
     def _next_requests(self) -> Sequence[ClientRequest]:
         """Return the next stage: a write, linearizable reads for the history, or local reads."""
         if not self._has_written:
-            key, pushed = self._name.encode(), list[Reply]()
-            pop = ClientRequest((b"BLPOP", key, b"0.001"), partial(self._on_pop_reply, pushed))
-            return ClientRequest((b"RPUSH", key, b"x"), pushed.append), pop
+            key, push_replies = self._name.encode(), list[Reply]()
+            pop = ClientRequest(
+                (b"BLPOP", key, b"0.001"), partial(self._on_pop_reply, push_replies)
+            )
+            return ClientRequest((b"RPUSH", key, b"x"), push_replies.append), pop
         if self._unread:
             return [self._read(key) for key in self._unread]
         missing = [args for args in self._local_reads if args not in self.replies]
@@ -121,9 +124,9 @@ class FinalReader:
         ]
         return [ClientRequest((b"READONLY",)), *local_reads] if local_reads else ()
 
-    def _on_pop_reply(self, pushed: Sequence[Reply], reply: Reply) -> None:
+    def _on_pop_reply(self, push_replies: Sequence[Reply], reply: Reply) -> None:
         """Check that BLPOP saw the RPUSH before it in the same pipeline."""
-        if isinstance(pushed[0], int) and not reply:
+        if isinstance(push_replies[0], int) and not reply:
             message = (
                 f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"
             )

@@ -1,7 +1,9 @@
-"""The history of client operations, for the linearizability check at the end of a run.
+"""The history of client operations, for the linearizability check at the end of a run. A token is a
+unique string that identifies a write. A forced recovery, after the loss of a quorum, may discard
+writes and so splits the history in two.
 
-A forced recovery after the loss of a quorum splits the history in two. The first part ends at the
-recovery. The second begins with the operations that the survivor's log kept.
+The first part ends at the recovery. The second begins with the operations that the survivor's log
+kept.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -20,9 +22,12 @@ from leto_sim.server_level.reply_checker import (
 
 
 class History:
-    """All operations on all keys, with their invocations and returns in one total order."""
+    """All operations on all keys, with their invocations and returns in one total order. A position
+    is an index into that order.
+    """
 
     def __init__(self, reply_checker: ReplyChecker, now: Callable[[], Micros] = int) -> None:
+        """Create an empty history. `now` returns the simulated time."""
         self.reply_checker = reply_checker
         reply_checker.history_position = lambda: self.position
         self.operations: list[KeyOperation] = []  # finished, except for rejected ones
@@ -34,6 +39,7 @@ class History:
 
     @property
     def position(self) -> int:
+        """The position of the latest invocation or return."""
         return len(self.times_us) - 1
 
     def begin_operation(self, key: bytes, command: KeyCommand, client: str = "") -> int:
@@ -61,6 +67,7 @@ class History:
         self._open.clear()
 
     def on_forced_recovery(self, last_kept_index: Index) -> None:
+        """Record a forced recovery, which discards the log entries after `last_kept_index`."""
         self._recovery_points.append(self.reply_checker.on_forced_recovery(last_kept_index))
 
     def histories_to_check(self) -> Iterator[Sequence[KeyOperation]]:
@@ -111,8 +118,8 @@ def _after_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOper
 
     If it may have depended on discarded entries and has no token, its outcome becomes unknown.
     """
-    is_known = operation.returned is not None and operation.returned <= recovery.known_until
-    if operation.invoked > recovery.position or is_known:
+    is_unaffected = operation.returned is not None and operation.returned <= recovery.known_until
+    if operation.invoked > recovery.position or is_unaffected:
         return operation
     token = token_of(operation.command.argument)
     if token:

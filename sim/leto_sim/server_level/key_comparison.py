@@ -73,7 +73,7 @@ def _replicated_part(command: Request, reply: Reply) -> Reply:
 
 
 def client_requests_in(data: bytes) -> Sequence[Request]:
-    """Return the client requests in an entry's data, without the batch markers."""
+    """Return the client requests in an entry's data, without the markers that identify batches."""
     return [
         request
         for request in requests_in(data)
@@ -104,9 +104,10 @@ def format_machine_diff(first: KeyValueMachine, second: KeyValueMachine) -> tupl
     for db_index, key in dict.fromkeys((*_all_keys(first), *_all_keys(second))):
         dumps = [_dump_key(machine, db_index, key) for machine in (first, second)]
         if dumps[0] != dumps[1]:
-            ours, theirs = [format_request((first,)) for first in dumps]
-            return f"{format_bytes(ours, theirs)} in {format_key(key, db_index)}", format_bytes(
-                theirs, ours
+            first_text, second_text = [format_request((first,)) for first in dumps]
+            return (
+                f"{format_bytes(first_text, second_text)} in {format_key(key, db_index)}",
+                format_bytes(second_text, first_text),
             )
     return None
 
@@ -118,13 +119,18 @@ def format_key(key: bytes, db_index: int = 0) -> str:
 
 def describe_key_changes(key: bytes, db_index: int, entries: Iterable[Entry]) -> Iterator[str]:
     """Replay `entries`, and describe each request that names `key` in an entry that changed it."""
-    reference, current = ReferenceKeyValueMachine({}), _dump_key(KeyValueMachine(), db_index, key)
+    reference, current_dump = (
+        ReferenceKeyValueMachine({}),
+        _dump_key(KeyValueMachine(), db_index, key),
+    )
     for entry in entries:
         if isinstance(entry.payload, Command):
             reference.begin_entry(entry.id.index)
             reference.apply(entry.payload.data)
-            before, current = current, _dump_key(reference.machine, db_index, key)
-            for request in client_requests_in(entry.payload.data) if current != before else ():
+            previous_dump, current_dump = current_dump, _dump_key(reference.machine, db_index, key)
+            for request in (
+                client_requests_in(entry.payload.data) if current_dump != previous_dump else ()
+            ):
                 if key in (text := format_request(request)):
                     excerpt = text[max(0, text.rindex(key) - _CONTEXT_BYTES) :][
                         : 4 * _CONTEXT_BYTES
@@ -138,6 +144,7 @@ def format_request(request: Request) -> bytes:
 
 
 def restore_machine(content: bytes) -> KeyValueMachine:
+    """Return a new key-value machine that is restored from a snapshot's bytes."""
     machine = KeyValueMachine()
     machine.begin_restore()
     machine.restore_chunk(content)

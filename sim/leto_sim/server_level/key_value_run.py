@@ -1,8 +1,10 @@
-"""A server-level run of the key-value store.
+"""A simulation run of complete key-value servers. After the phase of random faults the cluster is
+healed, and applications (simulated clients that each check one feature) keep working while single
+faults are injected. `run_until` fails the run with the given message if its condition is not
+reached in time.
 
-After the fault phase, applications keep working while single faults are injected. An isolated,
-well-timed fault exposes bugs that retries hide when faults are frequent. Finally every key is read
-from every node, and the clients' histories are checked.
+An isolated, well-timed fault exposes bugs that retries hide when faults are frequent. Finally every
+key is read from every node, and the clients' histories are checked.
 """
 
 from random import Random
@@ -74,12 +76,14 @@ class KeyValueRun(ServerLevelRun):
         scenario, workload, history = self._scenario, self._scenario.workload, self.key_history
         self.server_operator.on_forced = history.on_forced_recovery
         addresses = self.cluster.addresses
-        abandoning = attrs.evolve(scenario.manners, abandon_chance=_COUNTER_ABANDON_PROBABILITY)
+        disconnecting_behaviour = attrs.evolve(
+            scenario.manners, abandon_chance=_COUNTER_ABANDON_PROBABILITY
+        )
         client_types: tuple[
             tuple[str, int, type[RandomRequests | SessionRequests], ClientBehaviour], ...
         ] = (
             ("c", workload.clients, RandomRequests, scenario.manners),
-            ("s", workload.counters, SessionRequests, abandoning),
+            ("s", workload.counters, SessionRequests, disconnecting_behaviour),
             ("r", workload.replica_readers, ReplicaReader, replica_behaviour(scenario.manners)),
         )
         for prefix, count, source_type, behaviour in client_types:
@@ -99,9 +103,9 @@ class KeyValueRun(ServerLevelRun):
             self._run_client(name, addresses, application, behaviour)
 
     def _keep_older_from_leading(self) -> None:
-        """Give the old-release node priority 0.
+        """Give the node that simulates an old release priority 0, so that it is not elected.
 
-        It only advertises an old command level, so as the leader it would accept newer commands.
+        It only pretends to be old, so as the leader it would accept newer commands.
         """
         args = (b"RAFT", b"PRIORITY", OLD_VERSION_NODE.encode(), b"0")
         self.server_operator.send_command(
@@ -134,9 +138,11 @@ class KeyValueRun(ServerLevelRun):
         super()._run_recovery_phase()
 
     def _await_final_outcomes(self) -> None:
-        """Pause all clients until their writes must be final, then forbid late writes in the log.
+        """Pause all clients until their writes are in the log or never will be, then forbid late
+        ones.
 
-        The ban stays in force while the remaining nodes are healed, until `_end_finality_check`.
+        From then on, a client's write in the log fails the run. The ban stays in force while the
+        remaining nodes are healed, until `_end_finality_check`.
         """
         self._set_clients_paused(paused=True)
         self._run_for(FINAL_AFTER_US)
@@ -146,7 +152,11 @@ class KeyValueRun(ServerLevelRun):
         )
 
     def _end_finality_check(self) -> None:
-        """Give reconnecting nodes time to reveal a late write, then allow writes again."""
+        """Lift the ban on late client writes in the log, if `_await_final_outcomes` has imposed it.
+
+        First run long enough for all nodes to reconnect, so that a node which still holds an old
+        write forwards it and fails the run.
+        """
         if self.cluster.reply_checker.final_after_index is not None:
             self._run_for(_RECONNECT_US)
             self.cluster.reply_checker.final_after_index = None
@@ -158,11 +168,11 @@ class KeyValueRun(ServerLevelRun):
     def _run_after_healing(self) -> None:
         """Run the applications through restarts, snapshots, partitions and leader changes."""
         rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
-        has_checked_finality = self.cluster.reply_checker.final_after_index is not None
+        has_checked_late_writes = self.cluster.reply_checker.final_after_index is not None
         self._end_finality_check()
         if self._scenario.workload.operators:
             self._undo_admin_commands()
-        if not has_checked_finality and self._scenario.writes is WriteMode.FORWARD:
+        if not has_checked_late_writes and self._scenario.writes is WriteMode.FORWARD:
             self._check_finality_after_partition(rng)
             self._end_finality_check()
         if self._scenario.entry_us and len(self.node_names) >= NODES_TO_OUTVOTE_ONE:
@@ -187,7 +197,11 @@ class KeyValueRun(ServerLevelRun):
         self._set_clients_paused(paused=False)
 
     def _check_finality_after_partition(self, rng: Random) -> None:
-        """Send a write to a partitioned follower, and heal it once the write must be final."""
+        """Check that a write sent to a partitioned follower does not enter the log long afterwards.
+
+        The partition is healed only after the write's deadline. The caller then lifts the ban on
+        late writes.
+        """
         self._settle()
         if self._try_cut_off(name := self._pick_follower(rng)):
             self.command((b"DEL", b"cut-off"), name, lambda _: None)
@@ -203,20 +217,21 @@ class KeyValueRun(ServerLevelRun):
         self.run_until(lambda: self.is_converged, "the nodes do not agree")
 
     def _pick_follower(self, rng: Random) -> str:
+        """Return the name of a random node that is not the leader, unless there is no other."""
         leader = self.nemesis.resolve_victim(LEADER)
         return rng.choice([name for name in self.node_names if name != leader] or self.node_names)
 
     def _try_cut_off(self, name: str) -> bool:
         """Cut a follower off from the leader if a quorum remains; return whether it was cut."""
-        leader, running = (
+        leader, running_machines = (
             self.nemesis.resolve_victim(LEADER),
             [machine for machine in self.cluster.machines if machine.incarnation],
         )
-        has_spare = (
+        can_spare_node = (
             self.cluster.is_fully_formed
-            and len(running) == len(self.node_names) >= NODES_TO_OUTVOTE_ONE
+            and len(running_machines) == len(self.node_names) >= NODES_TO_OUTVOTE_ONE
         )
-        if leader is None or leader == name or not has_spare:
+        if leader is None or leader == name or not can_spare_node:
             return False
         self.nemesis.cut(leader, name)
         return True
@@ -267,18 +282,18 @@ class KeyValueRun(ServerLevelRun):
 
     def _inject_single_fault(self, rng: Random) -> None:
         """Inject one short random fault while blocked workers receive their jobs."""
-        nemesis, choice, leader = (
+        nemesis, fault_kind, leader = (
             self.nemesis,
             rng.randrange(7),
             self.nemesis.resolve_victim(LEADER),
         )
-        name = self._pick_follower(rng) if choice in {4, 5} else rng.choice(self.node_names)
+        name = self._pick_follower(rng) if fault_kind in {4, 5} else rng.choice(self.node_names)
         worker_round = self._applications.start_worker_round(
             self, rng.choice(([name], [name], self.node_names))
         )
         self._run_applications()
         worker_round.schedule_jobs()
-        match choice:
+        match fault_kind:
             case 0:
                 nemesis.transfer_leadership()
             case 1:
@@ -312,26 +327,26 @@ class KeyValueRun(ServerLevelRun):
         others = [
             machine for machine in self.cluster.machines if machine.incarnation is not old_leader
         ]
-        slow = min(
+        slow_machine = min(
             others, key=lambda machine: machine.node_id or 0
         )  # the lowest ID campaigns first
         if old_leader is None or old_leader.status.configuration.lease_us:
             return
-        nemesis.crash(slow.name, with_power=False)
-        slow.entry_us = config.election_timeout_min_us // _SLOW_ENTRIES
-        nemesis.start(slow.name)
-        self.run_until(lambda: slow.entries_behind is not None, f"{slow.name} does not start")
+        nemesis.crash(slow_machine.name, with_power=False)
+        slow_machine.entry_us = config.election_timeout_min_us // _SLOW_ENTRIES
+        nemesis.start(slow_machine.name)
+        self.run_until(
+            lambda: slow_machine.entries_behind is not None, f"{slow_machine.name} does not start"
+        )
         nemesis.crash(old_leader.name, with_power=False)
         self.run_until(lambda: self.cluster.leader is not None, "no node is elected")
         if (
-            self.cluster.leader is slow.incarnation
-            and (slow.entries_behind or 0) > 3 * _SLOW_ENTRIES
+            self.cluster.leader is slow_machine.incarnation
+            and (slow_machine.entries_behind or 0) > 3 * _SLOW_ENTRIES
         ):
-            message = (
-                f"{slow.name} is elected with {slow.entries_behind} committed entries to apply"
-            )
+            message = f"{slow_machine.name} is elected with {slow_machine.entries_behind} committed entries to apply"
             raise PropertyViolated(READY_NODE_ELECTED, f"{message}, beside nodes that have none")
-        slow.entry_us = 0
+        slow_machine.entry_us = 0
         nemesis.heal_all()
 
     def _await_divergence_repair(self) -> None:
@@ -384,6 +399,7 @@ class KeyValueRun(ServerLevelRun):
     # --- Final checks ---
 
     def _run_final_checks(self) -> None:
+        """Check the healed cluster: agreement, final reads, applications, and idle state."""
         self._kill_clients()  # they have received all their replies
         self._await_agreement()
         self._check_removed_nodes_stop()
@@ -436,14 +452,16 @@ class KeyValueRun(ServerLevelRun):
 
     @property
     def _has_log_time_gone_back(self) -> bool:
-        """True if the log's time is lower than it once was.
+        """True if the cluster's replicated clock is behind its highest reading so far.
 
         This happens if most clocks were set back, or nodes joined one whose clock was ahead.
         """
         return self.cluster.latest_unix_ms > self.cluster.latest_time_ms()
 
     def _advance_wall_clocks(self, years: int = 1) -> Micros:
-        """Set all clocks ahead so that keys expire; return how long the log takes to follow."""
+        """Set all wall clocks ahead so that keys expire; return how long the cluster takes to
+        notice.
+        """
         for machine in self.cluster.machines:
             machine.clock.unix_offset_ms += years * _YEAR_MS
         return _CLOCKS_AGREE_MS * MS
@@ -470,6 +488,7 @@ class KeyValueRun(ServerLevelRun):
             reader.compare_with(readers[0])
 
     def _execute_at(self, name: str, request: Request) -> Reply:
+        """Execute a request at the named node, and return its reply."""
         return self.execute(request, [self.nemesis.machine(name).client_address])
 
 

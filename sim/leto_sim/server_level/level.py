@@ -1,4 +1,6 @@
-"""The definition of the server level, which chooses the type of run for a scenario."""
+"""The definition of the server level (the simulation of complete servers), which chooses the type
+of run for a scenario.
+"""
 
 from typing import Final
 
@@ -24,6 +26,7 @@ from leto_sim.server_level.workloads import Workload
 
 
 def _default_system(scenario: ServerScenario) -> SystemUnderTest:
+    """Return the state machine and workload that a scenario uses unless the user supplies them."""
     if not scenario.replicates_registers:
         return KEYS_AND_VALUES
     return REPLICATED_OBJECT if scenario.calls_object else REGISTERS

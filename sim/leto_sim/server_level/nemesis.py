@@ -1,4 +1,6 @@
-"""Fault injection and healing for a cluster of complete servers. See `leto_sim.nemesis`."""
+"""Fault injection and healing for a cluster of complete servers. A fault's victim is a node's
+index, or a role such as `LEADER`. See `leto_sim.nemesis`.
+"""
 
 from collections.abc import Sequence
 from functools import partial
@@ -43,7 +45,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
                 self._send_command(self.cluster.addresses, *args)
             case f.AdvanceAllClocks(by_ms):
                 log_time_ms = self.cluster.reply_checker.stamp_ms
-                unix_ms = max(log_time_ms, HostClock().unix_ms(self.now_us))  # log time starts at 0
+                # The cluster's clock starts at 0.
+                unix_ms = max(log_time_ms, HostClock().unix_ms(self.now_us))
                 for machine in self.machines:
                     clock = machine.clock
                     clock.unix_offset_ms += unix_ms + by_ms - clock.unix_ms(self.now_us)
@@ -76,18 +79,20 @@ class ServerNemesis(Nemesis[ServerMachine]):
             case f.MoveServer(_, down_us):
                 if self.operator.move_server(machine):
                     self._crash_and_restart(name, down_us)
-            case f.DamageDisk(_, damage, dies):
+            case f.DamageDisk(_, damage, also_crashes):
                 if not self.operator.damage_disk(machine, damage):
                     self.after(20 * MS, self.inject, fault)
-                elif dies:
+                elif also_crashes:
                     self._crash_and_restart(name, 0)
             case f.ResetConnections():
                 for other in self.endpoint_names:
                     self.cluster.network.reset(machine.host, self._endpoint(other))
             case f.CorruptKey():
-                change = partial(self._corrupt_key, name)
+                corrupt_key = partial(self._corrupt_key, name)
                 args = (b"HSETNX", CORRUPTED_KEY, b"field", b"right")
-                self.operator.send_command(self.cluster.addresses, args, is_acknowledged, change)
+                self.operator.send_command(
+                    self.cluster.addresses, args, is_acknowledged, corrupt_key
+                )
             case f.JumpClock(_, by_ms):
                 machine.clock.unix_offset_ms += by_ms
             case _:
@@ -131,6 +136,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         self.set_speeds(StreamConditions(), DiskTiming())
 
     def set_speeds(self, conditions: StreamConditions, disk: DiskTiming) -> None:
+        """Set the speed of the network, and of all current and future disks."""
         self.cluster.network.conditions, self.cluster.disk_timing = conditions, disk
         for machine in self.machines:
             if machine.disk_queue:
@@ -152,6 +158,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
             (self.cluster.cut_power if with_power else self.cluster.kill)(self.machine(name))
 
     def run_clock(self, name: str, rate: int) -> None:
+        """Set the speed of the node's monotonic clock; a `rate` of `TRUE_RATE` is true time."""
         machine = self.machine(name)
         machine.clock.set_drift(rate - TRUE_RATE, self.now_us)
         if machine.process:
@@ -165,6 +172,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
             disk_queue.fail()
 
     def fail_reads(self, name: str, starts: int) -> None:
+        """Make the node's disk unreadable now, and for its next `starts` attempts to start."""
         self.machine(name).starts_to_fail += starts
         if disk_queue := self._prepare_disk_failure(name):  # reads of snapshots to send fail too
             disk_queue.cannot_read = True
@@ -185,6 +193,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         return machine.disk_queue
 
     def _endpoint(self, name: str) -> str:
+        """Return the IP address of the named node or client."""
         client = self.cluster.clients.get(name)
         return self.machine(name).host if client is None else client.sockets.host
 

@@ -1,4 +1,6 @@
-"""A TCP-like network of ordered streams, which can be fragmented, slow, half-open or reset.
+"""A TCP-like network of ordered streams, which can be fragmented, slow, half-open or reset. A host
+is an IP address, a link is one direction between two hosts, and a dial is a connection attempt.
+Processes are notified by events of the type `Fact`.
 
 A cut link delays the bytes of a connection that outlives the cut, but loses none. It can lose the
 notice that a connection has ended. Each link's random numbers are independent of the faults, so
@@ -156,7 +158,7 @@ class StreamNetwork(Links[str]):
         self._listeners.pop(address, None)
 
     def dial(self, sockets: Sockets, dial: world.DialId, address: str) -> None:
-        """Start connecting to `address`. The result is delivered to `sockets` as a fact."""
+        """Start connecting to `address`. The result is delivered to `sockets` as an event."""
         self._dial_count += 1
         local = f"{sockets.host}:{40_000 + self._dial_count}"
         link = (sockets.host, address.rpartition(":")[0])
@@ -177,10 +179,12 @@ class StreamNetwork(Links[str]):
             self._scheduler.after(0, self._report_backlog, end)
 
     def pause(self, sockets: Sockets, connection: world.ConnectionId) -> None:
+        """Stop delivering the connection's incoming data to the process."""
         if end := sockets.ends.get(connection):
             end.is_paused = True
 
     def resume(self, sockets: Sockets, connection: world.ConnectionId) -> None:
+        """Deliver the connection's incoming data again, starting with what is unread."""
         if end := sockets.ends.get(connection):
             end.is_paused = False
             self._scheduler.after(0, self._read, end)
@@ -236,6 +240,7 @@ class StreamNetwork(Links[str]):
                 self._discard_end(end)
 
     def restore_power(self, host: str) -> None:
+        """Switch a host on again, and retransmit the chunks that were waiting for it."""
         self._powered_off.pop(host, None)
         self._resend(lambda link: host in link)
 
@@ -250,6 +255,7 @@ class StreamNetwork(Links[str]):
                 self._resend({link, link[::-1]}.__contains__)
 
     def heal(self) -> None:
+        """Repair all links, and retransmit on those that were cut."""
         links = self.cut_links
         super().heal()
         for link in links:
@@ -276,6 +282,7 @@ class StreamNetwork(Links[str]):
         return self._link_rngs[link]
 
     def draw_delay_us(self, link: Link) -> Micros:
+        """Draw the latency of the link's next packet, including any slowdown or retransmission."""
         delay_us, late_us = self._rng_for(link).draw_delays(self.conditions)
         return self.delayed_us(link, delay_us) + late_us
 
@@ -288,6 +295,7 @@ class StreamNetwork(Links[str]):
                     self._scheduler.after(delay, self._deliver_waiting, pipe)
 
     def _deliver_waiting(self, pipe: Pipe) -> None:
+        """Deliver the chunks that a blocked link has delayed, as long as the link stays open."""
         for _ in range(len(pipe.waiting)):
             if self.is_blocked(pipe.link):
                 return
@@ -316,26 +324,30 @@ class StreamNetwork(Links[str]):
             self._send_dial_packet(dial, dial.return_link, self._on_refusal_arrived)
             return
         listener, port = self._listeners[dial.address]
-        accepted, dialled = (
+        listener_end, dialler_end = (
             ConnectionEnd(listener),
             ConnectionEnd(dial.sockets, is_announced=False, is_paused=True),
         )
         now = self._scheduler.now
         accept_arrives_at = now + self.draw_delay_us(dial.return_link)
-        dialled.outgoing = accepted.incoming = Pipe(dialled, accepted, dial.forward_link, now)
-        accepted.outgoing = dialled.incoming = Pipe(
-            accepted, dialled, dial.return_link, accept_arrives_at
+        dialler_end.outgoing = listener_end.incoming = Pipe(
+            dialler_end, listener_end, dial.forward_link, now
         )
-        for pipe in (dialled.outgoing, accepted.outgoing):
+        listener_end.outgoing = dialler_end.incoming = Pipe(
+            listener_end, dialler_end, dial.return_link, accept_arrives_at
+        )
+        for pipe in (dialler_end.outgoing, listener_end.outgoing):
             self._pipes.setdefault(pipe.link, []).append(pipe)
-        fact = world.ConnectionAccepted(accepted.connection, port, dial.address, dial.local)
-        listener.deliver(fact)
+        accepted_event = world.ConnectionAccepted(
+            listener_end.connection, port, dial.address, dial.local
+        )
+        listener.deliver(accepted_event)
         # After any data that the listener sent immediately.
-        arrival = accepted.outgoing.last_arrival
+        arrival = listener_end.outgoing.last_arrival
         if arrival < now + DIAL_TIMEOUT_US:
-            self._scheduler.at(arrival, self._on_accept_arrived, dial, dialled)
+            self._scheduler.at(arrival, self._on_accept_arrived, dial, dialler_end)
         else:
-            self._scheduler.after(DIAL_TIMEOUT_US, self._on_dial_timeout, dial, dialled)
+            self._scheduler.after(DIAL_TIMEOUT_US, self._on_dial_timeout, dial, dialler_end)
 
     def _on_accept_arrived(self, dial: _Dial, end: ConnectionEnd) -> None:
         """Complete a dial whose acceptance has arrived, unless the connection broke meanwhile."""
@@ -347,17 +359,23 @@ class StreamNetwork(Links[str]):
         else:
             end.is_announced = True
             end.is_paused = False
-            fact = world.ConnectionDialled(dial.id, end.connection, dial.local, dial.address)
-            end.sockets.deliver(fact)
+            connected_event = world.ConnectionDialled(
+                dial.id, end.connection, dial.local, dial.address
+            )
+            end.sockets.deliver(connected_event)
             self._read(end)
 
     def _on_refusal_arrived(self, dial: _Dial) -> None:
+        """Fail a dial as refused, or as timed out if the link loses the refusal."""
         if self.is_blocked(dial.return_link):
             self._scheduler.after(self.conditions.unreachable_us, self._fail_dial, dial)
         else:
             self._fail_dial(dial, _REFUSED)
 
     def _on_dial_timeout(self, dial: _Dial, end: ConnectionEnd) -> None:
+        """Fail a dial whose acceptance took too long, and reset the connection that the peer
+        accepted.
+        """
         if not end.is_gone:
             self._reset_peer(end)
             self._discard_end(end)
@@ -368,6 +386,7 @@ class StreamNetwork(Links[str]):
             dial.sockets.deliver(world.DialFailed(dial.id, reason, refused=reason == _REFUSED))
 
     def _stop_listening(self, sockets: Sockets) -> None:
+        """Mark a process's sockets as closed, and remove all its listeners."""
         sockets.is_closed = True
         for address, (listening, _) in list(self._listeners.items()):
             if listening is sockets:
@@ -443,6 +462,7 @@ class StreamNetwork(Links[str]):
             end.sockets.deliver(world.BytesReceived(end.connection, data))
 
     def _report_backlog(self, end: ConnectionEnd) -> None:
+        """Notify the process of how many of its bytes are still unsent on this connection."""
         if not (end.is_gone or end.outgoing.is_closing):
             end.sockets.deliver(world.OutputBacklog(end.connection, len(end.outgoing.unsent)))
 
@@ -459,6 +479,7 @@ class StreamNetwork(Links[str]):
             self._close_and_notify(sender.peer, "connection reset by peer")
 
     def _close_locally(self, end: ConnectionEnd) -> None:
+        """Finish a graceful close at the end that requested it."""
         if end.unread:
             # As in TCP, closing with unread input resets the connection. The reset may overtake the
             # last bytes that were sent.
@@ -466,6 +487,7 @@ class StreamNetwork(Links[str]):
         self._close_and_notify(end, "closed here")
 
     def _close_and_notify(self, end: ConnectionEnd, reason: str) -> None:
+        """Discard a connection's end, and notify its process if that knows of the connection."""
         if not end.is_gone:
             self._discard_end(end)
             if end.is_announced:

@@ -1,7 +1,9 @@
-"""Programs that call the commands of a replicated object through their embedded servers.
+"""Simulated programs that call the commands of a replicated object through their embedded servers.
+Each call appends a unique string (its token) to the object, which must contain each acknowledged
+call exactly once, and no failed call.
 
-Some commands are deliberately faulty, as a user's may be. The object must contain each acknowledged
-call exactly once, and no failed call. Each program also watches for changes, as `until()` does.
+Some commands are deliberately faulty, as a user's may be. Each program also watches for changes, as
+`until()` does.
 """
 
 from collections import Counter
@@ -64,6 +66,7 @@ class ReferenceObject:
         self._shared = new_object()
 
     def apply(self, command: bytes) -> bytes:
+        """Advance the object's time to the entry's timestamp, and apply each call in the entry."""
         self._shared.advance_time(stamp_of(command))
         for request in client_requests_in(command):
             run_to_end(self._shared.begin(request, stamp_of(command)))
@@ -77,6 +80,7 @@ class Callers:
     """The programs of all nodes, which make random calls and record their outcomes."""
 
     def __init__(self, cluster: ServerCluster, rng: Random) -> None:
+        """Start making calls, and intercept the cluster's handler for servers that stop."""
         self.is_over = False
         self.result_count = 0  # results that came from applied entries
         self._cluster = cluster
@@ -102,30 +106,33 @@ class Callers:
 
     def _make_call(self) -> None:
         """Call a random command at a random active node, and schedule the next call."""
-        rng, hosts = self._rng, [machine for machine in self._cluster.machines if machine.is_active]
+        rng, active_machines = (
+            self._rng,
+            [machine for machine in self._cluster.machines if machine.is_active],
+        )
         if not self.is_over:
             self._cluster.scheduler.after(rng.randrange(_THINK_US), self._make_call)
-        host = rng.choice(hosts) if hosts and not self.is_over else None
-        if host is None or host.process is None or (incarnation := host.incarnation) is None:
+        target = rng.choice(active_machines) if active_machines and not self.is_over else None
+        if target is None or target.process is None or (incarnation := target.incarnation) is None:
             return
         replicated = cast("ReplicatedMachine", incarnation.server.status.machine)
         if incarnation not in self._calls:
             self._watch(incarnation)
-        calls = self._calls.setdefault(
+        submitter = self._calls.setdefault(
             incarnation, CallSubmitter(incarnation.server.program, replicated)
         )
-        name = rng.choice(_COMMANDS) if replicated.command_level >= CURRENT_LEVEL else "add"
-        token = f"{name} {len(self._outcomes)} at {incarnation.name}"
+        command_name = rng.choice(_COMMANDS) if replicated.command_level >= CURRENT_LEVEL else "add"
+        token = f"{command_name} {len(self._outcomes)} at {incarnation.name}"
         call, on_result = (
-            replicated.commands.build_call(name, (token,), {}),
+            replicated.commands.build_call(command_name, (token,), {}),
             partial(self._on_result, token),
         )
         self._outcomes[token], self._open[token] = (RequestOutcome.UNKNOWN, "nothing"), incarnation
         if rng.random() < _NAMED_CALL_SHARE:
-            calls.call_by_name(token, call, on_result)
+            submitter.call_by_name(token, call, on_result)
         else:
-            calls.call(call, on_result)
-        host.process.deliver(ClockTicked())  # give the server a turn to send the call
+            submitter.call(call, on_result)
+        target.process.deliver(ClockTicked())  # wake the server, so that it sends the call
 
     def _on_result(self, token: str, result: bytes | NotDone) -> None:
         """Record a call's outcome. A command that raised an exception counts as rejected."""
@@ -156,7 +163,11 @@ class Callers:
         self._restart(machine, stop)
 
     def check(self, incarnation: ServerIncarnation) -> None:
-        """Check the node's object against the call outcomes, and that its watcher is up to date."""
+        """Check the node's object against the call outcomes, and that its watcher is up to date.
+
+        An acknowledged call must appear once, a rejected one never, and an unknown one at most
+        once.
+        """
         counts = Counter(_tokens_at(incarnation))
         for token, (outcome, result_text) in self._outcomes.items():
             if (
@@ -166,12 +177,12 @@ class Callers:
             ):
                 message = f"{incarnation.name} holds the call {token!r} {counts[token]} times"
                 raise PropertyViolated(CALLED_ONCE, f"{message}; its caller was told {result_text}")
-        watched, seen = self._watching.get(incarnation.name, (None, 0))
-        if watched is incarnation and seen != counts.total():
+        watching_incarnation, seen_count = self._watching.get(incarnation.name, (None, 0))
+        if watching_incarnation is incarnation and seen_count != counts.total():
             raise node_violation(
                 WATCHERS_NOTIFIED,
                 incarnation,
-                f"holds {counts.total()} calls; its program has seen {seen}",
+                f"holds {counts.total()} calls; its program has seen {seen_count}",
             )
 
 

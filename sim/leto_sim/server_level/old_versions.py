@@ -1,4 +1,5 @@
-"""Simulation of a node from an earlier release, which advertises an old command level.
+"""Simulation of a node from an earlier release, which advertises an old command level. The command
+level is the version of the log's commands that a node supports.
 
 The log must not get a command that some member does not know: that member would skip it, and its
 data would diverge.
@@ -55,38 +56,41 @@ class CommandLevelChecker:
     _allows_newest_level: bool = False
 
     def on_applied(self, entries: Sequence[Entry]) -> None:
-        """Check the command level of each entry when the first node applies it."""
-        members = self._committed()
+        """Fail the run if an entry needs a higher command level than some member supports.
+
+        Each entry is checked once, when the first node applies it.
+        """
+        configuration = self._committed()
         for entry in entries:
-            if entry.id.index <= self._checked_index or members is None:
+            if entry.id.index <= self._checked_index or configuration is None:
                 continue
             self._checked_index = entry.id.index
             member_machines = [
                 candidate
                 for candidate in self._machines
-                if candidate.node_id and members.member(candidate.node_id)
+                if candidate.node_id and configuration.member(candidate.node_id)
             ]
-            oldest = min(member_machines, key=lambda machine: machine.command_level, default=None)
-            if oldest is None or not isinstance(entry.payload, Command):
+            oldest_machine = min(
+                member_machines, key=lambda machine: machine.command_level, default=None
+            )
+            if oldest_machine is None or not isinstance(entry.payload, Command):
                 continue
             for request in client_requests_in(entry.payload.data):
                 sets_level = request[0] == DATABASE and request[2] == LEVEL
-                needed = (
+                required_level = (
                     int(request[3])
                     if sets_level
                     else required_command_level(unwrap_envelope(request))
                 )
                 # The old node only pretends: as the leader it admits every command that it really
                 # knows.
-                self._allows_newest_level |= sets_level and oldest.is_leader
+                self._allows_newest_level |= sets_level and oldest_machine.is_leader
                 # An unused cluster starts at the newest level, regardless of which nodes join.
                 self._allows_newest_level |= (
-                    sets_level and self._is_log_unused and needed == COMMAND_LEVEL
+                    sets_level and self._is_log_unused and required_level == COMMAND_LEVEL
                 )
                 self._is_log_unused &= isinstance(command_for(unwrap_envelope(request)), ErrorReply)
-                if needed > oldest.command_level and not self._allows_newest_level:
-                    message = (
-                        f"{b' '.join(request[:4])!r} at {entry.id} needs command level {needed}"
-                    )
-                    message += f"; {oldest.name} knows {oldest.command_level}"
+                if required_level > oldest_machine.command_level and not self._allows_newest_level:
+                    message = f"{b' '.join(request[:4])!r} at {entry.id} needs command level {required_level}"
+                    message += f"; {oldest_machine.name} knows {oldest_machine.command_level}"
                     raise PropertyViolated(COMMANDS_KNOWN_TO_ALL, message)

@@ -1,4 +1,6 @@
-"""The operator of complete servers, which follows the manual and uses only their commands.
+"""The simulated administrator (operator) of complete servers, which follows the manual and uses
+only their commands. After the loss of a quorum it forces a recovery, in which a survivor adopts a
+configuration without the lost members.
 
 A server that exits is restarted. A machine that has lost its disk returns empty under its old name;
 it must be rejected until LEAVE has removed the old member.
@@ -90,6 +92,7 @@ class ServerOperator(Operator[ServerMachine]):
         return None if leader is None or not self.is_idle else leader.status.configuration
 
     def machine_state(self, machine: ServerMachine) -> MachineState:
+        """Return a machine's current state, in the form that both simulation levels share."""
         process, incarnation = machine.process, machine.incarnation
         user_machine = None if incarnation is None else incarnation.user_machine
         return MachineState(
@@ -110,7 +113,7 @@ class ServerOperator(Operator[ServerMachine]):
         ]
 
     def may_lose(self, machine: ServerMachine) -> bool:
-        """Return whether this disk may be lost. Only one disk may be damaged at a time."""
+        """Return whether it is safe to destroy this machine's disk: no other one may be damaged."""
         others = [other for other in self._cluster.machines if other is not machine]
         return super().may_lose(machine) and not any(other.is_damaged for other in others)
 
@@ -237,12 +240,13 @@ class ServerOperator(Operator[ServerMachine]):
         )
 
     def _wipe_and_restart(self, machine: ServerMachine) -> None:
+        """Give a machine an empty disk, and restart it to join through a random other one."""
         others = [other for other in self._cluster.machines if other is not machine]
         self._cluster.wipe(machine, self._rng.choice(others).client_address)
         self._cluster.start(machine)
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
-        """Replace or restart a server that has exited, or report that the exit was unexpected."""
+        """Replace or restart a server that has exited, or fail the run if that was unexpected."""
         self._cluster.log_event(f"{machine.name} exits {stop.exit_code}: {stop.message}")
         was_removed = machine in self._cluster.removed
         is_leaving = was_removed or (self._removal is not None and self._removal.machine is machine)
@@ -267,6 +271,7 @@ class ServerOperator(Operator[ServerMachine]):
             self._cluster.scheduler.after(delay_us, self._cluster.start, machine)
 
     def _start_replacement(self, machine: ServerMachine) -> None:
+        """Start a wiped machine, now that its old member has been removed."""
         machine.awaits_old_member_removal = False
         self._cluster.start(machine)
 
@@ -281,6 +286,7 @@ class ServerOperator(Operator[ServerMachine]):
             super().lose_quorum(machines, best_first=best_first)
 
     def attempt_needless_recovery(self, machine: ServerMachine) -> None:
+        """Request a forced recovery from a node that still has a leader, and so must refuse it."""
         others = [other.name for other in self._cluster.machines if other is not machine]
         has_leader = (
             machine.is_active
@@ -303,7 +309,9 @@ class ServerOperator(Operator[ServerMachine]):
                 self._removal = None
 
     def _destroy_nodes(self, machines: Collection[MachineState]) -> None:
-        """Destroy nodes. With shared settings, also stop the survivors while empty nodes start."""
+        """Destroy nodes. If all machines share one list of addresses to join, also stop the
+        survivors for a while, to check that the empty machines do not form a new cluster.
+        """
         super()._destroy_nodes(machines)
         cluster = self._cluster
         for machine in cluster.machines if machines and cluster.scenario.joins_all else ():
@@ -367,6 +375,7 @@ class ServerOperator(Operator[ServerMachine]):
         )
 
     def _on_forced(self, forced: Configuration) -> None:
+        """Handle a forced configuration, and pass its last kept log index to `on_forced`."""
         super()._on_forced(forced)
         self.on_forced(self._cluster.checker_set.forced_recoveries.recoveries[-1].last_kept_index)
 
@@ -397,12 +406,13 @@ class ServerOperator(Operator[ServerMachine]):
 
 
 def parse_survivor_info(name: str, reply: Reply) -> Survivor:
+    """Parse the named node's reply to `INFO raft` into its log position and known members."""
     text = reply.decode() if isinstance(reply, bytes) else ""
     fields = dict(line.split(":", 1) for line in text.split("\r\n") if ":" in line)
     members = [value for key, value in fields.items() if key.startswith("member")]
-    last = EntryId(int(fields.get("last_log_term", 0)), int(fields.get("last_log_index", 0)))
+    last_entry = EntryId(int(fields.get("last_log_term", 0)), int(fields.get("last_log_index", 0)))
     names = tuple(member.removeprefix("name=").partition(",")[0] for member in members)
-    return Survivor(name, last, int(fields.get("commit_index", 0)), names)
+    return Survivor(name, last_entry, int(fields.get("commit_index", 0)), names)
 
 
 def confirms_leave(reply: Reply) -> bool:

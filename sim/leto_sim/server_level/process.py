@@ -1,4 +1,7 @@
-"""A simulated process: a sans-IO server or client with its clock, sockets and disk."""
+"""A simulated process: a sans-IO server or client with its clock, sockets and disk. The program
+receives facts (input events) and returns orders (I/O actions to perform). A turn is one call of the
+program, for one fact or for a batch (round) of them.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
@@ -68,6 +71,7 @@ class HostClock:
         return max(0, -((self.zero - now) * MILLION // (MILLION + self.drift_ppm)))
 
     def unix_ms(self, time_us: Micros) -> int:
+        """Return the wall clock's reading at the simulated time `time_us`, as Unix milliseconds."""
         return FIRST_UNIX_MS + time_us // 1000 + self.unix_offset_ms
 
 
@@ -100,6 +104,7 @@ class Process:
     _order_handlers: Mapping[type[world.Order], Callable[..., None]] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        """Create the sockets and the event queue, and a handler for each type of order."""
         network = self._network
         self.sockets = sockets = Sockets(self.host, self.deliver)
         self.processor = Processor(self._scheduler, self._handle_or_batch)
@@ -144,19 +149,23 @@ class Process:
         self.processor.slow_down(event_us)
 
     def on_clock_changed(self) -> None:
+        """Reschedule the timer, because the clock has changed its rate."""
         if not self.has_ended:
             self._timer_at = self._armed_for = None
             self._set_timer()
 
     def kill(self) -> None:
+        """End the process; its machine stays on and closes the connections."""
         self._end()
         self._network.end_process(self.sockets, self._rng)
 
     def lose_power(self) -> None:
+        """End the process without closing its connections, so that no peer is notified."""
         self._end()
         self._network.cut_power(self.sockets, self.sockets.host)
 
     def _end(self) -> None:
+        """Stop handling events, interrupt the current disk job, and call the exit callbacks."""
         self.has_ended = True
         self.processor.end()
         if self.disk_queue is not None:
@@ -165,6 +174,7 @@ class Process:
             callback()
 
     def _handle_or_batch(self, fact: world.Fact) -> None:
+        """Handle a fact now, or add it to the batch that is handled after `round_us`."""
         if not self.round_us:
             self._handle((fact,))
             return
@@ -199,7 +209,7 @@ class Process:
         self._observer.after_turn(self)
 
     def _call_program(self, facts: Sequence[world.Fact]) -> Sequence[world.Order]:
-        """Return the program's orders for `facts`; turn an unexpected error into a violation."""
+        """Return the program's orders for `facts`. An unexpected exception fails the run."""
         clock, time = self.clock, self._scheduler.now
         now, unix_ms = clock.now(time), clock.unix_ms(time)
         try:

@@ -1,4 +1,5 @@
-"""Clients of a user's state machine: programs that have a server embedded in their process.
+"""Simulated clients of a user's state machine: programs that have a server embedded in their
+process.
 
 A client calls the server of its chosen node directly (`leto.server.program`). If that process dies,
 its requests are never answered.
@@ -46,7 +47,7 @@ class ProgramClientPool:
 
     @property
     def is_idle(self) -> bool:
-        """True if no running process has an unanswered request."""
+        """True if no running process has an unanswered request. Forgets ended processes."""
         self._pending = {
             request_id: process
             for request_id, process in self._pending.items()
@@ -55,6 +56,7 @@ class ProgramClientPool:
         return not self._pending
 
     def begin_request(self, process: Process) -> int:
+        """Register a pending request at `process`, and return its new ID."""
         request_id = next(self._request_ids)
         self._pending[request_id] = process
         return request_id
@@ -99,7 +101,7 @@ class ProgramClient(Client[ServerMachine, str]):
             program.propose(
                 command, partial(self._on_proposal_result, command, on_result, incarnation)
             )
-        process.deliver(ClockTicked())  # give the server a turn to process the requests
+        process.deliver(ClockTicked())  # wake the server, so that it processes the requests
 
     def _on_proposal_result(
         self,
@@ -147,6 +149,7 @@ class ProgramClient(Client[ServerMachine, str]):
 
 
 def outcome_of_result(result: bytes | NotDone) -> RequestOutcome:
+    """Classify a proposal's result as acknowledged, unknown or rejected."""
     if isinstance(result, bytes):
         return RequestOutcome.ACKNOWLEDGED
     return RequestOutcome.UNKNOWN if isinstance(result, Unknown) else RequestOutcome.REJECTED

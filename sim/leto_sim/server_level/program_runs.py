@@ -1,4 +1,7 @@
-"""Runs whose clients are programs with embedded servers, for a state machine or an object."""
+"""Simulation runs whose clients are programs with embedded servers, which replicate a user's state
+machine or object. `run_until` fails the run with the given message if its condition is not reached
+in time.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -36,6 +39,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     """A server-level run that replicates a user's state machine."""
 
     def _start_clients(self) -> None:
+        """Start the programs, with a client profile derived from the scenario's Redis workload."""
         workload, behaviour = self._scenario.workload, self._scenario.manners
         profile = ClientProfile(
             clients=workload.clients,
@@ -55,9 +59,9 @@ class MachineRun(WorkloadRun, ServerLevelRun):
 
     def _await_progress(self) -> None:
         """Run until another entry is committed, unless the clients have never proposed one."""
-        checkers, before = self.cluster.checker_set, self.cluster.checker_set.commits
+        checkers, commits_before = self.cluster.checker_set, self.cluster.checker_set.commits
         self.run_until(
-            lambda: checkers.commits > before or not self.client_pool.has_proposed,
+            lambda: checkers.commits > commits_before or not self.client_pool.has_proposed,
             "nothing is committed",
         )
 
@@ -106,7 +110,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
 
         process.exit_callbacks.append(partial(on_result, MaybeApplied(f"{name} ended")))
         incarnation.server.program.propose(data, on_done)
-        process.deliver(ClockTicked())  # give the server a turn to process the request
+        process.deliver(ClockTicked())  # wake the server, so that it processes the request
 
     def read(self, name: str, on_result: Callable[[StateMachine | NotApplied], None]) -> None:
         """Read at the named node; pass its state machine, or the failure, to `on_result`."""
@@ -124,6 +128,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         process.deliver(ClockTicked())
 
     def _to_exception(self, failure: NotDone) -> NotApplied | MaybeApplied:
+        """Convert a server's failure result into the exception that a user's test receives."""
         if isinstance(failure, Unknown):
             return MaybeApplied(str(failure))
         if not isinstance(failure, NotLeader):
@@ -142,8 +147,8 @@ class ObjectRun(ServerLevelRun):
     def __init__(
         self, scenario: ServerScenario, parts: SystemUnderTest, *, traced: bool = False
     ) -> None:
-        # A node resubmits its open calls after each snapshot that it receives. Keep enough trailing
-        # entries for that to end.
+        # A node resubmits its open calls after each snapshot that it receives. Keep enough entries
+        # after a snapshot that it can eventually catch up from the log.
         trailing = {
             "trailing_entries": _TRAILING_ENTRIES,
             "trailing_bytes": Config().trailing_bytes,
@@ -173,6 +178,7 @@ class ObjectRun(ServerLevelRun):
         return self._callers.is_idle
 
     def compare_contents(self) -> None:
+        """Check each running node's object against the outcomes of all calls."""
         for machine in self.cluster.machines:
             if machine.incarnation is not None:
                 self._callers.check(machine.incarnation)

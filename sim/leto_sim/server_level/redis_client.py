@@ -1,4 +1,7 @@
-"""A simulated Redis client: a sans-IO program with one connection at a time."""
+"""A simulated Redis client with one connection at a time. It is a sans-IO program: it receives
+facts (network and timer events) and returns orders (I/O actions to perform). A request source
+supplies its pipelines.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -141,6 +144,7 @@ class RedisClient:
         rng: Random,
         behaviour: ClientBehaviour,
     ) -> None:
+        """Create a client that first connects to a random one of `addresses`."""
         self._addresses = addresses
         self._source = source
         self._on_connected: Callable[[str], None] = getattr(source, "connected", lambda _: None)
@@ -218,12 +222,12 @@ class RedisClient:
         """Send the source's next pipeline, then randomly disconnect, stop reading or send more."""
         behaviour, source = self._behaviour, self._source
         has_capacity = len(self._outstanding) < behaviour.outstanding_max
-        is_winding_down = self.is_paused or getattr(source, "is_over", False)
-        has_ended = is_winding_down and getattr(source, "is_done", True)
+        is_stopping = self.is_paused or getattr(source, "is_over", False)
+        has_ended = is_stopping and getattr(source, "is_done", True)
         requests = source() if has_capacity and not (self.is_paused or has_ended) else ()
         if not requests:
             self._schedule_next_action(
-                SECOND if is_winding_down else behaviour.idle_us or behaviour.think_us
+                SECOND if is_stopping else behaviour.idle_us or behaviour.think_us
             )
             return
         self._outstanding.extend((request, self._now) for request in requests)
@@ -255,6 +259,7 @@ class RedisClient:
         return b"QUIT\r\nPING\r\n"  # the server must answer QUIT and ignore the PING
 
     def _on_dialled(self, dial: world.DialId, connection: world.ConnectionId) -> None:
+        """Start using a new connection, or close it if it belongs to an abandoned attempt."""
         if dial != self._last_dial or not self._is_dialling:
             self._orders.append(world.Close(connection, abort=True))
             return
@@ -267,7 +272,7 @@ class RedisClient:
     def _on_data(self, data: bytes) -> None:
         """Pass each received reply to its request's callback, then follow any redirect."""
         self._parser.feed(data)
-        leader: str | None = None
+        leader_address: str | None = None
         is_refused = is_read_only = False
         for reply in self._parser.take(UNLIMITED):
             if is_push(reply):
@@ -280,16 +285,16 @@ class RedisClient:
                 message = f"{b' '.join(request.arguments)!r} is answered {reply!r}"
                 raise PropertyViolated(NO_MOVED_WHEN_PROXYING, message)
             request.on_reply(reply)
-            leader, self._master = self._master or leader, None
+            leader_address, self._master = self._master or leader_address, None
             if isinstance(reply, ErrorReply) and not reply.message.startswith("ERR"):
                 is_refused = True
                 if redirect := _REDIRECT_PATTERN.fullmatch(reply.message):
-                    leader = redirect[1] or redirect[2]
+                    leader_address = redirect[1] or redirect[2]
                 is_read_only |= reply.message.startswith(_READ_ONLY)
         if self._parser.error is not None:
             raise PropertyViolated(ONE_REPLY, f"a reply cannot be read: {self._parser.error}")
-        if leader is not None and self._behaviour.follows:
-            self._follow_redirect(leader)
+        if leader_address is not None and self._behaviour.follows:
+            self._follow_redirect(leader_address)
         elif is_read_only and self._behaviour.follows and not self._has_sent_quit:
             self._query_sentinel()
         elif not self._outstanding:
@@ -341,12 +346,14 @@ class RedisClient:
         self._retry_random_node()
 
     def _close_connection(self, *, abort: bool = False) -> None:
+        """Close the connection, if there is one, and fail the outstanding requests."""
         if self._connection is not None:
             self._orders.append(world.Close(self._connection, abort))
             self._connection = None
         self._fail_outstanding()
 
     def _retry_random_node(self) -> None:
+        """Fail the outstanding requests, and schedule a connection to a random node."""
         self._fail_outstanding()
         self._target = self._rng.choice(self._addresses)
         self._schedule_next_action(self._behaviour.retry_us)
@@ -358,4 +365,5 @@ class RedisClient:
             self._outstanding.popleft()[0].on_reply(CONNECTION_LOST)
 
     def _schedule_next_action(self, mean_us: Micros) -> None:
+        """Schedule the next action after an exponentially distributed delay with the given mean."""
         self._next_action_at = self._now + 1 + int(self._rng.expovariate(1.0) * mean_us)

@@ -1,7 +1,9 @@
-"""Checks that the replies to writes agree with what the log contains.
+"""Checks that the replies to writes agree with what the log contains. Each distinguishable write
+carries a unique string, its token, such as `<c1.7>`. A failed check raises `PropertyViolated`,
+which ends the run.
 
-Each distinguishable write carries a unique token, such as `<c1.7>`. The checker searches the raw
-bytes of log entries for tokens, so that it does not depend on the server's own code.
+The checker searches the raw bytes of log entries for tokens, so that it does not depend on the
+server's own code.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -48,6 +50,8 @@ def token_of(value: object) -> bytes | None:
 
 
 class RequestOutcome(Enum):
+    """A client's knowledge of whether its request was executed."""
+
     OPEN = "open"
     ACKNOWLEDGED = "acknowledged"
     REJECTED = "certainly not applied"
@@ -78,7 +82,8 @@ class ReplyChecker:
         # Returns the monotonic clocks of all machines. A write is late only if it is by all of
         # them.
         self.clocks: Callable[[], Sequence[Micros]] = tuple
-        self.final_after_index: Index | None = None  # no client write may follow this index
+        # Set while all clients are paused: a client write after this index is late.
+        self.final_after_index: Index | None = None
         self.scripts: dict[bytes, Request] = {}  # by the token that their replies contain
         self._sent_at: dict[bytes, Sequence[Micros]] = {}  # the readings of `clocks`, by token
         self._written_at: dict[EntryId, Sequence[Micros]] = {}  # when a node first wrote the entry
@@ -86,7 +91,7 @@ class ReplyChecker:
         self._applied: dict[bytes, Index] = {}  # in log order
         self.log_positions: dict[bytes, int] = {}  # each token's rank among all applied tokens
         # Acknowledged, but not seen in the log yet. A server replies while it applies an entry, and
-        # the checker learns of the entry only at the end of that turn.
+        # the checker learns of the entry only after the server has handled that event.
         self._awaiting_apply: dict[bytes, None] = {}
         self._discarded: dict[bytes, None] = {}  # applied, then lost in a forced recovery
         self._checked_index: Index = 0
@@ -138,7 +143,9 @@ class ReplyChecker:
                         self._check_final(entry.id, entry.payload.data)
 
     def _check_final(self, entry_id: EntryId, data: bytes) -> None:
-        """Check that an entry after `final_after_index` contains no client write."""
+        """Fail the run if this entry has a client write, although all clients have long been
+        paused.
+        """
         for request in map(unwrap_envelope, client_requests_in(data)):
             if request[0] not in _CONTROL_COMMANDS and PROGRESS_KEY not in request:
                 message = f"{format_bytes(b' '.join(request))} is at {entry_id}, and all clients have been silent"
@@ -157,17 +164,19 @@ class ReplyChecker:
         if token in self._applied or token in self._discarded:
             message = f"{token!r} is applied at {index}, after {self._applied.get(token)}"
             raise PropertyViolated(ONLY_REQUESTED_APPLIED, message)
-        times = zip(self._sent_at[token], self._written_at.get(entry_id, ()), strict=False)
-        late_us = min([written - sent for sent, written in times], default=0)
-        if late_us > FINAL_AFTER_US:
-            message = f"{token!r} enters the log at {entry_id}, {format_duration(late_us)} after it was sent"
+        sent_and_written_times = zip(
+            self._sent_at[token], self._written_at.get(entry_id, ()), strict=False
+        )
+        delay_us = min([written - sent for sent, written in sent_and_written_times], default=0)
+        if delay_us > FINAL_AFTER_US:
+            message = f"{token!r} enters the log at {entry_id}, {format_duration(delay_us)} after it was sent"
             raise PropertyViolated(NO_LATE_WRITES, message)
         self._applied[token] = index
         self.log_positions[token] = len(self.log_positions)
         self._awaiting_apply.pop(token, None)
 
     def on_forced_recovery(self, last_kept_index: Index) -> RecoveryPoint:
-        """Discard the writes after log index `agreed`, and return a record of the recovery."""
+        """Discard the writes after `last_kept_index`, and return a record of the recovery."""
         position = self.history_position()
         discarded = [token for token, index in self._applied.items() if index > last_kept_index]
         first_discarded_position = next(
@@ -216,6 +225,7 @@ class KeyAccess:
     is_acknowledged: bool = False
 
     def on_outcome(self, outcome: RequestOutcome, value: object) -> None:
+        """Record whether the access was acknowledged and, for a read, the token that it saw."""
         self.is_acknowledged = outcome is RequestOutcome.ACKNOWLEDGED
         if self.is_acknowledged and self.kind != "write":
             self.token = token_of(value)
@@ -237,6 +247,7 @@ class ClientOrderChecker:
     def record_access(
         self, key: bytes, kind: AccessKind, connection: int, token: bytes | None = None
     ) -> KeyAccess:
+        """Record that the client sends a read or write; return the record to complete later."""
         access = KeyAccess(kind, connection, token)
         self._accesses.setdefault(key, []).append(access)
         return access
@@ -244,19 +255,19 @@ class ClientOrderChecker:
     def check(self, position_of: Callable[[bytes], int | None]) -> None:
         """Check all recorded accesses. `position_of` returns a token's position in the log."""
         for accesses in self._accesses.values():
-            seen = _NOT_IN_LOG  # the latest log position seen so far, and its token
-            seen_on_connection, connection = _NOT_IN_LOG, 0  # likewise, on this connection
+            latest_seen = _NOT_IN_LOG  # the latest log position seen so far, and its token
+            latest_on_connection, connection = _NOT_IN_LOG, 0  # likewise, on this connection
             later_writes = {access.token for access in accesses if access.kind == "write"}
             for access in accesses:
                 if access.connection != connection:
-                    seen_on_connection, connection = _NOT_IN_LOG, access.connection
+                    latest_on_connection, connection = _NOT_IN_LOG, access.connection
                 if access.kind == "write":
                     later_writes.discard(access.token)
                 position = _NOT_IN_LOG[0] if access.token is None else position_of(access.token)
                 if position is None or not access.is_acknowledged:
                     continue  # other checks report tokens that are in no log
                 min_position, seen_token = (
-                    seen_on_connection if access.kind == "stale read" else seen
+                    latest_on_connection if access.kind == "stale read" else latest_seen
                 )
                 if position < min_position or (
                     access.kind != "write" and access.token in later_writes
@@ -264,7 +275,7 @@ class ClientOrderChecker:
                     message = f"{self._client}: {access.kind} of {access.token!r} out of order"
                     message += "" if seen_token is None else f", behind {seen_token!r}"
                     raise PropertyViolated(IN_CLIENT_ORDER, message)
-                seen, seen_on_connection = (
-                    max(seen, (position, access.token)),
-                    max(seen_on_connection, (position, access.token)),
+                latest_seen, latest_on_connection = (
+                    max(latest_seen, (position, access.token)),
+                    max(latest_on_connection, (position, access.token)),
                 )

@@ -1,4 +1,5 @@
-"""The base class of server-level runs, with the cluster, its operator and the history of keys.
+"""The base class of simulation runs of complete servers, with the cluster, its simulated
+administrator (operator) and the history of the clients' operations.
 
 `level` chooses the subclass, which starts the clients.
 """
@@ -70,6 +71,7 @@ class ServerLevelRun(Run):
         *,
         traced: bool = False,
     ) -> None:
+        """Set up the cluster and start the clients. `parts` has the replicated state machine."""
         self._scenario = scenario
         self._progress_timeout_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
         self._progress_timeout_us += _RECOVERY_US
@@ -100,6 +102,7 @@ class ServerLevelRun(Run):
     def _run_client(
         self, name: str, addresses: Sequence[str], source: RequestSource, behaviour: ClientBehaviour
     ) -> None:
+        """Start a Redis client. If one node runs an old release, it waits until all have joined."""
         if self._scenario.older_level:
             behaviour = attrs.evolve(behaviour, begins_us=ALL_HAVE_JOINED_US)
         self._redis_clients[source] = self.cluster.run_client(name, addresses, source, behaviour)
@@ -112,7 +115,9 @@ class ServerLevelRun(Run):
             super().compare_contents()
 
     def _describe_node_history(self, fault: PropertyViolated) -> Iterator[str]:
-        """Also report the last writes to the violation's keys, and the last global commands."""
+        """Yield the failure report's lines about the node, the last writes to the keys that the
+        violation names, and the last cluster-wide commands.
+        """
         yield from super()._describe_node_history(fault)
         checkers = self.cluster.checker_set
         for key, db_index in KEY_PATTERN.findall(fault.explanation):
@@ -133,6 +138,7 @@ class ServerLevelRun(Run):
                 yield f"{incarnation.name} answers {format_bytes(format_request(rejection[0]))} with {rejection[1]}"
 
     def history_lines(self) -> Iterator[str]:
+        """Complete the history of the clients' operations, and return it as lines of text."""
         self.key_history.close()
         return write_history(self.key_history.operations, KeyDialect())
 
@@ -176,6 +182,7 @@ class ServerLevelRun(Run):
     # --- After the fault phase ---
 
     def _run_recovery_phase(self) -> None:
+        """Upgrade any node that runs an old release, then heal the cluster."""
         self.cluster.upgrade()
         super()._run_recovery_phase()
 
@@ -187,12 +194,12 @@ class ServerLevelRun(Run):
             if self._scenario.workload.operators
             else (b"SET", PROGRESS_KEY, b"")
         )
-        healed = [
+        healed_addresses = [
             machine.client_address
             for machine in self.cluster.machines
             if machine.name in self._healed_quorum
         ]
-        self.execute(write, [*self.cluster.addresses, *healed * len(self.node_names)])
+        self.execute(write, [*self.cluster.addresses, *healed_addresses * len(self.node_names)])
 
     def _stop_clients(self) -> None:
         for source in self._redis_clients:
@@ -250,6 +257,7 @@ class ServerLevelRun(Run):
         return make_idle_check(self.cluster)
 
     def _check_memory(self, number: int) -> None:
+        """Check the memory bounds of one server; increasing `number` rotates through them."""
         machines = self.cluster.machines
         check_busy_memory(machines[number % len(machines)], self._scenario.limits)
 

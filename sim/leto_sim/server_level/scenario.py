@@ -130,7 +130,7 @@ class ServerScenario(AnyScenario):
     joins_all: bool = False  # -join lists all nodes, as with one shared settings file
     weather: StreamConditions = attrs.field(factory=StreamConditions)
     disk: DiskTiming = attrs.field(factory=DiskTiming)
-    round_us: Micros = 0  # how long a server batches facts; 0: no batching
+    round_us: Micros = 0  # how long a server batches events; 0: no batching
     entry_us: Micros = 0  # the time that a server takes to apply one entry
     clocks: tuple[HostClock, ...] = ()  # per machine; the remaining ones are accurate
     workload: Workload = attrs.field(factory=Workload)
@@ -145,12 +145,14 @@ class ServerScenario(AnyScenario):
 
     @property
     def has_accurate_time(self) -> bool:
-        """True if the log's time is always accurate, because most clocks are, even during joins."""
-        wrong_count = sum(clock.unix_offset_ms != 0 for clock in self.clocks)
-        if wrong_count and (self.joins_all or self.clocks[0].unix_offset_ms):
+        """True if the cluster's replicated clock is always accurate, because most machines' clocks
+        are, even while nodes join.
+        """
+        wrong_clock_count = sum(clock.unix_offset_ms != 0 for clock in self.clocks)
+        if wrong_clock_count and (self.joins_all or self.clocks[0].unix_offset_ms):
             return False
         has_clock_faults = any(isinstance(item.fault, _CLOCK_FAULTS) for item in self.plan)
-        return 2 * wrong_count < self.nodes and not has_clock_faults
+        return 2 * wrong_clock_count < self.nodes and not has_clock_faults
 
 
 # The `Workload` fields of the clients whose data must not be deleted by others.
@@ -213,15 +215,15 @@ def draw_server_scenario(
 ) -> ServerScenario:
     """Draw the scenario for a seed. Without `nodes`, the cluster size is random too."""
     rng, plan_rng = stream(seed, "server scenario"), stream(seed, "server plan")
-    size = rng.choice(_CLUSTER_SIZES)
-    size = size if nodes is None else nodes
+    node_count = rng.choice(_CLUSTER_SIZES)
+    node_count = node_count if nodes is None else nodes
     workload, behaviour = (
         draw_fields(rng, Workload, _WORKLOAD_CHOICES),
         draw_fields(rng, ClientBehaviour, _BEHAVIOUR_CHOICES),
     )
     config = draw_config(rng)
     bounds = PlanBounds(
-        nodes=size,
+        nodes=node_count,
         election_timeout_us=config.election_timeout_max_us,
         duration_us=_PLAN_US,
         clients=workload.clients,
@@ -246,7 +248,7 @@ def draw_server_scenario(
         config = attrs.evolve(config, snapshot_chunk_bytes=chunk_bytes)
     scenario = ServerScenario(
         seed=seed,
-        nodes=size,
+        nodes=node_count,
         events_max=events_max,
         config=config,
         limits=_draw_limits(rng, config),
@@ -256,13 +258,13 @@ def draw_server_scenario(
         weather=draw_fields(rng, StreamConditions, _NETWORK_CHOICES),
         disk=draw_fields(rng, DiskTiming, _DISK_CHOICES),
         round_us=stream(seed, "rounds").choice(_ROUNDS_US),
-        clocks=tuple(draw_fields(rng, HostClock, _CLOCK_CHOICES) for _ in range(size)),
+        clocks=tuple(draw_fields(rng, HostClock, _CLOCK_CHOICES) for _ in range(node_count)),
         workload=workload,
         manners=behaviour,
         replicates_registers=rng.randrange(10) == 0,
         calls_object=stream(seed, "object").random() < _HALF,
         secret=stream(seed, "secret").choice(("", "", "", "", "s")),
-        joins_all=size > 1 and stream(seed, "joining").random() < _HALF,
+        joins_all=node_count > 1 and stream(seed, "joining").random() < _HALF,
         older_at_us=stream(seed, "older").choice((0, SECOND, 5 * SECOND)),
         plan=plan,
     )
@@ -271,13 +273,16 @@ def draw_server_scenario(
             scenario = evolve_nested(scenario, overrides)
     if stream(seed, "time").random() < _SHARE_WITH_ACCURATE_CLOCKS:  # at most one clock is wrong
         accurate_clocks = [HostClock(zero=clock.zero) for clock in scenario.clocks[:-1]]
-        last = scenario.clocks[-1]  # any node that may bootstrap sets the log's initial time
-        clocks = (*accurate_clocks, HostClock(zero=last.zero) if scenario.joins_all else last)
+        last_clock = scenario.clocks[-1]  # any node that may bootstrap sets the log's initial time
+        clocks = (
+            *accurate_clocks,
+            HostClock(zero=last_clock.zero) if scenario.joins_all else last_clock,
+        )
         without_clock_faults = [
             item for item in scenario.plan if not isinstance(item.fault, _CLOCK_FAULTS)
         ]
         scenario = attrs.evolve(scenario, clocks=clocks, plan=tuple(without_clock_faults))
-    if size == _TOO_FEW_FOR_OLD_VERSION:
+    if node_count == _TOO_FEW_FOR_OLD_VERSION:
         scenario = attrs.evolve(scenario, older_level=0)
     if scenario.older_level:  # an early command would start the cluster at the newest level
         later_faults = [planned for planned in scenario.plan if planned.at_us > ALL_HAVE_JOINED_US]

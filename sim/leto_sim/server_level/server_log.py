@@ -1,4 +1,6 @@
-"""A server's log as read from the durable bytes on its disk, and a reference key-value machine."""
+"""A server's write-ahead log as the checkers read it from the durable bytes on its disk, and a
+reference key-value machine. A token is a unique string that identifies a client's request.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
@@ -35,6 +37,7 @@ class DurableLog:
     """An incremental reader of a server's synced log segments, which rebuilds its durable state."""
 
     def __init__(self, name: str, directory: SimulatedDirectory) -> None:
+        """Create a reader for the disk `directory` of the named machine."""
         self.durable_state = DurableState()
         self.node_id: NodeId | None = None  # None until a segment head is durable
         self.snapshot_segment = 0  # the segment in which this incarnation last recorded a snapshot
@@ -47,7 +50,7 @@ class DurableLog:
         self._segments_version = 0
 
     def begin_incarnation(self) -> None:
-        """Check that a starting node has a higher durable incarnation number than the last one."""
+        """Record a node's start, and check that its durable incarnation number has increased."""
         if self._incarnation <= self._last_started_incarnation:
             raise self._violation(
                 f"incarnation {self._incarnation} begins after {self._last_started_incarnation}"
@@ -119,6 +122,7 @@ class DurableLog:
             self._apply_record(frame.record, on_write)
 
     def _synced_from(self, segment: int, offset: int) -> bytes:
+        """Return a segment's synced bytes from `offset` on; empty if its file is not durable."""
         file = self.directory.durable_files.get(wal.segment_name(segment))
         return b"" if file is None else file.synced_content(offset)
 
@@ -139,6 +143,7 @@ class DurableLog:
             self.durable_state.compact(snapshot.before_log, snapshot.last_included)
 
     def _snapshot_content(self, last_included: EntryId) -> bytes:
+        """Return a snapshot file's synced bytes, and fail the run if the file is not durable."""
         file = self.directory.durable_files.get(wal.snapshot_name(last_included))
         if file is None:
             raise self._violation(f"snapshot {last_included} is named, and its file is not durable")
@@ -160,35 +165,36 @@ class ReferenceKeyValueMachine:
 
     def apply(self, command: bytes) -> bytes:
         """Expire keys up to the entry's timestamp, then apply each request in the entry."""
-        stamp_ms = stamp_of(command)
+        timestamp_ms = stamp_of(command)
         previous_bytes = -1
         while previous_bytes != self.machine.memory_bytes:  # until all expired keys are swept
             previous_bytes = self.machine.memory_bytes
-            run_to_end(self.machine.advance_time(stamp_ms))
+            run_to_end(self.machine.advance_time(timestamp_ms))
         for request in requests_in(command):
             if request[2:3] == (OUTCOME,):
-                self._verify_script_effects(request, stamp_ms)
-            self.machine.apply(request, stamp_ms)
+                self._verify_script_effects(request, timestamp_ms)
+            self.machine.apply(request, timestamp_ms)
         return b""
 
-    def _verify_script_effects(self, outcome: Request, stamp_ms: int) -> None:
+    def _verify_script_effects(self, logged_effects: Request, timestamp_ms: int) -> None:
         """Run a registered script again, and check that it has the logged effects.
 
         The leader computed these effects on a copy of its state, before the entry was in the log.
+        The script is identified by the token in its logged reply.
         """
-        reply = outcome[4]
+        reply = logged_effects[4]
         script = next(
             (self._scripts[part] for part in TOKEN.findall(reply) if part in self._scripts), ()
         )
         # The effects depended on the leader's free space.
         if not script or b"OOM" in reply or b"MISCONF" in reply:
             return
-        [recomputed] = run_steps(
-            ScriptEffects(self.machine, stamp_ms, MIB).rewrite_requests([script])
+        [recomputed_effects] = run_steps(
+            ScriptEffects(self.machine, timestamp_ms, MIB).rewrite_requests([script])
         )
-        if recomputed != outcome:
+        if recomputed_effects != logged_effects:
             both_effects = " and ".join(
-                format_bytes(b" ".join(part[3:])) for part in (outcome, recomputed)
+                format_bytes(b" ".join(part[3:])) for part in (logged_effects, recomputed_effects)
             )
             raise PropertyViolated(
                 SCRIPT_EFFECTS_MATCH, f"{format_bytes(b' '.join(script))} comes to {both_effects}"
@@ -200,14 +206,17 @@ class ReferenceKeyValueMachine:
 
 @lru_cache(maxsize=64)
 def requests_in(data: bytes) -> Sequence[Request]:
-    """Return the requests in an entry's data, including tickets. Cached: every node needs them."""
+    """Return the requests in an entry's data, including the markers that identify batches.
+
+    The result is cached, because every node applies the same entries.
+    """
     parser = RequestParser()
     parser.feed(data[HEADER_BYTES:])
     return parser.take(UNLIMITED)
 
 
 def stamp_of(data: bytes) -> int:
-    """Return the timestamp in an entry's data, in milliseconds of log time."""
+    """Return the timestamp in the header of an entry's data, in milliseconds."""
     return int.from_bytes(data[1:HEADER_BYTES], "big")
 
 

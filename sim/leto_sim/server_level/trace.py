@@ -1,4 +1,7 @@
-"""Recording of a server-level run's facts and orders, for its digest and its readable trace."""
+"""Recording of a simulated run of servers, for its digest and its readable trace. Facts are a
+process's input events, and orders are the I/O actions that it returns. A turn is one iteration of
+its event loop.
+"""
 
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
@@ -45,6 +48,7 @@ class EventRecorder:
     on_order = on_fact
 
     def after_turn(self, process: Process) -> None:
+        """Record the facts and orders of the finished turn as one event, and maybe trace it."""
         parts, self._parts = self._parts, []
         self._journal.record_event(process.name, tuple(parts))
         if self._journal.is_traced:
@@ -62,6 +66,7 @@ class EventRecorder:
             self._trace(self._process_name)
 
     def _trace(self, name: str) -> None:
+        """Add the current event of the named process to the trace, and clear its descriptions."""
         text = f"{name} {'; '.join(self._texts)}"
         self._texts.clear()
         self._journal.trace(text)
@@ -77,6 +82,7 @@ def _describe_log(log: world.LogLine) -> str:
 
 
 def _describe_job(job: world.DiskJob) -> str:
+    """Describe a disk job by how many operations of each type it has."""
     counts = Counter(_DISK_OP_NAMES[type(step)] for step in job.steps)
     details = ", ".join(
         name if count == 1 else f"{count} x {name}" for name, count in counts.items()
@@ -184,9 +190,9 @@ class FrameRecorder:
         event = self._journal.events + 1  # the current event is only counted when it ends
         match value:
             case world.Dial(address=address):
-                ends = (process.name, self._name_at(address))
-                if flight := self._record_departure(*ends, DIALS, event):
-                    self._dials[ends] = flight
+                endpoints = (process.name, self._name_at(address))
+                if flight := self._record_departure(*endpoints, DIALS, event):
+                    self._dials[endpoints] = flight
             case world.ConnectionAccepted(remote=remote):
                 if flight := self._dials.pop((self._name_at(remote), process.name), None):
                     flight.arrivals.append(Arrival(event, event))
@@ -209,11 +215,13 @@ class FrameRecorder:
                 pass
 
     def _name_at(self, address: str) -> str:
+        """Return the name of the server at `address`, or "" for a client."""
         return self._names.get(address.partition(":")[0], "")
 
     def _record_departure(
         self, source: str, target: str, text: str, event: int
     ) -> MessageFlight | None:
+        """Record that a message is sent between servers at `event`, and return its record."""
         if not (text and target and source in self._names.values()):
             return None  # one end is a client, or the frame is not displayed
         flight = MessageFlight(source, target, text, event)

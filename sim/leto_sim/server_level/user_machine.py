@@ -36,6 +36,10 @@ class UserMachine(StateMachine):
         self._uncompared: deque[tuple[bytes, bytes | None]] = deque()
 
     def apply(self, command: bytes) -> bytes:
+        """Apply a command without its header, and keep the result for comparison with other nodes.
+
+        If `returns_wrong_results` is set, the caller gets a corrupted result.
+        """
         result = call_checked(
             self._name, "apply", self.machine.apply, command[self._command_offset :]
         )
@@ -76,6 +80,7 @@ class ReferenceUserMachine:
         self.state_digest = getattr(self._machine, "state_digest", None)
 
     def apply(self, command: bytes) -> bytes:
+        """Apply each of the user's commands in a log entry's data."""
         for user_command in commands_in(command):
             self._machine.apply(user_command[self._command_offset :])
         return b""

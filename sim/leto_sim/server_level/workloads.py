@@ -1,4 +1,7 @@
-"""The basic workloads of simulated Redis clients: their requests, and the checks of the replies."""
+"""The basic workloads of simulated Redis clients: their requests, and the checks of the replies.
+Calling a client returns its next pipeline. A token is a unique string that identifies a write, and
+the history records operations for the linearizability check.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -81,8 +84,8 @@ def counter_keys(workload: Workload) -> Sequence[bytes]:
 
 def persistent_keys(workload: Workload) -> Sequence[bytes]:
     """Return all keys of the workload that never expire."""
-    common = [b"k%d" % key for key in range(workload.keys)]
-    return [*common, *ordered_keys(workload), *counter_keys(workload)]
+    plain_keys = [b"k%d" % key for key in range(workload.keys)]
+    return [*plain_keys, *ordered_keys(workload), *counter_keys(workload)]
 
 
 def recorded_key_request(
@@ -190,6 +193,7 @@ class RandomRequests(RequestSource):
                 yield self._key_request(key, Verb.SET, access.on_outcome, token)
 
     def _stale_read(self, key: bytes) -> ClientRequest:
+        """Return a GET for READONLY mode, which only the order checker records."""
         access = self.order_checker.record_access(key, "stale read", self._connection_count)
         return ClientRequest(
             (b"GET", key), lambda reply: access.on_outcome(request_outcome_of(reply), reply)
@@ -215,11 +219,17 @@ class RandomRequests(RequestSource):
 
     def _keyless_request(self) -> ClientRequest:
         """Return a command without keys, whose reply shows whether replies arrive in order."""
-        line, text = self._rng.choice(_KEYLESS_COMMANDS), self._new_token()
-        args = (b"ECHO", text) if line == "ECHO" else tuple(line.encode().split())
+        command_line, echo_token = self._rng.choice(_KEYLESS_COMMANDS), self._new_token()
+        args = (
+            (b"ECHO", echo_token)
+            if command_line == "ECHO"
+            else tuple(command_line.encode().split())
+        )
 
         def on_reply(reply: Reply) -> None:
-            is_expected = reply == text if line == "ECHO" else not isinstance(reply, ErrorReply)
+            is_expected = (
+                reply == echo_token if command_line == "ECHO" else not isinstance(reply, ErrorReply)
+            )
             if not is_expected and request_outcome_of(reply) is RequestOutcome.ACKNOWLEDGED:
                 raise PropertyViolated(ONE_REPLY, f"{args} is answered {reply!r}")
 
@@ -250,6 +260,9 @@ class ReplicaReader(RandomRequests):
     """A client that keeps one node busy with more stale reads than its output buffer can take."""
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return READONLY and three stale reads, each after a HELLO, whose long reply fills the
+        buffer.
+        """
         keys = self._rng.choices(ordered_keys(self._workload), k=3)
         reads = [(ClientRequest((b"HELLO",)), self._stale_read(key)) for key in keys]
         return [ClientRequest((b"READONLY",)), *(request for pair in reads for request in pair)]
@@ -275,7 +288,7 @@ class SessionRequests(RequestSource):
         self._history = history
         self._rng = rng
         self._session_id = 0  # 0: no session is open
-        self._active_ms = 0  # a lower bound on the log time of the session's last use
+        self._active_ms = 0  # at most the cluster's time at the session's last use
         self._sequence = 0  # the sequence number of the latest increment
         self._is_waiting = False  # for a reply
         self._increment = ClientRequest(())  # the latest increment, as recorded in the history
@@ -304,6 +317,7 @@ class SessionRequests(RequestSource):
         return self._rng.sample((request, ClientRequest(self._last_acknowledged)), 2)
 
     def _start_increment(self) -> None:
+        """Begin the next increment of a random counter, and record it in the history."""
         self.is_done = False
         self._sequence += 1
         key = self._rng.choice(self._counter_keys)

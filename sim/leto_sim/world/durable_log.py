@@ -1,4 +1,6 @@
-"""A model of a node's disk: the state that a sequence of `Write`s produces, and its recovery."""
+"""A model of a node's disk: the state that a sequence of `Write`s produces, and its recovery. A
+`SnapshotMark` is a snapshot's metadata. `ImpossibleWrite` fails the run.
+"""
 
 import zlib
 from collections.abc import Sequence
@@ -17,7 +19,9 @@ class ImpossibleWrite(PropertyViolated):
 
 
 class LogImage:
-    """A Raft log, rebuilt from a node's writes. It holds the entries after `before_log`."""
+    """A Raft log, rebuilt from a node's writes. `before_log` is the ID of the entry that precedes
+    the first stored one.
+    """
 
     __slots__ = ("before_log", "entries")
 
@@ -35,15 +39,15 @@ class LogImage:
 
     def id_at(self, index: Index) -> EntryId | None:
         """Return the id at `index`, including `before_log`; None if outside the log."""
-        before = self.before_log.index
-        if before < index <= before + len(self.entries):
-            return self.entries[index - before - 1].id
-        return self.before_log if index == before else None
+        base_index = self.before_log.index
+        if base_index < index <= base_index + len(self.entries):
+            return self.entries[index - base_index - 1].id
+        return self.before_log if index == base_index else None
 
     def entries_between(self, after: Index, up_to: Index) -> list[Entry]:
         """Return the stored entries with `after < index <= up_to`."""
-        before = self.before_log.index
-        return self.entries[max(after - before, 0) : max(up_to - before, 0)]
+        base_index = self.before_log.index
+        return self.entries[max(after - base_index, 0) : max(up_to - base_index, 0)]
 
     def contains(self, entry: EntryId) -> bool:
         """Return whether the log holds the entry, or has compacted it (so it was committed)."""
@@ -58,17 +62,17 @@ class LogImage:
     def apply_write(self, write: Write) -> None:
         """Apply a write's truncation, entries and snapshot; raise `ImpossibleWrite` on a gap."""
         if write.truncate_from is not None:
-            kept = write.truncate_from - self.before_log.index - 1
-            if not 0 <= kept <= len(self.entries):
+            kept_count = write.truncate_from - self.before_log.index - 1
+            if not 0 <= kept_count <= len(self.entries):
                 explanation = (
                     f"truncates from {write.truncate_from}, with a log after {self.before_log}"
                 )
                 raise ImpossibleWrite(explanation)
-            del self.entries[kept:]
+            del self.entries[kept_count:]
         if write.entries:
-            first = write.entries[0].id
-            if first.index != self.last_index + 1:
-                raise ImpossibleWrite(f"appends {first} to a log that ends with {self.last}")
+            first_id = write.entries[0].id
+            if first_id.index != self.last_index + 1:
+                raise ImpossibleWrite(f"appends {first_id} to a log that ends with {self.last}")
             self.entries.extend(write.entries)
         snapshot = write.snapshot
         if snapshot is not None and snapshot.before_log.index > self.last_index:
@@ -109,6 +113,7 @@ class DurableState:
         return covered or self.log.contains(entry)
 
     def apply_write(self, write: Write) -> None:
+        """Apply a write's hard state, log changes, snapshot chunk and snapshot metadata."""
         if write.hard_state is not None:
             self.hard_state = write.hard_state
         self.log.apply_write(write)
@@ -136,6 +141,7 @@ class DurableState:
         return content[offset : offset + size_bytes]
 
     def read_entries(self, first: EntryId, last_index: Index) -> tuple[Entry, ...]:
+        """Return the entries from `first`, which must be in the log, to `last_index`."""
         if first.index <= self.log.before_log.index or self.log.id_at(first.index) != first:
             raise ImpossibleWrite(f"reads entries that are not in the log: {first}")
         return tuple(self.log.entries_between(first.index - 1, last_index))
@@ -167,9 +173,11 @@ class DurableState:
 
     def _partial_snapshot(self) -> SnapshotPart | None:
         """Describe the partly received snapshot, if any, so that its transfer can resume."""
-        for last, received in self._received.items():
+        for last_included, received in self._received.items():
             checksum = zlib.crc32(received)
-            return SnapshotPart(last_included=last, size_bytes=len(received), checksum=checksum)
+            return SnapshotPart(
+                last_included=last_included, size_bytes=len(received), checksum=checksum
+            )
         return None
 
     def _store_chunk(self, chunk: SnapshotChunk) -> None:
@@ -188,11 +196,11 @@ class DurableState:
         received = self._received.pop(mark.last_included, None)
         if received is not None and _is_content_of(mark, received):
             self._contents[mark.last_included] = bytes(received)
-        before = self.snapshot
-        if before is not None and mark.last_included.index < before.last_included.index:
+        previous = self.snapshot
+        if previous is not None and mark.last_included.index < previous.last_included.index:
             raise ImpossibleWrite(
                 f"snapshot {mark.last_included} takes the place of a later one,"
-                f" {before.last_included}"
+                f" {previous.last_included}"
             )
         self.snapshot = mark
         self.snapshot_content(mark)  # raises unless the content is complete

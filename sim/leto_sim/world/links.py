@@ -10,7 +10,10 @@ EndT = TypeVar("EndT", bound=Hashable)
 
 
 class Links(Generic[EndT]):
-    """The set of directed links that are cut, clogged or slow. `EndT` identifies an endpoint."""
+    """The set of directed links that are cut, clogged or slow.
+
+    `EndT` identifies an endpoint. A clogged link holds back its traffic until a given time.
+    """
 
     def __init__(self, scheduler: Scheduler) -> None:
         # A hook for recordings, called with all cut links whenever they change.

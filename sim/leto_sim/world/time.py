@@ -110,6 +110,7 @@ class Processor(Generic[EventT]):
     """
 
     def __init__(self, scheduler: Scheduler, handle: Callable[[EventT], None]) -> None:
+        """Create an empty queue, whose events are passed to `handle`."""
         self.is_paused = False
         self.is_deferring = False  # paused, slow or occupied
         self.waiting: deque[EventT] = deque()
@@ -121,6 +122,7 @@ class Processor(Generic[EventT]):
         self._is_over = False
 
     def defer(self, event: EventT) -> None:
+        """Queue an event until the process is able to handle it."""
         self.waiting.append(event)
         self._schedule_slow_event()
 
@@ -147,6 +149,7 @@ class Processor(Generic[EventT]):
         self._scheduler.at(self._free_at, self._on_free)
 
     def _on_free(self) -> None:
+        """Handle the waiting events once the work charged by `occupy_for` has ended."""
         if not (self.is_paused or self.is_occupied or self._is_over):
             self._catch_up()
 
@@ -239,6 +242,7 @@ def detect_stalled_time(
     last_time_us = -1
 
     def check_progress(_number: int, frame: FrameType | None) -> None:
+        """Raise `_TimeStalled` with the current stack if virtual time has not advanced."""
         nonlocal last_time_us
         if scheduler.now == last_time_us:
             frames = [*walk_stack(frame)][:_STACK_FRAMES_MAX]

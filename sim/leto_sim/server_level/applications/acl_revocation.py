@@ -1,6 +1,6 @@
-"""Clients that check that ACL changes take effect in order.
-
-An owner repeatedly grants a guest user access to a key and a channel, and then revokes it.
+"""Simulated Redis clients that check that ACL changes take effect in order. One client, the owner,
+repeatedly grants a guest user access to a key and a channel, revokes it, and then writes a secret
+there. Calling a client returns its next pipeline of requests.
 
 Invariants:
     1. A guest never sees what the owner writes or publishes after the revocation.
@@ -59,22 +59,26 @@ class Owner(RequestSource):
         self._secret_count = 0
 
     def check_not_leaked(self, value: bytes) -> None:
+        """Fail the run if `value` was written after a revocation, and a guest has seen it."""
         if value in self._secrets and value in self.seen:
             raise PropertyViolated(REVOKED_IS_UNREADABLE, self.seen[value])
 
     def __call__(self) -> Sequence[ClientRequest]:
         """Return a pipeline that changes the guest's rules, then writes and publishes a secret."""
         self._secret_count += 1
-        is_new = not self.password or self.key % _KEYS_PER_PASSWORD == 0
-        login = (b"reset", b"on", b"+@all", b">pw%d" % (self.password + 1)) if is_new else ()
+        changes_password = not self.password or self.key % _KEYS_PER_PASSWORD == 0
+        password_rules = (
+            (b"reset", b"on", b"+@all", b">pw%d" % (self.password + 1)) if changes_password else ()
+        )
         rule_prefixes = (
             (b"~", b"&") if self.key % 2 else (b"~",)
         )  # every other time, grant no channel
         grants = [prefix + b"lent:%d" % (self.key + 1) for prefix in rule_prefixes]
-        rules = (b"guest%d" % self.user, *login, b"resetkeys", b"resetchannels", *grants)
+        rules = (b"guest%d" % self.user, *password_rules, b"resetkeys", b"resetchannels", *grants)
         secret = b"secret-%d" % self._secret_count
         set_user = ClientRequest(
-            (b"ACL", b"SETUSER", *rules), partial(self._on_setuser_reply, secret, is_new=is_new)
+            (b"ACL", b"SETUSER", *rules),
+            partial(self._on_setuser_reply, secret, is_new=changes_password),
         )
         return set_user, *[
             ClientRequest((name, b"lent:%d" % self.key, secret)) for name in _SECRET_WRITE_COMMANDS
@@ -129,14 +133,16 @@ class GuestRequests(RequestSource):
         self._check_reply((b"SUBSCRIBE",), push.members if isinstance(push, Push) else push)
 
     def _on_auth_reply(
-        self, user_and_node: tuple[int, object], password: int, newest: int, reply: Reply
+        self, user_and_node: tuple[int, object], password: int, newest_accepted: int, reply: Reply
     ) -> None:
-        """Check that a node has not accepted a password older than `newest`, and record it."""
+        """Record a successful login; fail the run if the node had already accepted a newer
+        password.
+        """
         if isinstance(reply, ErrorReply):
             return
         self._is_authenticated = True
-        if password < newest and user_and_node[1] == self._owner.node_at(self._address):
-            message = f"guest{user_and_node[0]} is let in with pw{password} where pw{newest} was taken before"
+        if password < newest_accepted and user_and_node[1] == self._owner.node_at(self._address):
+            message = f"guest{user_and_node[0]} is let in with pw{password} where pw{newest_accepted} was taken before"
             raise PropertyViolated(OLD_LOGIN_REJECTED, f"{message}, at {self._address}")
         self._owner.newest_accepted[user_and_node] = max(
             password, self._owner.newest_accepted.get(user_and_node, 0)

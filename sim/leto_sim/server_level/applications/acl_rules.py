@@ -1,7 +1,8 @@
-"""A fuzzer that tries to bypass its user's ACL rules.
+"""A simulated Redis client that sends random commands, to check that its user's ACL rules hold. The
+user may do anything with `bob:*`, may read `open:*`, and may access nothing else, however a command
+is wrapped. Calling the client returns its next pipeline of requests.
 
-The user may do anything with `bob:*`, may read `open:*`, and may access nothing else, however a
-command is wrapped. Most attempts are made after the fault phase, at every node.
+Most attempts are made after the fault phase, at every node.
 """
 
 from collections.abc import Iterator, Sequence
@@ -80,6 +81,7 @@ class RestrictedUserFuzzer(CommandFuzzer):
     _verifies_scripts = False
 
     def __init__(self, cluster: ServerCluster, rng: Random, *, burst_size: int = 0) -> None:
+        """Create the fuzzer. With `burst_size`, skip the setup; the user must exist."""
         super().__init__(cluster, rng, burst_size=burst_size)
         self._tricky_syntaxes = [
             syntax
@@ -133,8 +135,8 @@ class RestrictedUserFuzzer(CommandFuzzer):
             if not isinstance(reply, ErrorReply) and self._pending_setup[:1] == [requests]:
                 del self._pending_setup[0]
 
-        *first, last = requests = self._pending_setup[0]
-        return *map(ClientRequest, first), ClientRequest(last, on_reply)
+        *leading_requests, last_request = requests = self._pending_setup[0]
+        return *map(ClientRequest, leading_requests), ClientRequest(last_request, on_reply)
 
     def _on_auth_reply(self, reply: Reply) -> None:
         self.auth_reply = reply

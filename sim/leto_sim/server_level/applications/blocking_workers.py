@@ -1,6 +1,6 @@
-"""Clients that check blocking pops and Pub/Sub after the fault phase.
-
-Workers block on job queues, and may disconnect at any time.
+"""Simulated Redis clients that check blocking pops and Pub/Sub on the healed cluster. Workers block
+on lists that serve as job queues, and may disconnect at any time. A job is a unique string, and
+`World` is the interface to the simulation run.
 
 Invariants:
     1. No worker stays blocked while its queue has a job.
@@ -62,6 +62,7 @@ class _Worker:
     def __init__(
         self, world: World, request: Request, own_list: bytes, node: str, wait_ms: int = 0
     ) -> None:
+        """Send the blocking `request` to the named node."""
         self.request = request
         self.node = node
         self.own_list = own_list  # the destination of BLMOVE
@@ -84,6 +85,7 @@ class _Worker:
         )
 
     def leave(self) -> None:
+        """Disconnect, unless the reply has already arrived."""
         if not self.replies:
             self.has_left = True
             self._disconnect()
@@ -96,6 +98,7 @@ class _Subscriber:
     """
 
     def __init__(self, channel: bytes, rng: Random) -> None:
+        """Choose randomly between the kinds of subscription and client tracking."""
         self.node = ""  # the node that it connects to
         self._subscribe, self.publish, prefix = rng.choice(_SUBSCRIPTION_KINDS)
         self._head = (*[channel if arg == b"CHANNEL" else arg for arg in prefix], channel)
@@ -108,6 +111,7 @@ class _Subscriber:
         self._requests: list[ClientRequest] = []
 
     def connected(self, _address: str) -> None:
+        """Reset the state for a new connection, and queue the requests that subscribe or track."""
         self.expected = self._cached = None
         self._requests.append(ClientRequest((b"HELLO", b"3")))
         if self._tracks:
@@ -120,6 +124,7 @@ class _Subscriber:
             )
 
     def _on_tracking_reply(self, reply: Reply) -> None:
+        """Once tracking is on, queue the read whose reply the client caches."""
         if reply == OK:
             self._requests.insert(
                 0, ClientRequest((b"EXISTS", self._channel), self._on_exists_reply)
@@ -129,6 +134,7 @@ class _Subscriber:
         self._cached = reply
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Remove and return the queued requests."""
         requests, self._requests = self._requests, []
         return requests
 
@@ -164,6 +170,7 @@ class WorkerRound:
     """A group of blocked workers and a subscriber, which get jobs after `schedule_jobs`."""
 
     def __init__(self, world: World, round_index: int, rng: Random, nodes: Sequence[str]) -> None:
+        """Start the workers, the subscriber and a stream reader, on keys unique to this round."""
         self._nodes = nodes  # each client connects to a random one of these
         self._world = world
         self._number = round_index
@@ -193,6 +200,7 @@ class WorkerRound:
         world.scheduler.after(2 * _SOON_MS * MS, self._publish)
 
     def _start_worker(self, own_list: bytes) -> _Worker:
+        """Start a worker with a random blocking pop. BLMOVE moves its job to `own_list`."""
         rng = self._rng
         wait_ms = rng.choice((0, rng.randint(1, _SOON_MS)))  # 0: no timeout
         placeholders = {b"own": own_list, b"wait": b"%.3f" % (wait_ms / 1000)}
@@ -236,6 +244,7 @@ class WorkerRound:
         self._world.command(request, None, on_reply)
 
     def _on_stream_created(self, reply: Reply) -> None:
+        """Start a reader that blocks on the new stream, if that was created."""
         if reply == OK:
             request = (b"XREADGROUP", *_XREADGROUP_ARGS, self._stream, b">")
             self._reader = _Worker(self._world, request, b"", self._rng.choice(self._nodes))
@@ -297,17 +306,23 @@ class WorkerRound:
         jobs_by_list = {
             key: jobs_in(self._world.execute((b"LRANGE", key, b"0", b"-1"))) for key in lists
         }
-        accounted_jobs = [job for jobs in jobs_by_list.values() for job in jobs]
+        accounted_jobs = [
+            job for waiting_jobs_text in jobs_by_list.values() for job in waiting_jobs_text
+        ]
         for worker in self._workers:
             request, received = worker.request, jobs_in(tuple(worker.replies))
             request_text = b" ".join(request)
-            ready = [key for key in self._lists.values() if key in request and jobs_by_list[key]]
-            if worker.is_blocked and (ready or worker.wait_ms):
-                jobs = "".join(
-                    f", beside {jobs_by_list[key]} in {format_key(key)}" for key in ready
+            nonempty_queues = [
+                key for key in self._lists.values() if key in request and jobs_by_list[key]
+            ]
+            if worker.is_blocked and (nonempty_queues or worker.wait_ms):
+                waiting_jobs_text = "".join(
+                    f", beside {jobs_by_list[key]} in {format_key(key)}" for key in nonempty_queues
                 )
                 return PropertyViolated(
-                    BLOCKED_CLIENT_SERVED, f"{request_text!r} still waits{jobs}", node=worker.node
+                    BLOCKED_CLIENT_SERVED,
+                    f"{request_text!r} still waits{waiting_jobs_text}",
+                    node=worker.node,
                 )
             if worker.own_list not in request:
                 accounted_jobs += received

@@ -1,4 +1,5 @@
-"""A client that sends random commands to any node: alone, in transactions and in scripts.
+"""A simulated Redis client that sends random commands to any node. Each is sent in a context:
+alone, in a transaction or in a script. Calling the client returns its next pipeline of requests.
 
 It does not check the replies. Bugs are found by comparing the nodes' data and their replies to each
 log entry.
@@ -116,6 +117,7 @@ class CommandFuzzer(RequestSource):
         return syntax.is_admin == self.is_admin and (is_alone or not syntax.disturbs_others)
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return the next random pipeline, or `burst_size` of them, and end after the last one."""
         self._bursts_left -= 1
         self.is_over = not self._bursts_left
         requests: list[ClientRequest] = []
@@ -155,7 +157,7 @@ class CommandFuzzer(RequestSource):
                 syntax, (*rng.choice(_SCRIPT_CALLS), *request), IN_A_SCRIPT
             )
         token, script = reply_checker.register_script(_CALL_WITH_TOKEN_SCRIPT, request)
-        counted = self._with_reply_handler(syntax, script, IN_A_SCRIPT)
+        request_with_coverage = self._with_reply_handler(syntax, script, IN_A_SCRIPT)
 
         def on_reply(reply: Reply) -> None:
             # A successful script may have run as a read, which is not logged, so report UNKNOWN.
@@ -163,7 +165,7 @@ class CommandFuzzer(RequestSource):
             reply_checker.on_outcome(
                 token, RequestOutcome.REJECTED if is_rejected else RequestOutcome.UNKNOWN
             )
-            counted.on_reply(reply)
+            request_with_coverage.on_reply(reply)
 
         return ClientRequest(script, on_reply)
 
@@ -182,6 +184,7 @@ class CommandFuzzer(RequestSource):
         return request
 
     def _draw_syntax(self, context: str) -> CommandSyntax:
+        """Choose a random command allowed in `context`, other than MULTI, EXEC and DISCARD."""
         while True:
             syntax = self._rng.choice(self._syntaxes)
             if is_allowed_in(syntax, context) and syntax.name not in _TRANSACTION:
@@ -228,5 +231,6 @@ class CommandFuzzer(RequestSource):
         )
 
     def _record_coverage(self, name: str, context: str) -> None:
+        """Count one execution of the command, by its context and the role of the connected node."""
         role = _AT_THE_LEADER if self._cluster.is_leader_at(self._address) else _AT_A_FOLLOWER
         self._cluster.checker_set.coverage.commands[f"{name}{context}{role}"] += 1

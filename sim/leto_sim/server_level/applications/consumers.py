@@ -1,7 +1,9 @@
-"""Clients that consume a stream through one consumer group during the fault phase.
+"""Simulated Redis clients that consume a stream through one consumer group while faults are
+injected. The group may redeliver an entry only after it has been idle for long enough, and never
+after it was acknowledged. Times are measured by two clocks: the cluster's replicated clock and true
+simulated time, in this order.
 
-The group may redeliver an entry only after it has been idle for long enough, and never after it was
-acknowledged. `blocking_workers` checks job queues that are lists.
+`blocking_workers` checks job queues that are lists.
 """
 
 from collections.abc import Callable, Sequence
@@ -41,8 +43,7 @@ class _Span:
     def gap_ms(self, other: "_Span") -> int:
         """Return the longest possible time between the two requests, in either order.
 
-        Use the maximum over all clocks, because a fault may set the log's clock but not the
-        world's.
+        Use the maximum over both clocks, because a fault may set the cluster's clock ahead.
         """
         times = zip(self.sent_ms, self.replied_ms, other.sent_ms, other.replied_ms, strict=True)
         return max(
@@ -53,7 +54,7 @@ class _Span:
     def is_too_soon_after(self, other: "_Span") -> bool:
         """Return whether this delivery followed `other` before the entry was idle long enough.
 
-        If the requests overlap by the world's clock, `other` may have been the later one.
+        If the requests overlap in true time, `other` may have been the later one.
         """
         overlaps = self.sent_ms[-1] <= other.replied_ms[-1]
         return self.gap_ms(other) < min(self.idle_ms, other.idle_ms if overlaps else inf)
@@ -63,7 +64,7 @@ class _Span:
 class DeliveryChecker:
     """A checker of the times at which the consumer group delivers each entry."""
 
-    _clocks: Sequence[Callable[[], int]]  # the log's and the world's, in milliseconds
+    _clocks: Sequence[Callable[[], int]]  # the cluster's, then true time; in milliseconds
     _may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have discarded writes
     _request_count: int = 0  # the number of reads and claims so far
     _last_delivery: dict[bytes, _Span] = attrs.field(factory=dict[bytes, _Span])  # by entry ID
@@ -93,6 +94,7 @@ class DeliveryChecker:
         return [clock() for clock in self._clocks]
 
     def on_ack_reply(self, entry: bytes, reply: Reply) -> None:
+        """Record that the entry is acknowledged, if XACK reports that."""
         if reply == 1:
             self._acknowledged[entry] = self._request_count
 

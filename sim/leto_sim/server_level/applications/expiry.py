@@ -1,4 +1,5 @@
-"""Clients that check that keys expire neither early nor late, as locks require.
+"""Simulated Redis clients that check that keys expire neither early nor late, as locks require.
+Calling a client returns its next pipeline of requests.
 
 Each key is written once. Expiry is checked against true simulated time, so most machines' clocks
 must be accurate.
@@ -87,6 +88,7 @@ class ExpiryRequests(RequestSource):
         return [self._write(sent_us) for _ in range(_KEYS_PER_WRITE)]
 
     def _write(self, sent_us: Micros) -> ClientRequest:
+        """Return a SET of a new key with a random TTL. The key is recorded on success."""
         self._shared.count += 1
         name, ttl_ms = b"life:%d" % self._shared.count, self._rng.choice(TTLS_MS)
 
@@ -100,24 +102,25 @@ class ExpiryRequests(RequestSource):
     def _check_read_reply(
         self, key: _Key, read_request: Request, sent_us: Micros, reply: Reply
     ) -> None:
-        """Check that the key expired neither early nor late, allowing for some slack."""
+        """Fail the run if the key expired early or late, allowing for some slack.
+
+        A nonempty `reply` means that the key still exists.
+        """
         if isinstance(reply, ErrorReply) or (not reply and self._shared.may_be_lost()):
             return
         slack_us = key.ttl_us // _SLEW_DIVISOR + _SLACK_US
         early_us = key.sent_us + key.ttl_us - self._shared.now()
-        elections = self._shared.elections() - key.elections
+        elections_since_write = self._shared.elections() - key.elections
         late_us = sent_us - key.latest_expiry_us
-        slack_us += self._shared.stall_us if reply and elections else 0
+        slack_us += self._shared.stall_us if reply and elections_since_write else 0
         if (error_us := late_us if reply else early_us) > slack_us:
-            when = (
+            error_text = (
                 f"there {format_duration(error_us)} late"
                 if reply
                 else f"gone {format_duration(error_us)} early"
             )
-            message = (
-                f"{key.name!r}, which was to live for {format_duration(key.ttl_us)}, is {when}"
-            )
-            since = f"leaders elected since the SET: {elections}"
+            message = f"{key.name!r}, which was to live for {format_duration(key.ttl_us)}, is {error_text}"
+            elections_text = f"leaders elected since the SET: {elections_since_write}"
             raise PropertyViolated(
-                EXPIRES_IN_TIME, f"{message} for {b' '.join(read_request)!r}; {since}"
+                EXPIRES_IN_TIME, f"{message} for {b' '.join(read_request)!r}; {elections_text}"
             )

@@ -1,7 +1,6 @@
-"""A grammar-based generator of random requests, with mostly valid and some invalid arguments.
-
-`requests.txt` has the syntax of each command in Leto's command table. This module parses it and
-draws the arguments.
+"""A grammar-based generator of random Redis requests, with mostly valid and some invalid arguments.
+`requests.txt` has one line of syntax for each command. Its terms are literals, placeholders such as
+`key`, and choices such as `( a | b )`.
 """
 
 from collections import deque
@@ -82,6 +81,7 @@ def load_syntaxes() -> Sequence[CommandSyntax]:
 
 
 def _parse_line(symbols: list[str]) -> CommandSyntax:
+    """Parse the words of one command's syntax, with an optional leading marker for its flags."""
     marker = symbols.pop(0) if symbols[0] in {"-", "!", "$"} else ""
     name = symbols[0].lower()
     return CommandSyntax(
@@ -94,6 +94,7 @@ def _parse_line(symbols: list[str]) -> CommandSyntax:
 
 
 def _parse_terms(symbols: Iterator[str]) -> _Terms:
+    """Parse symbols into literals, placeholders and bracketed choices."""
     return tuple(_parse_alternatives(symbols) if symbol == "(" else symbol for symbol in symbols)
 
 
@@ -119,6 +120,7 @@ class RequestGenerator:
     """
 
     def __init__(self, rng: Random, now_ms: Callable[[], int], prefixes: Sequence[bytes]) -> None:
+        """Set up the functions that draw each placeholder's values. Keys start with `prefixes`."""
         self.learned = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
         self.parameters: Sequence[bytes] = [b"maxmemory"]
         self._rng = rng
@@ -134,10 +136,14 @@ class RequestGenerator:
             return lambda: any_of(choices)
 
         def degrees(high: int, special: str) -> Callable[[], bytes]:
+            """Return a function that draws a coordinate within ±`high`, or one of the `special`
+            values.
+            """
             special_values = special.encode().split()
             return lambda: any_of((any_of(special_values), b"%d.5" % rng.randint(-high, high - 1)))
 
         def timestamp(unit_ms: int) -> Callable[[], bytes]:
+            """Return a function that draws a Unix time near the present, in units of `unit_ms`."""
             return lambda: b"%d" % ((now_ms() + rng.randint(-1_000, 9_000)) // unit_ms)
 
         self._generators: Mapping[str, Callable[[], bytes]] = {
@@ -211,7 +217,7 @@ class RequestGenerator:
         return [arg for option in chosen for subterm in option for arg in self._expand(subterm)]
 
     def _key_generator(self, name: str | None) -> Callable[[], bytes]:
-        """Return a generator of keys that usually hold the type `name`; None means any type."""
+        """Return a function that draws keys which usually hold `type_name`; None means any type."""
 
         def draw() -> bytes:
             rng = self._rng

@@ -1,4 +1,6 @@
-"""Clients that atomically append to and read several lists, to check strict serializability.
+"""Simulated Redis clients that atomically append to and read several lists, to check strict
+serializability. A transaction consists of steps: each is a key and the value to append to it, or
+None to read the list.
 
 They use MULTI, WATCH and scripts. The history is checked as in Jepsen's Elle
 (`leto_sim.lincheck.append`).
@@ -101,6 +103,8 @@ class ListAppendHistory:
 
 @attrs.define(eq=False)
 class ListRequests(RequestSource):
+    """A client that sends random list transactions. Calling it returns its next pipeline."""
+
     _lists: ListAppendHistory
     _name: str
     _rng: Random
@@ -132,31 +136,34 @@ class ListRequests(RequestSource):
         watch_replies: list[Reply] = []  # the reply to WATCH, then those to the reads
         read_requests = [_step_request(step) for step in steps if step[1] is None]
         append_requests = [_step_request(step) for step in steps if step[1] is not None]
-        watched = [request[1] for request in read_requests]
+        watched_keys = [request[1] for request in read_requests]
 
         def on_exec_reply(reply: Reply) -> None:
             if isinstance(reply, tuple):
                 is_watched = watch_replies[0] == OK  # otherwise the reads are not atomic
-                replies, reads = (
+                append_replies, read_replies = (
                     iter(reply),
                     iter(
                         watch_replies[1:] if is_watched else [CONNECTION_LOST] * len(watch_replies)
                     ),
                 )
-                reply = tuple(next(reads if value is None else replies) for _, value in steps)
+                reply = tuple(
+                    next(read_replies if value is None else append_replies) for _, value in steps
+                )
             on_reply(reply)
 
-        if not read_requests or any(request[1] in watched for request in append_requests):
+        if not read_requests or any(request[1] in watched_keys for request in append_requests):
             # No reads, or it reads a list that it appends to.
             return _wrap_in_multi(requests, on_reply)
-        before = [
+        watch_and_reads = [
             ClientRequest(command, watch_replies.append)
-            for command in ((b"WATCH", *watched), *read_requests)
+            for command in ((b"WATCH", *watched_keys), *read_requests)
         ]
-        return [*before, *_wrap_in_multi(append_requests, on_exec_reply)]
+        return [*watch_and_reads, *_wrap_in_multi(append_requests, on_exec_reply)]
 
 
 def _step_request(step: tuple[str, Value | None]) -> Request:
+    """Return the RPUSH or LRANGE request for one step of a transaction."""
     key, value = step
     if value is None:
         return b"LRANGE", key.encode(), b"0", b"-1"

@@ -1,4 +1,7 @@
-"""The creation of a scenario's application clients, and their final checks."""
+"""The creation of a run's applications, and their final checks. An application is a group of
+simulated Redis clients that checks one feature, such as expiry, ACLs or queues. A transcript is a
+session recorded from redis-server, and `World` is the interface to the run.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -56,6 +59,9 @@ class Applications:
     """The application clients of one run, and the state that their checks share."""
 
     def __init__(self, cluster: ServerCluster) -> None:
+        """Create the state that each application's clients share; `create_clients` makes the
+        clients.
+        """
         self._cluster = cluster
         self._workload = cluster.scenario.workload
         clocks = cluster.latest_time_ms, lambda: cluster.scheduler.now // MS
@@ -77,17 +83,21 @@ class Applications:
             cluster.scenario.seed % _THOROUGH_SEED_INTERVAL == _THOROUGH_SEED_INTERVAL - 1
         )
 
-    def _create_replays(self, databases: Sequence[bytes], first: int) -> list[TranscriptReplay]:
-        """Create a replay per database, starting at offset `first` in this seed's transcripts."""
+    def _create_replays(
+        self, databases: Sequence[bytes], first_offset: int
+    ) -> list[TranscriptReplay]:
+        """Create a replay per database, starting at `first_offset` in this seed's transcripts."""
         cluster = self._cluster
 
         def earliest_log_time_ms() -> int:
-            """Return the lowest log time of any node; keys expired by then are gone everywhere."""
+            """Return the lowest replicated time of any node; keys expired by then are gone
+            everywhere.
+            """
             return min(cluster.log_times_ms(), default=0)
 
         return [
             TranscriptReplay(
-                cluster.scenario.seed * _TRANSCRIPTS_PER_SEED + first + index,
+                cluster.scenario.seed * _TRANSCRIPTS_PER_SEED + first_offset + index,
                 len(databases),
                 database,
                 cluster.reply_checker,
@@ -99,7 +109,7 @@ class Applications:
     def create_clients(self) -> Iterator[tuple[str, RequestSource, ClientBehaviour]]:
         """Yield the name, request source and behaviour of each client in the workload."""
         workload, cluster = self._workload, self._cluster
-        owner, expiries = (
+        acl_owner, expiry_client_count = (
             Owner(cluster.node_at),
             workload.expiries * cluster.scenario.has_accurate_time,
         )
@@ -113,11 +123,11 @@ class Applications:
                 _SLOW_BEHAVIOUR,
                 lambda _, rng: CommandFuzzer(cluster, rng, is_admin=True),
             ),
-            ("w", min(1, workload.guests), _FAST_BEHAVIOUR, lambda _name, _rng: owner),
-            ("g", workload.guests, _FAST_BEHAVIOUR, lambda _, rng: GuestRequests(owner, rng)),
+            ("w", min(1, workload.guests), _FAST_BEHAVIOUR, lambda _name, _rng: acl_owner),
+            ("g", workload.guests, _FAST_BEHAVIOUR, lambda _, rng: GuestRequests(acl_owner, rng)),
             (
                 "e",
-                expiries,
+                expiry_client_count,
                 _BASE_BEHAVIOUR,
                 lambda _, rng: ExpiryRequests(self._expiring_keys, rng),
             ),
@@ -140,6 +150,7 @@ class Applications:
                 )
 
     def _rng_of(self, name: str) -> Random:
+        """Return the seeded random generator of the named client."""
         return stream(self._cluster.scenario.seed, "errands", name)
 
     def _with_redirect_policy(self, behaviour: ClientBehaviour) -> ClientBehaviour:
@@ -153,12 +164,13 @@ class Applications:
         return self._restricted_clients[-1]
 
     def _new_transcript_client(self, name: str, rng: Random) -> TranscriptRequests:
+        """Create a client that joins one of the replays, chosen by the number in its name."""
         replay = self._replays[int(name[1:]) % len(self._replays)]
         return TranscriptRequests(name, replay, rng)
 
     @property
     def steps_done(self) -> int:
-        """The total number of transcript steps that have been replayed."""
+        """The total number of transcript requests that have been replayed."""
         return sum(replay.steps_done for replay in self._replays)
 
     def start_worker_round(self, world: World, nodes: Sequence[str]) -> WorkerRound:
@@ -234,18 +246,23 @@ class Applications:
             world.run_briefly()
 
     def _check_expiry_across_transfers(self, world: World) -> None:
-        """Check expiry during leadership transfers, with few writes to advance the log's time."""
+        """Check that keys expire on time while the leadership is transferred three times.
+
+        An expiry client runs at every node, and fails the run if a key expires early or late. It
+        mostly reads, because writes would advance the cluster's clock and so hide a clock that
+        lags.
+        """
         self._expiring_keys.stall_us = 0
-        client = ExpiryRequests(
+        expiry_client = ExpiryRequests(
             self._expiring_keys, self._rng_of("expiry"), reads=_EXPIRY_READ_SHARE
         )
         for name in world.node_names:
-            world.start_client(f"expiry-{name}", name, client)
-        for after_ms in (100, 200, 300):
-            world.scheduler.after(after_ms * MS, world.view.transfer_leadership)
+            world.start_client(f"expiry-{name}", name, expiry_client)
+        for transfer_delay_ms in (100, 200, 300):
+            world.scheduler.after(transfer_delay_ms * MS, world.view.transfer_leadership)
         world.run_briefly()
-        world.run_briefly()  # now with a stable leader
-        client.is_over = True
+        world.run_briefly()  # continue under a stable leader
+        expiry_client.is_over = True
 
     def _replay_transcripts(self, world: World) -> None:
         """Replay a batch of transcripts at full speed on the healed cluster."""

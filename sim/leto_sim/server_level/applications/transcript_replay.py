@@ -1,4 +1,6 @@
-"""Clients that replay transcripts recorded from redis-server, and expect the same replies.
+"""Simulated Redis clients that replay transcripts (sessions recorded from redis-server), and expect
+the same replies. A step is one request of a transcript, with its recorded reply. Calling a client
+returns its next pipeline of requests.
 
 Several clients at different nodes share one transcript and take turns to send its next steps:
 directly, in a transaction, under WATCH or in scripts. The resulting keys are read again, and then
@@ -150,10 +152,10 @@ class TranscriptReplay:
             self._last_writes |= dict.fromkeys(() if step.is_read else keys, description)
         self.position += executed_count
         self.steps_done += executed_count
-        rest = zip(steps[executed_count:], replies[executed_count:], strict=True)
+        unexecuted = zip(steps[executed_count:], replies[executed_count:], strict=True)
         if not all(
             step.is_read or request_outcome_of(reply) is RequestOutcome.REJECTED
-            for step, reply in rest
+            for step, reply in unexecuted
         ):
             self.restart_with_new_keys()
         return steps[:executed_count]
@@ -273,9 +275,14 @@ class TranscriptRequests(RequestSource):
             return executed
 
         def check_watched_replies(replies: Sequence[Reply]) -> None:
+            """Check the steps' replies, and that each write aborted the transaction that watched
+            it.
+            """
             _, *replies = replies
-            for nth, step in enumerate(check_replies(replies[1::_REQUESTS_PER_WATCHED_STEP])):
-                watch_reply, _, *exec_replies = replies[nth * _REQUESTS_PER_WATCHED_STEP :][
+            for step_index, step in enumerate(
+                check_replies(replies[1::_REQUESTS_PER_WATCHED_STEP])
+            ):
+                watch_reply, _, *exec_replies = replies[step_index * _REQUESTS_PER_WATCHED_STEP :][
                     :_REQUESTS_PER_WATCHED_STEP
                 ]
                 must_abort = (
@@ -286,6 +293,7 @@ class TranscriptRequests(RequestSource):
                     raise PropertyViolated(WATCH_DETECTS_CHANGES, message)
 
         def check_exec_reply(replies: Sequence[Reply]) -> None:
+            """Check the replies inside EXEC's reply. If EXEC failed, no step counts as executed."""
             exec_reply = replies[-1]
             check_replies(
                 exec_reply
@@ -299,8 +307,8 @@ class TranscriptRequests(RequestSource):
             case 0 if expects_no_errors:
                 return self._pipeline([(b"MULTI",), *requests, (b"EXEC",)], check_exec_reply)
             case 1 if expects_no_errors and all(step.is_scriptable for step in steps):
-                call = (*self._rng.choice(_SCRIPT_CALLS), b"%d" % len(keys), *keys)
-                scripts = [(*call, *request) for request in requests]
+                script_call = (*self._rng.choice(_SCRIPT_CALLS), b"%d" % len(keys), *keys)
+                scripts = [(*script_call, *request) for request in requests]
                 return self._pipeline(
                     scripts, lambda replies: check_replies(replies, "in a script")
                 )
@@ -363,6 +371,7 @@ class TranscriptRequests(RequestSource):
         )
 
     def _on_flush_replies(self, replies: Sequence[Reply]) -> None:
+        """Note whether the FLUSHDB may still take effect later, then finish the cleanup."""
         self._replay.may_be_flushed = request_outcome_of(replies[0]) is RequestOutcome.UNKNOWN
         self._on_cleanup_replies(replies)
 
@@ -376,10 +385,12 @@ class TranscriptRequests(RequestSource):
             return
         if not all(map(_was_executed, replies)):
             return  # the cleanup is retried
-        times = [time for time in replies[-len(self._replay.keys) :] if isinstance(time, int)]
-        if len(replies) > 1 and max(times) > 0:
+        expiry_times_ms = [
+            time for time in replies[-len(self._replay.keys) :] if isinstance(time, int)
+        ]
+        if len(replies) > 1 and max(expiry_times_ms) > 0:
             self._watch_generation = self._replay.unknown_count
-            self._replay.start_next(max(times))
+            self._replay.start_next(max(expiry_times_ms))
         else:
             self._watch_generation = None
             self._replay.start_next()

@@ -1,4 +1,5 @@
-"""Recorded sessions of one client with redis-server, stored in `conversations.txt`.
+"""Recorded sessions of one client with redis-server, stored in `conversations.txt`. A transcript is
+one such session, and a step is one request with its reply.
 
 `python -m tests.support.conversations` recorded them, and kept the most diverse ones.
 """
@@ -129,11 +130,13 @@ def parse_transcript(text: str, prefix: bytes = KEY_PREFIX) -> Sequence[Step]:
 
 
 def _apply_prefix(prefix: bytes, text: str) -> bytes:
+    """Encode a transcript's string, and replace a leading `KEY_PREFIX` with `prefix`."""
     value = text.encode("latin-1")
     return prefix + value[len(KEY_PREFIX) :] if value.startswith(KEY_PREFIX) else value
 
 
 def _parse_reply(value: object, prefix: bytes) -> Reply:
+    """Convert a recorded reply from its JSON form, and start the keys in it with `prefix`."""
     match value:
         case str():
             return _apply_prefix(prefix, value)

@@ -1,4 +1,6 @@
-"""Clients of a cluster that splits. All keys of a transaction or script share one hash tag."""
+"""Simulated Redis clients of a cluster that splits into shards. Calling a client returns its next
+pipeline of requests. All keys of a transaction or script share one hash tag.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -29,6 +31,7 @@ class TaggedListHistory(ListAppendHistory):
     """A list-append history whose transactions each use a single hash tag."""
 
     def draw(self, rng: Random) -> Steps:
+        """Draw a transaction's reads and appends, and give all its keys the same hash tag."""
         tag = rng.choice(_TAGS)
         return [(tag + key, value) for key, value in super().draw(rng)]
 
@@ -37,11 +40,11 @@ class SessionForKey(SessionRequests):
     """A client that increments one key, in sessions of the shard that owns the key."""
 
     def __init__(
-        self, name: str, workload: Workload, history: History, rng: Random, ids: set[int]
+        self, name: str, workload: Workload, history: History, rng: Random, session_ids: set[int]
     ) -> None:
         super().__init__(name, workload, history, rng)
         self._counter_keys = [rng.choice(self._counter_keys)]
-        self._ids = ids  # the session IDs of all clients
+        self._ids = session_ids  # the session IDs of all clients
 
     def __call__(self) -> Sequence[ClientRequest]:
         return [self._route_by_key(request) for request in super().__call__()]
@@ -91,6 +94,7 @@ class Worker(RequestSource):
     _rng: Random
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return a BLPOP or an RPUSH of a new job, on a random queue."""
         key = self._rng.choice(QUEUES)
         if self._rng.random() < _HALF:
             wait_us = self._rng.choice(_POP_TIMEOUTS_US)
@@ -102,6 +106,7 @@ class Worker(RequestSource):
         return [ClientRequest((b"RPUSH", key, job), partial(self._on_push_reply, job))]
 
     def _on_push_reply(self, job: bytes, reply: Reply) -> None:
+        """Record the job as pushed or rejected, unless the outcome is unknown."""
         outcome = request_outcome_of(reply)
         if outcome is not RequestOutcome.UNKNOWN:
             (

@@ -1,4 +1,6 @@
-"""A cluster of several shards, each with its own set of checkers.
+"""A simulated cluster of several shards, each with its own set of checkers. A split moves some
+members (the splitting members) to a new shard, whose log continues the old one after the split
+entry.
 
 A node moves to the new shard's checkers when it issues the write that names that shard. Its disk
 follows when the write is durable. After a crash, the disk determines the node's shard.
@@ -37,6 +39,7 @@ class ShardedCluster(ServerCluster):
     """A `ServerCluster` with extra machines that can be split off as new shards."""
 
     def __init__(self, scenario: ServerScenario, *_: object, traced: bool, **__: object) -> None:
+        """Create the first shard, and add the extra machines that the splits will move."""
         self.ownership = OwnershipChecker()
         self.on_split_phase: Callable[[SplitPhase, ServerMachine], None] = lambda _phase, _machine: (
             None
@@ -46,8 +49,10 @@ class ShardedCluster(ServerCluster):
             str, Shard
         ] = {}  # by machine name; absent for machines that have never left the first shard
         super().__init__(scenario, traced=traced, reply_checker=self.ownership)
-        count = 1 + max(max(split.nodes, default=0) for split in scenario.divisions)
-        self.extra_machines = [self.add_machine(self.addresses[0]) for _number in range(count)]
+        extra_count = 1 + max(max(split.nodes, default=0) for split in scenario.divisions)
+        self.extra_machines = [
+            self.add_machine(self.addresses[0]) for _number in range(extra_count)
+        ]
 
     @cached_property
     def first_shard(self) -> Shard:
@@ -103,11 +108,15 @@ class _ShardIncarnation(ServerIncarnation):
         self._switch_shard(cluster.shard_of(machine))
 
     def on_ended(self) -> None:
+        """Report the end of the process, and record coverage if it interrupted a move between
+        shards.
+        """
         super().on_ended()
         if self._shard is not self._cluster.shard_of(self._machine):
             self._checkers.coverage.record(CoveragePoint.MOVE_INTERRUPTED)
 
     def on_order(self, process: Process, order: world.Order) -> None:
+        """Observe one of the server's actions; fail the run if it logs seeing two clusters."""
         if type(order) is world.LogLine and order.event.startswith("TWO CLUSTERS"):
             raise node_violation(SHARDS_SHARE_CLUSTER, self, f"logs {order.event}")
         super().on_order(process, order)
@@ -120,6 +129,7 @@ class _ShardIncarnation(ServerIncarnation):
         self._cluster.on_split_phase(phase, self._machine)
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
+        """Yield the log records that a disk job writes, and follow the node if it joins a shard."""
         for record in super()._records_in(job):
             if isinstance(record, ClusterJoined):
                 self._on_joined(self._cluster.new_shards.get(record.cluster_id))
@@ -161,27 +171,31 @@ class _ShardIncarnation(ServerIncarnation):
     def _move_to_new_shard(self, write: Write, cluster_id: int) -> None:
         """Switch the node to a new shard's checkers, and check that its log continues the old one.
 
-        The node has applied the split entry in this turn or the previous one.
+        The node has just applied the split entry. The first node to move creates the shard's
+        checkers.
         """
         if self._applied:
             self._check_applied()
-        cluster, old_shard, index = self._cluster, self._shard, self._applied_until
+        cluster, old_shard, split_index = self._cluster, self._shard, self._applied_until
         first_entries = write.entries[-_FIRST_ENTRIES:]
         shard = cluster.new_shards.get(cluster_id)
         if shard is None:
-            name, inherited = f"the shard of {self.name}", {**old_shard.inherited, old_shard: index}
+            name, inherited = (
+                f"the shard of {self.name}",
+                {**old_shard.inherited, old_shard: split_index},
+            )
             shard = Shard(
                 name,
-                old_shard.checker_set.fork_for_split(index),
+                old_shard.checker_set.fork_for_split(split_index),
                 inherited,
                 first_entries,
-                checked_index=index,
+                checked_index=split_index,
             )
             cluster.new_shards[cluster_id] = shard
-        old_configuration = old_shard.checker_set.configurations.last_committed(index)
+        old_configuration = old_shard.checker_set.configurations.last_committed(split_index)
         new_configuration = (
             first_entries[0].payload
-            if first_entries and first_entries[0].id.index == index + 1
+            if first_entries and first_entries[0].id.index == split_index + 1
             else None
         )
         has_split_voters = (
@@ -192,17 +206,15 @@ class _ShardIncarnation(ServerIncarnation):
         if (
             not has_split_voters
             or first_entries != shard.first_entries
-            or shard.inherited.get(old_shard) != index
+            or shard.inherited.get(old_shard) != split_index
         ):
-            message = (
-                f"has applied entry {index}, and moves with {[entry.id for entry in write.entries]}"
-            )
+            message = f"has applied entry {split_index}, and moves with {[entry.id for entry in write.entries]}"
             raise node_violation(COMMON_LOG, self, message)
-        if self.memory_log.last_index > index:
+        if self.memory_log.last_index > split_index:
             old_shard.checker_set.coverage.record(CoveragePoint.LOG_CUT_BY_A_MOVE)
         if shard.checker_set.elections:
             old_shard.checker_set.coverage.record(CoveragePoint.MOVED_LATE)
-        shard.checker_set.on_node_joins_shard(self, old_shard.checker_set, index)
+        shard.checker_set.on_node_joins_shard(self, old_shard.checker_set, split_index)
         self._switch_shard(shard)
         self._report_phase(SplitPhase.MOVING)
 
@@ -235,5 +247,6 @@ class _ShardIncarnation(ServerIncarnation):
             self._cluster.ownership.on_executed(self._shard, entry, request)
 
     def _check_applied(self) -> None:
+        """Check the newly applied entries, and advance the shard's last checked index."""
         super()._check_applied()
         self._shard.checked_index = max(self._shard.checked_index, self._applied_until)

@@ -1,4 +1,6 @@
-"""The nemesis that requests shard splits, and injects faults at specific phases of each split."""
+"""The nemesis (fault injector) that requests shard splits, and injects faults at specific phases of
+each split. The extra machines are those that the splits move to new shards.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -33,6 +35,7 @@ class SplitNemesis(ServerNemesis):
     cluster: ShardedCluster
 
     def __init__(self, cluster: ShardedCluster, operator: ServerOperator) -> None:
+        """Set up the planned splits, and subscribe to split phases and server exits."""
         super().__init__(cluster, operator)
         self.pending_splits = list(cluster.scenario.divisions)
         self.to_replace: dict[str, None] = {}  # machines that exited after being removed
@@ -43,7 +46,7 @@ class SplitNemesis(ServerNemesis):
         cluster.on_split_phase, cluster.on_stop = self._on_split_phase, self._on_stop
 
     def _schedule_plan(self, plan: Iterable[f.PlannedFault | f.PlannedServerFault]) -> None:
-        """Do nothing: `start_plan` schedules the plan later, relative to its own time."""
+        """Do nothing: `start_plan` schedules the faults later, once all nodes have joined."""
 
     def start_plan(self) -> None:
         """Start the fault plan and the splits. Call this once all nodes have joined."""
@@ -51,6 +54,7 @@ class SplitNemesis(ServerNemesis):
         self._schedule_next_split()
 
     def inject(self, fault: f.ServerFault) -> None:
+        """Inject a fault. An administrative command goes straight to the first shard's leader."""
         match fault:
             case f.SendCommand(args):
                 # Send it directly to the leader, or it would arrive after the split phase has
@@ -109,7 +113,10 @@ class SplitNemesis(ServerNemesis):
             )
 
     def _request_split(self, split: PlannedSplit) -> None:
-        """Request a split, and retry until it succeeds, following any advice in the error reply."""
+        """Request a split, and retry until it succeeds.
+
+        If an error reply suggests a command that makes a node a learner, send that first.
+        """
         if self._phase_faults is not split.cues:
             self._phase_faults, self._phase_counts = split.cues, Counter()
         machines = [self.cluster.extra_machines[index] for index in split.nodes]
@@ -146,7 +153,10 @@ class SplitNemesis(ServerNemesis):
     # --- Removed nodes ---
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
-        """Restart a server that has exited, or replace it if it was legitimately removed."""
+        """Restart a server that has exited, or replace it if it was removed from the cluster.
+
+        Fail the run if no injected fault explains the removal.
+        """
         if REMOVED_MESSAGE not in stop.message:
             self._restart(machine, stop)
         elif machine.name in self._may_be_removed:

@@ -54,7 +54,7 @@ class OwnershipChecker(ReplyChecker):
         """Do nothing, because entry IDs are not unique across shards."""
 
     def on_applied(self, entries: Iterable[Entry]) -> None:
-        """Track only the log's time; `on_executed` checks the tokens."""
+        """Track only the entries' latest timestamp; `on_executed` checks the writes."""
         for entry in entries:
             if isinstance(entry.payload, Command):
                 self.stamp_ms = max(self.stamp_ms, stamp_of(entry.payload.data))
@@ -68,13 +68,11 @@ class OwnershipChecker(ReplyChecker):
         if slot == NO_SLOT and (tag := _TAG.search(text)):
             slot = slot_of(tag.group())
         if slot >= 0:
-            last_shard, index = self._executed.get(slot, (shard, 0))
-            if not shard.log_includes(last_shard, index):
+            last_shard, last_index = self._executed.get(slot, (shard, 0))
+            if not shard.log_includes(last_shard, last_index):
                 message = f"{shard.name} executes {format_bytes(text)} at entry {entry.index}"
-                before = (
-                    f"{last_shard.name} has executed a request for slot {slot} at its entry {index}"
-                )
-                raise PropertyViolated(ONE_OWNER, f"{message}, and {before}")
+                previous_text = f"{last_shard.name} has executed a request for slot {slot} at its entry {last_index}"
+                raise PropertyViolated(ONE_OWNER, f"{message}, and {previous_text}")
             self._executed[slot] = shard, entry.index
         for token in self._tokens_in(text):
             self._on_token_applied(token, entry)

@@ -1,4 +1,6 @@
-"""A server-level run in which the cluster splits into shards.
+"""A server-level run in which the cluster splits into shards. Probe keys, one for each hash slot of
+interest, show which shard serves that slot. A shard has swept once it has deleted the keys that it
+no longer owns.
 
 All machines join the first shard, and the extra ones become learners. Then the clients and the
 faults start. After healing, every split must complete. Finally each shard is sent writes for the
@@ -68,14 +70,23 @@ class SplitRun(ServerLevelRun):
     def _start_workload(self) -> None:
         """Start the random (c), session (s), list (l) and queue (q) clients."""
         scenario, history, session_ids = self._scenario, self.key_history, set[int]()
-        counts = scenario.workload
+        scenario_workload = scenario.workload
         for prefix, total in zip(
-            "cslq", (counts.clients, counts.counters, counts.lists, counts.queues), strict=True
+            "cslq",
+            (
+                scenario_workload.clients,
+                scenario_workload.counters,
+                scenario_workload.lists,
+                scenario_workload.queues,
+            ),
+            strict=True,
         ):
             for name in [f"{prefix}{index + 1}" for index in range(total)]:
                 rng = stream(scenario.seed, "errands", name)
                 is_plain = scenario.writes is WriteMode.FORWARD and rng.random() < _HALF
-                workload = attrs.evolve(counts, echoes=0.0) if is_plain else counts
+                workload = (
+                    attrs.evolve(scenario_workload, echoes=0.0) if is_plain else scenario_workload
+                )
                 source: RequestSource
                 match prefix:
                     case "c":
@@ -149,6 +160,9 @@ class SplitRun(ServerLevelRun):
 
     @property
     def is_converged(self) -> bool:
+        """True if all splits are complete, no node awaits replacement, and each shard has caught
+        up.
+        """
         shards = self.cluster.shards
         has_split = len(shards) == 1 + len(self._scenario.divisions)
         return has_split and not self.nemesis.to_replace and all(map(self._is_settled, shards))
@@ -192,12 +206,15 @@ class SplitRun(ServerLevelRun):
     @property
     def _probe_keys(self) -> Sequence[bytes]:
         """One key for each slot at a shard boundary, and for each slot of the clients' keys."""
-        edges = [split.first_slot - side for split in self._scenario.divisions for side in (0, 1)]
-        slots = {0, SLOT_COUNT - 1, *edges, *map(slot_of, self._keys)}
+        boundary_slots = [
+            split.first_slot - side for split in self._scenario.divisions for side in (0, 1)
+        ]
+        slots = {0, SLOT_COUNT - 1, *boundary_slots, *map(slot_of, self._keys)}
         return [_keys_by_slot()[slot] for slot in sorted(slots)]
 
     @property
     def _keys(self) -> Sequence[bytes]:
+        """The keys that the clients use: the persistent string keys and the job queues."""
         return [*persistent_keys(self._scenario.workload), *clients.QUEUES]
 
     def _find_owners(self) -> dict[int, Shard]:
@@ -266,12 +283,12 @@ class SplitRun(ServerLevelRun):
 
     def _run_final_reads(self, shard: Shard, keys: Sequence[bytes], jobs: list[bytes]) -> None:
         """Read the shard's string keys into the history, and append its queued jobs to `jobs`."""
-        strings = [key for key in keys if key not in clients.QUEUES]
+        string_keys = [key for key in keys if key not in clients.QUEUES]
         reads = [
-            recorded_key_request(self.key_history, key, KeyCommand(Verb.GET)) for key in strings
+            recorded_key_request(self.key_history, key, KeyCommand(Verb.GET)) for key in string_keys
         ]
-        queues = [(b"LRANGE", key, b"0", b"-1") for key in keys if key in clients.QUEUES]
-        replies = self._execute_on_shard(shard, [*[read.arguments for read in reads], *queues])
+        queue_reads = [(b"LRANGE", key, b"0", b"-1") for key in keys if key in clients.QUEUES]
+        replies = self._execute_on_shard(shard, [*[read.arguments for read in reads], *queue_reads])
         for read, reply in zip(reads, replies, strict=False):
             read.on_reply(reply)
         jobs += jobs_in(tuple(replies[len(reads) :]))
@@ -292,6 +309,7 @@ class SplitRun(ServerLevelRun):
             )
 
     def _check_idle_memory(self) -> None:
+        """Check the memory use of idle servers, but only for some seeds, because that is slow."""
         if not self._scenario.seed % _IDLE_CHECK_SEED_INTERVAL:
             super()._check_idle_memory()
 

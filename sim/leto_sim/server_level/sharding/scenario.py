@@ -71,10 +71,16 @@ def draw_split_scenario(
     split_specs = [(first_slot, split_nodes)]
     if rng.random() < _SHARE_OF_SECOND_SPLITS:
         # Either the old shard splits again, or a node of the new shard starts a third one.
-        lower, upper = rng.randrange(1, first_slot), rng.randrange(first_slot + 1, SLOT_COUNT)
+        lower_slot, upper_slot = (
+            rng.randrange(1, first_slot),
+            rng.randrange(first_slot + 1, SLOT_COUNT),
+        )
         split_specs.append(
             rng.choice(
-                [(lower, (len(split_nodes),)), *[(upper, (index,)) for index in split_nodes[1:]]]
+                [
+                    (lower_slot, (len(split_nodes),)),
+                    *[(upper_slot, (index,)) for index in split_nodes[1:]],
+                ]
             )
         )
     machine_count = base.nodes + 1 + max(max(node_indexes) for _, node_indexes in split_specs)
