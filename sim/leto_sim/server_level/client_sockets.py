@@ -1,4 +1,6 @@
-"""Checks of a server's replies to its clients, based on the bytes at its sockets.
+"""Checks of a server's replies to its clients, based on the bytes at its sockets. A server
+receives facts (input events) and returns orders (I/O actions to perform). A turn is one iteration
+of its event loop. A failed check raises `PropertyViolated`, which ends the run.
 
 Every request must be answered in time, unless the client has stopped reading.
 """
@@ -117,6 +119,7 @@ class ClientConnectionChecker:
     _acknowledged_changes: list[Request] = attrs.Factory(list)  # JOIN and LEAVE, in this turn
 
     def has_pending(self, request: Request) -> bool:
+        """Return whether any client has sent `request` and is still waiting for its reply."""
         return any(request in client.pending for client in self._clients.values())
 
     def on_fact(self, fact: world.Fact, now: Micros) -> None:
@@ -180,8 +183,12 @@ class ClientConnectionChecker:
                 raise node_violation(ALL_OR_NOTHING, self._node, message)
         elif queued is not None:
             queued.append((request, reply))
-        is_full = isinstance(reply, ErrorReply) and _FULL_ERROR.search(reply.message)
-        if is_full and commands and all(_kind_of(command) is Kind.READ for command in commands):
+        is_out_of_space_error = isinstance(reply, ErrorReply) and _FULL_ERROR.search(reply.message)
+        if (
+            is_out_of_space_error
+            and commands
+            and all(_kind_of(command) is Kind.READ for command in commands)
+        ):
             raise node_violation(
                 READS_WORK_WHEN_FULL, self._node, f"answers {name!r} of {commands} with {reply!r}"
             )
@@ -233,11 +240,12 @@ class ClientConnectionChecker:
         configurations = self.checkers.configurations
         match request:
             case (b"JOIN", address, name):
-                members = [
+                members_with_name = [
                     candidate.named(name.decode()) for candidate in configurations.all_committed()
                 ]
                 if not any(
-                    candidate and candidate.address == address.decode() for candidate in members
+                    candidate and candidate.address == address.decode()
+                    for candidate in members_with_name
                 ):
                     message = f"says that {name.decode()} has joined at {address.decode()}"
                     raise node_violation(JOIN_IS_COMMITTED, self._node, message)

@@ -1,4 +1,6 @@
-"""The observer that reports each server's events to the checkers.
+"""The observer that reports each server's events to the checkers. A server receives facts
+(input events) and returns orders (I/O actions to perform). A turn is one iteration of its event
+loop, and an incarnation is one run of the server from its start to its exit.
 
 Log writes and Raft messages are decoded from the bytes that the server writes to its disk and its
 peers. Only its status and its applied entries are taken from inside the server.
@@ -95,6 +97,7 @@ class ServerIncarnation:
         machine: MachineT,
         user_machine: UserMachine | None = None,
     ) -> None:
+        """Create the observer for a server that is about to start on `machine`."""
         checkers = cluster.checker_set
         self.name = machine.name
         cluster.journal.restored_at_event.pop(self.name, None)
@@ -227,6 +230,7 @@ class ServerIncarnation:
         self._cluster.event_recorder.after_turn(process)
 
     def on_stop(self, process: Process, stop: world.Stop) -> None:
+        """Check the final state after a clean exit, and report the exit to the cluster."""
         if self.has_started and stop.exit_code == 0:  # its last turn may have committed entries
             self._checkers.check_state_change(self)
         self._cluster.event_recorder.on_stop(process, stop)
@@ -289,6 +293,7 @@ class ServerIncarnation:
             self.memory_log.compact(write.snapshot.before_log)
 
     def _on_write_durable(self, write: Write) -> None:
+        """Report a durable write to the checkers, and remember any snapshot that it records."""
         if not self.has_started:
             # At startup the server syncs its files, making the previous incarnation's writes
             # durable.
