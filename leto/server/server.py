@@ -1,4 +1,6 @@
 """The `Server` class, which assembles a complete Leto node.
+The server does no I/O: it consumes events (*facts*) and returns actions (*orders*). A *turn* is one
+iteration of the event loop; the `Turn` object provides the clock.
 
 The state machine determines which frontend the node gets. `leto.server.server_loop` implements the
 event processing.
@@ -52,6 +54,7 @@ class Server(ServerLoop):
         clock: Callable[[], Micros] | None = None,
         show_answer: ReplyObserver | None = None,
     ) -> None:
+        """Create the node's services, its replicated log, and the frontend that suits `machine`."""
         host = Host.create(settings, rng, self.terminate)
         if machine is None:
             turn_us = None if clock is None else lambda: clock() - host.turn.now

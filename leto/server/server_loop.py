@@ -1,4 +1,5 @@
 """The main loop of a node: it turns facts (I/O events) into orders (I/O actions).
+A *turn* is one iteration of the event loop; the `Turn` object provides the clock and the logger.
 
 Each call of `handle_all` is one *turn*, which has four phases:
     1. Dispatch each fact to the component that it concerns, such as a connection or the disk queue.
@@ -246,19 +247,23 @@ class ServerLoop(LogListener):
     # --- `LogListener` implementation --------------------------------------------------
 
     def on_applied(self, entries: tuple[Entry, ...]) -> None:
+        """Notify the frontend, the program's watchers and the observer of newly applied entries."""
         self._frontend.on_applied()
         self._program.watchers.wake_all()
         if self._observer is not None:
             self._observer(entries)
 
     def on_restored(self) -> None:
+        """Notify the frontend and the program's watchers that a snapshot has been restored."""
         self._frontend.on_restored()
         self._program.watchers.wake_all()
 
     def on_role_change(self) -> None:
+        """Notify the frontend that the Raft role, term or leader has changed."""
         self._frontend.on_role_change()
 
     def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
+        """Pass a message from another node's frontend to this node's frontend."""
         self._frontend.on_peer_message(sender, message)
 
     # --- running timers and pending work -----------------------------------------------

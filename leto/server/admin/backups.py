@@ -1,4 +1,5 @@
 """RAFT BACKUP and SYNC: streaming a copy of all data while the node keeps serving clients.
+`Turn` (the current iteration of the event loop) provides the clock.
 
 The node freezes a view of the state machine, and sends it in chunks: as a Leto snapshot for `leto
 backup`, or as an RDB dump for `leto export`. These clients request each chunk with RAFT BACKUP
@@ -54,7 +55,7 @@ class BackupCommands:
 
     def serve(
         self,
-        node: LocalMember,
+        member: LocalMember,
         connection: ClientConnection,
         request: Request,
         pending: PendingAdminReply,
@@ -68,7 +69,7 @@ class BackupCommands:
         def start_backup() -> None:
             if pending.encoded_reply is not None:
                 return  # the request has timed out, or the client has disconnected
-            if node.storage.is_restoring or self._status.applier.is_mid_entry:
+            if member.storage.is_restoring or self._status.applier.is_mid_entry:
                 # The state machine is not at an entry boundary, so retry shortly.
                 self._timers.call_in(_RETRY_US, start_backup)
                 return
@@ -79,9 +80,9 @@ class BackupCommands:
             connection.backup = BackupStream(chunks, self._status.turn.now)
             self._schedule_idle_check(connection)
             if args[0] == b"SYNC":
-                self._stream_dump(node, connection, pending)
+                self._stream_dump(member, connection, pending)
             else:
-                self._reply_with_metadata(node, pending)
+                self._reply_with_metadata(member, pending)
 
         def resume_after_error(error: Reply) -> Reply:
             connection.resume_requests()
@@ -93,7 +94,7 @@ class BackupCommands:
             pending.transform = resume_after_error
         match args:
             case [b"SYNC"] | [_, _, b"BEGIN"] | [_, _, b"BEGIN", b"RDB"]:
-                node.raft_driver.request_read(
+                member.raft_driver.request_read(
                     lambda outcome: (
                         start_backup()
                         if isinstance(outcome, Readable)
@@ -118,7 +119,7 @@ class BackupCommands:
             return status.machine.snapshot(chunk_bytes)
         return None if status.store is None else status.store.dump_rdb(chunk_bytes)
 
-    def _reply_with_metadata(self, node: LocalMember, pending: PendingAdminReply) -> None:
+    def _reply_with_metadata(self, member: LocalMember, pending: PendingAdminReply) -> None:
         """Reply to RAFT BACKUP BEGIN with the backup's origin, log index, time and key count."""
         status = self._status
         shard_map = None if status.store is None else status.store.shard_map
@@ -129,9 +130,9 @@ class BackupCommands:
             MapReply.of(
                 {
                     **slots_field,
-                    b"cluster_id": b"%016x" % node.identity.cluster_id,
+                    b"cluster_id": b"%016x" % member.identity.cluster_id,
                     b"node": status.settings.name.encode(),
-                    b"index": node.raft_driver.applied_index,
+                    b"index": member.raft_driver.applied_index,
                     b"unix_ms": status.turn.unix_ms,
                     b"keys": status.key_count,
                     b"command_level": status.machine.command_level,
@@ -140,7 +141,7 @@ class BackupCommands:
         )
 
     def _stream_dump(
-        self, node: LocalMember, connection: ClientConnection, pending: PendingAdminReply
+        self, member: LocalMember, connection: ClientConnection, pending: PendingAdminReply
     ) -> None:
         """Stream the dump for SYNC, pausing while the client's output buffer is full.
 
@@ -149,9 +150,7 @@ class BackupCommands:
         """
         turn, limits, backup = self._status.turn, self._status.settings.limits, connection.backup
         assert backup is not None, "it has just begun"
-        marker_seed = (
-            f"{node.identity.node_id} {node.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
-        )
+        marker_seed = f"{member.identity.node_id} {member.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
         eof_marker = sha1(marker_seed.encode(), usedforsecurity=False).hexdigest().encode()
         pending.reply_raw(b"$EOF:%b\r\n" % eof_marker)
 

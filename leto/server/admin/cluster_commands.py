@@ -53,7 +53,7 @@ class ClusterCommands:
 
     def serve(
         self,
-        _node: LocalMember,
+        _member: LocalMember,
         connection: ClientConnection,
         request: Request,
         pending: PendingAdminReply,

@@ -1,4 +1,6 @@
 """The base frontend, which accepts client connections and serves the commands that need no keys.
+A *frontend* is the layer that serves requests on top of the replicated log. A *turn* is one
+iteration of the event loop; the `Turn` object provides the clock.
 
 It wires together the parts in `leto.server.clients` and `leto.server.admin`. A node that is
 embedded in a program uses it directly. A key-value node uses the subclass in
@@ -39,8 +41,10 @@ if TYPE_CHECKING:
 class AdminFrontend:
     """The client-facing part of every node: connections and admin commands.
 
+    The server calls its `on_...` hooks, most of which only the key-value subclass needs.
+
     Args:
-        process_use: Returns the CPU and memory usage of the process for INFO; None if the server
+        process_usage: Returns the CPU and memory usage of the process for INFO; None if the server
             has no process of its own.
     """
 
@@ -53,6 +57,7 @@ class AdminFrontend:
         access_control: AccessControl,
         process_usage: Callable[[], ProcessUsage] | None,
     ) -> None:
+        """Create the node's status view and admin handlers, and register those with `clients`."""
         self.clients = clients
         self.access_control = access_control
         self.status = status = ServerStatus(

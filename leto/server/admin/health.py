@@ -1,4 +1,6 @@
 """Health warnings: problems that will soon affect clients, each with a remedy.
+The *command level* is the version of the log entries' behaviour, which only rises. `Turn` (the
+current iteration of the event loop) provides the clock and the logger.
 
 The warnings are based on this node's view of itself and of the cluster. They appear in `leto
 status`, on the node's web page, in INFO and in the server log. Problems that already affect
@@ -88,7 +90,7 @@ def _cluster_warnings(server: ServerStatus) -> dict[str, str]:
 
 
 def _upgrade_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
-    """Warn if all nodes run the new release, but RAFT UPGRADE has not been sent."""
+    """Return a warning if all nodes run the new release, but RAFT UPGRADE has not been sent."""
     if not is_half_upgraded(server) or cluster_view.members_below(COMMAND_LEVEL):
         return {}
     return {
@@ -100,7 +102,7 @@ def _upgrade_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[st
 
 
 def _divergence_warning(server: ServerStatus) -> dict[str, str]:
-    """Warn if the last consistency check has found nodes with different data."""
+    """Return a warning if the last consistency check has found nodes with different data."""
     check_result = server.last_check_result
     if check_result is None or not check_result.diverged_nodes:
         return {}
@@ -113,7 +115,7 @@ def _divergence_warning(server: ServerStatus) -> dict[str, str]:
 
 
 def _quorum_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
-    """Warn if this node reaches no majority of the voters, or none to spare."""
+    """Return a warning if this node reaches no majority of the voters, or only a bare one."""
     warnings: dict[str, str] = {}
     spare_voters, name = spare_voter_count(server), server.settings.name
     raft, links, own_id = cluster_view.raft, cluster_view.links, cluster_view.identity.node_id
@@ -140,7 +142,7 @@ def _quorum_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str
 
 
 def _join_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
-    """Warn if this node has peers, but would start a new cluster after losing its disk."""
+    """Return a warning if this node has peers, but would start a new cluster after a disk loss."""
     members, own_id = cluster_view.raft.configuration.members, cluster_view.identity.node_id
     peers = [member.node_id for member in members if member.node_id != own_id]
     if not peers or server.settings.join is not None or server.store is None:
@@ -156,7 +158,7 @@ def _join_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, 
 
 
 def _lag_warnings(cluster_view: ClusterView) -> dict[str, str]:
-    """Warn about each reachable follower that is far behind this leader."""
+    """Return a warning for each reachable follower that is far behind this leader."""
     warnings: dict[str, str] = {}
     raft, links = cluster_view.raft, cluster_view.links
     for follower in raft.followers:
@@ -171,7 +173,10 @@ def _lag_warnings(cluster_view: ClusterView) -> dict[str, str]:
 
 
 def is_half_upgraded(server: ServerStatus) -> bool:
-    """Return whether the log still uses an older release's command level, until RAFT UPGRADE."""
+    """Return whether the log still uses an older release's features, and awaits RAFT UPGRADE.
+
+    A log to which nothing was ever written (`stamp_ms` is 0) needs no upgrade.
+    """
     machine = server.machine
     has_old_level = machine.stamp_ms > 0 and machine.command_level < COMMAND_LEVEL
     return has_old_level and machine.supports_levels and not machine.upgrades_itself
@@ -193,7 +198,8 @@ def clock_skew_ms(server: ServerStatus) -> int:
 def memory_remedy(*, is_limit_derived: bool) -> str:
     """Return the advice for an operator whose data has reached `maxmemory`.
 
-    `derives` is true if the limit is derived from the machine's memory, not set by the operator.
+    `is_limit_derived` is true if the limit follows the machine's memory, and was not set by the
+    operator.
     """
     alternative = (
         "give all nodes more memory"

@@ -1,4 +1,5 @@
 """The replies to INFO, ROLE, WAIT, WAITAOF and MEMORY, which describe this node.
+`Turn` (the current iteration of the event loop) provides the clock.
 
 Each `_..._fields` function yields the names and values of one INFO section. Fields that clients
 know from Redis have the closest meaning that Leto can give them. The `raft` section has Leto's own

@@ -1,4 +1,5 @@
 """Admin commands that only the leader can execute: LEAVE, and most subcommands of RAFT.
+`LocalMember` is this node's Raft side, which exists once the node has booted.
 
 The leader executes them directly. A follower forwards them to the leader if it is configured to
 forward writes. JOIN is never forwarded, because the joining node needs the leader's address.
@@ -63,34 +64,34 @@ class LeaderCommands:
 
         `on_reply` may never be called, so the caller needs its own deadline.
         """
-        node, rejection = self._status.member, self._admission.check_leader_command()
-        leader = node.raft_driver.status.leader if node is not None else None
+        member, rejection = self._status.member, self._admission.check_leader_command()
+        leader = member.raft_driver.status.leader if member is not None else None
         if rejection is None:
-            assert node is not None, "or there was an objection"
-            execute_admin_command(node, request, on_reply)
+            assert member is not None, "the node has booted"
+            execute_admin_command(member, request, on_reply)
         elif (
-            node is not None
-            and leader not in {None, node.identity.node_id}
+            member is not None
+            and leader not in {None, member.identity.node_id}
             and self._admission.forwards_writes
-            and node.links.peer_versions.supports_forwarding(leader)
+            and member.links.peer_versions.supports_forwarding(leader)
         ):
             self.send_to_leader(with_former_name(request), on_reply)  # the leader may be older
-        elif node is not None and rejection is errors.NO_LEADER:
-            on_reply(ErrorReply(rejection.message + node.membership.describe_unlinked_members()))
+        elif member is not None and rejection is errors.NO_LEADER:
+            on_reply(ErrorReply(rejection.message + member.membership.describe_unlinked_members()))
         else:
             on_reply(rejection)
 
     def send_to_leader(self, request: Request, on_reply: ReplyCallback) -> None:
         """Forward a request to the leader, or reply with an error if no leader is known."""
-        node = self._status.member
-        leader = node.raft_driver.status.leader if node is not None else None
-        if node is None or leader is None:
+        member = self._status.member
+        leader = member.raft_driver.status.leader if member is not None else None
+        if member is None or leader is None:
             on_reply(errors.NO_LEADER)
         else:
-            self.send_request(node, leader, request, on_reply)
+            self.send_request(member, leader, request, on_reply)
 
     def send_request(
-        self, node: LocalMember, peer_id: NodeId, request: Request, on_reply: ReplyCallback
+        self, member: LocalMember, peer_id: NodeId, request: Request, on_reply: ReplyCallback
     ) -> None:
         """Send a request to a peer, and call `on_reply` with its response or a timeout error."""
         self._last_request_id += 1
@@ -98,7 +99,7 @@ class LeaderCommands:
         self._pending_callbacks[request_id] = on_reply
         # This timer only cleans up: the client's own deadline expires earlier.
         self._timers.call_in(_RESPONSE_TIMEOUT_US, lambda: self._on_response_timeout(request_id))
-        node.links.send(peer_id, ForwardedAdminCommand(request_id, encode_request(request)))
+        member.links.send(peer_id, ForwardedAdminCommand(request_id, encode_request(request)))
 
     def on_peer_message(
         self, sender: NodeId, message: ForwardedAdminCommand | AdminCommandResponse
@@ -111,8 +112,8 @@ class LeaderCommands:
 
     def _serve_forwarded(self, sender: NodeId, message: ForwardedAdminCommand) -> None:
         """Execute a request that another node has forwarded, and send the response to that node."""
-        node = self._status.member
-        assert node is not None, "it has links"
+        member = self._status.member
+        assert member is not None, "it has links"
         parser = RequestParser()
         parser.feed(message.request)
         (request,) = parser.take(1)
@@ -121,7 +122,7 @@ class LeaderCommands:
             encoded = encode_reply(reply, RESP3)
             if len(encoded) > _RESPONSE_BYTES_MAX:
                 encoded = encode_reply(_RESPONSE_TOO_LARGE, RESP3)
-            node.links.send(sender, AdminCommandResponse(message.request_id, encoded))
+            member.links.send(sender, AdminCommandResponse(message.request_id, encoded))
 
         rejection = self._admission.check_leader_command()
         if request[0] == PUBSUB_COMMAND:  # every node reports its own subscribers
@@ -129,7 +130,7 @@ class LeaderCommands:
         elif rejection is None and request[0] in self.extra_handlers:
             self.extra_handlers[request[0]](request, respond)
         elif rejection is None:
-            execute_admin_command(node, request, respond)
+            execute_admin_command(member, request, respond)
         else:
             respond(rejection)
 
@@ -140,13 +141,13 @@ class LeaderCommands:
             on_reply(errors.CHANGE_UNKNOWN)
 
 
-def execute_admin_command(node: LocalMember, request: Request, on_reply: ReplyCallback) -> None:
+def execute_admin_command(member: LocalMember, request: Request, on_reply: ReplyCallback) -> None:
     """Execute LEAVE or a RAFT subcommand on this node, and pass the reply to `on_reply`."""
     if request[0].upper() == b"LEAVE":
-        node.membership.leave(decode_arg(request[1]), on_reply)
+        member.membership.leave(decode_arg(request[1]), on_reply)
         return
     parsed = parse_raft_command(request)
     if isinstance(parsed, AdminCommand):
-        parsed.execute(node, on_reply)
+        parsed.execute(member, on_reply)
     else:
         on_reply(parsed)

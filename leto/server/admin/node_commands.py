@@ -1,4 +1,5 @@
 """The table of commands that need no keys: INFO, CONFIG, TIME, JOIN, LEAVE, RAFT and others.
+`Turn` (the current iteration of the event loop) provides the clock.
 
 This module maps each command name to its handler. It also implements the handlers that are too
 short for a module of their own.
@@ -124,6 +125,7 @@ class NodeCommands:
         topology: Topology,
         leader_commands: LeaderCommands,
     ) -> None:
+        """Build the two tables that map each lower-case command name to its handler."""
         self._status = status
         self._admission = admission = log.admission
         self._deadlines = log.deadlines
@@ -186,16 +188,16 @@ class NodeCommands:
 
     def _hello(self, connection: ClientConnection, request: Request) -> Reply:
         """Serve HELLO, reporting the role `master` if this node is the leader."""
-        node = self._status.member
-        is_leader = node is not None and node.raft_driver.is_leading
+        member = self._status.member
+        is_leader = member is not None and member.raft_driver.is_leading
         return hello(connection, request, self._status.access_control, is_leader=is_leader)
 
     def _replicaof(self, _connection: ClientConnection, request: Request) -> Reply:
         """Serve REPLICAOF: NO ONE succeeds on the leader, and everything else is rejected."""
         if [arg.upper() for arg in request[1:]] != [b"NO", b"ONE"]:
             return _REPLICAOF_UNSUPPORTED
-        node = self._status.member
-        return OK if node is not None and node.raft_driver.is_leading else _NOT_PROMOTED
+        member = self._status.member
+        return OK if member is not None and member.raft_driver.is_leading else _NOT_PROMOTED
 
     def _last_save(self, _connection: ClientConnection, _request: Request) -> Reply:
         """Serve LASTSAVE: return the Unix time of the last snapshot, in seconds."""
@@ -214,11 +216,11 @@ class NodeCommands:
         rejection = self._admission.check_read()
         if rejection is not None:
             return rejection
-        node = self._status.member
-        assert node is not None, "or there was an objection"
-        if node.storage.is_taking_snapshot:
+        member = self._status.member
+        assert member is not None, "the node has booted"
+        if member.storage.is_taking_snapshot:
             return ErrorReply("ERR Background save already in progress")
-        node.raft_driver.request_snapshot(lambda _: None)
+        member.raft_driver.request_snapshot(lambda _: None)
         is_bgsave = request[0].upper() == b"BGSAVE"
         operation = "saving" if is_bgsave else "append only file rewriting"
         return Simple(f"Background {operation} started")
@@ -264,7 +266,7 @@ class NodeCommands:
             connection.reply(rejection)
             return
         member, timers = self._status.member, self._timers
-        assert member is not None, "or there was an objection"
+        assert member is not None, "the node has booted"
         raft, wait_deadline = member.raft_driver.status, timers.now + _RECOVER_WAIT_US
         pending = PendingAdminReply(connection, request, timers.now, errors.CHANGE_UNKNOWN)
         connection.add_pending(pending)
@@ -288,15 +290,15 @@ class NodeCommands:
 
     def _make_async_handler(
         self,
-        perform: AdminHandler,
+        execute: AdminHandler,
         timeout_error: ErrorReply = errors.CHANGE_UNKNOWN,
         check: Callable[[], ErrorReply | None] | None = None,
     ) -> CommandHandler:
-        """Wrap `perform` in a handler that checks admission and registers a pending reply.
+        """Wrap `execute` in a handler that checks admission and registers a pending reply.
 
         Args:
-            perform: Executes the command, and resolves the pending reply.
-            timeout_error: The reply if `perform` misses the reply deadline.
+            execute: Executes the command, and resolves the pending reply.
+            timeout_error: The reply if `execute` misses the reply deadline.
             check: Returns an error if the command must be rejected now. The default is the
                 admission check for reads.
         """
@@ -306,32 +308,32 @@ class NodeCommands:
             if rejection is not None:
                 connection.reply(rejection)
                 return
-            assert self._status.member is not None, "or there was an objection"
+            assert self._status.member is not None, "the node has booted"
             pending = PendingAdminReply(connection, request, self._status.turn.now, timeout_error)
             connection.add_pending(pending)
             self._deadlines.add_pending(pending)
-            perform(self._status.member, connection, request, pending)
+            execute(self._status.member, connection, request, pending)
 
         return serve
 
 
 def _serve_join(
-    node: LocalMember, connection: ClientConnection, request: Request, pending: PendingAdminReply
+    member: LocalMember, connection: ClientConnection, request: Request, pending: PendingAdminReply
 ) -> None:
     """Serve JOIN: add the node with the given address and name to the cluster."""
     address, name = decode_arg(request[1]), decode_arg(request[2])
-    node.membership.join(address, name, connection.local_address, pending.reply)
+    member.membership.join(address, name, connection.local_address, pending.reply)
 
 
 def _execute_locally(
-    node: LocalMember, _: ClientConnection, request: Request, pending: PendingAdminReply
+    member: LocalMember, _: ClientConnection, request: Request, pending: PendingAdminReply
 ) -> None:
     """Execute an admin command on this node, even if it is not the leader."""
-    execute_admin_command(node, request, pending.reply)
+    execute_admin_command(member, request, pending.reply)
 
 
 def _serve_snapshot(
-    node: LocalMember, _: ClientConnection, request: Request, pending: PendingAdminReply
+    member: LocalMember, _: ClientConnection, request: Request, pending: PendingAdminReply
 ) -> None:
     """Serve SNAPSHOT or SAVE: take a snapshot, and reply when it is complete.
 
@@ -343,7 +345,7 @@ def _serve_snapshot(
         is_already_saved = is_save and outcome == Refused(Refusal.NOTHING_APPLIED)
         pending.reply(OK if is_already_saved else snapshot_reply(outcome))
 
-    node.raft_driver.request_snapshot(on_outcome)
+    member.raft_driver.request_snapshot(on_outcome)
 
 
 def snapshot_reply(outcome: Outcome) -> Reply:

@@ -1,4 +1,5 @@
 """The Redis configuration parameters that CONFIG GET reports and CONFIG SET changes.
+A *turn* is one iteration of the event loop; the `Turn` object collects its I/O actions.
 
 Clients and tools adapt their behaviour to these parameters, so Leto offers those that have a
 meaning here. There are three kinds:
@@ -225,16 +226,16 @@ def _parse_numeric_value(name: bytes, value: bytes, clients_possible: int) -> in
 
     `clients_possible` is the most connections that the operating system allows.
     """
-    parameter, unit = _NUMERIC_PARAMETERS[name], 1
+    parameter, multiplier = _NUMERIC_PARAMETERS[name], 1
     if parameter.is_size:
         digits = value.rstrip(b"bBkKmMgG")
-        unit, value = _SIZE_UNITS.get(value[len(digits) :].lower(), 0), digits
+        multiplier, value = _SIZE_UNITS.get(value[len(digits) :].lower(), 0), digits
     parsed = parse_integer(value)
-    if parsed is None or not unit:
+    if parsed is None or not multiplier:
         if parameter.is_size:
             return "argument must be a memory value"
         return _NOT_AN_INTEGER
-    parsed *= unit
+    parsed *= multiplier
     if not parameter.minimum <= parsed <= parameter.maximum:
         return f"argument must be between {parameter.minimum} and {parameter.maximum} inclusive"
     if name == b"maxclients" and parsed > clients_possible:

@@ -1,4 +1,5 @@
 """The RAFT command, with which operators manage a cluster.
+Parsing yields an `AdminCommand`, whose function later runs on this node's `LocalMember`.
 
 This module parses the subcommands and formats their replies. `leto.server.log.member` does the
 work.
@@ -160,12 +161,14 @@ def _parse_role(name: str, role_text: str) -> AdminCommand | ErrorReply:
     if role is None:
         return ErrorReply(f"ERR a role is VOTER or LEARNER, not '{role_text}'")
 
-    def change_role(node: LocalMember, on_reply: ReplyCallback) -> None:
-        member = node.raft_driver.status.configuration.named(name)
+    def change_role(local_member: LocalMember, on_reply: ReplyCallback) -> None:
+        member = local_member.raft_driver.status.configuration.named(name)
         if role is MemberRole.JOINING and member is not None and member.is_voter:
             on_reply(OK)  # already a voter: as JOINING it would lose its vote for a while
         else:
-            node.membership.change_member(name, lambda node_id: ChangeRole(node_id, role), on_reply)
+            local_member.membership.change_member(
+                name, lambda node_id: ChangeRole(node_id, role), on_reply
+            )
 
     return AdminCommand(change_role)
 
@@ -185,19 +188,21 @@ def _parse_lease(duration_text: str) -> AdminCommand | ErrorReply:
 # --- leadership transfer and forced recovery ---
 
 
-def _transfer_leadership(node: LocalMember, name: str | None, on_reply: ReplyCallback) -> None:
-    """Execute RAFT TRANSFER: hand leadership to the named member, or to the best one if None."""
+def _transfer_leadership(
+    local_member: LocalMember, name: str | None, on_reply: ReplyCallback
+) -> None:
+    """Execute RAFT TRANSFER: transfer leadership to the named member, or the best one if None."""
     target = None
     if name is not None:
-        member = node.raft_driver.status.configuration.named(name)
+        member = local_member.raft_driver.status.configuration.named(name)
         if member is None:
             on_reply(ErrorReply(f"ERR no such member '{name}'"))
             return
         target = member.node_id
-        if target == node.identity.node_id:
+        if target == local_member.identity.node_id:
             on_reply(OK)
             return
-    node.raft_driver.request_transfer(
+    local_member.raft_driver.request_transfer(
         target, lambda outcome: on_reply(_transfer_reply(outcome, name))
     )
 
@@ -213,13 +218,15 @@ def _transfer_reply(outcome: Outcome, name: str | None) -> Reply:
     return _outcome_to_reply(outcome, refusal_texts, errors.CHANGE_UNKNOWN)
 
 
-def _force_recovery(node: LocalMember, lost_names: list[str], on_reply: ReplyCallback) -> None:
+def _force_recovery(
+    local_member: LocalMember, lost_names: list[str], on_reply: ReplyCallback
+) -> None:
     """Execute RAFT RECOVER LOST: force a configuration without the members named in `lost_names`.
 
     The command is rejected if a name is unknown, or if an unreachable member may have moved to a
     new shard.
     """
-    status = node.raft_driver.status
+    status = local_member.raft_driver.status
     possible_members = status.possible_members.values()
     unknown_names = sorted(set(lost_names) - {member.name for member in possible_members})
     if unknown_names:
@@ -227,9 +234,11 @@ def _force_recovery(node: LocalMember, lost_names: list[str], on_reply: ReplyCal
         return
     splitting = [m for m in status.configuration.members if m.role is MemberRole.SPLITTING]
     unreachable_names = [
-        m.name for m in splitting if not (m.name in lost_names or node.links.is_alive(m.node_id))
+        m.name
+        for m in splitting
+        if not (m.name in lost_names or local_member.links.is_alive(m.node_id))
     ]
-    if unreachable_names and node.identity.node_id not in status.configuration.splitting:
+    if unreachable_names and local_member.identity.node_id not in status.configuration.splitting:
         # This node may lack the split entry. If the new shard is running, it reports which slots it
         # has taken.
         on_reply(
@@ -240,7 +249,7 @@ def _force_recovery(node: LocalMember, lost_names: list[str], on_reply: ReplyCal
         )
         return
     staying = [m for m in status.configuration.everyone if m not in splitting]
-    candidate_ids = {node.identity.node_id, *(member.node_id for member in staying)}
+    candidate_ids = {local_member.identity.node_id, *(member.node_id for member in staying)}
     # This node counts as a survivor even if its own removal is in the log but uncommitted. Other
     # nodes in that state do not: usually they left long ago, and this node missed the commit.
     survivors = tuple(
@@ -248,7 +257,9 @@ def _force_recovery(node: LocalMember, lost_names: list[str], on_reply: ReplyCal
         for member in possible_members
         if member.name not in lost_names and member.node_id in candidate_ids
     )
-    node.force_recovery(lost_names, survivors, lambda outcome: on_reply(_recover_reply(outcome)))
+    local_member.force_recovery(
+        lost_names, survivors, lambda outcome: on_reply(_recover_reply(outcome))
+    )
 
 
 _RECOVERY_REFUSAL_TEXTS: Final = {

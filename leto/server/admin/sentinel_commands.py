@@ -47,7 +47,7 @@ class SentinelCommands:
 
     def serve(
         self,
-        _node: LocalMember,
+        _member: LocalMember,
         connection: ClientConnection,
         request: Request,
         pending: PendingAdminReply,

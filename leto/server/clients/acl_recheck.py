@@ -1,4 +1,7 @@
-"""The second permission check, for requests that were still pending when the ACL changed."""
+"""The second permission check, for requests that were still pending when the ACL changed.
+A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
+client has none.
+"""
 
 from leto.kv import command_for, unwrap_envelope
 from leto.resp import ErrorReply, Request
@@ -8,11 +11,15 @@ from leto.server.log.pending import PendingRead, PendingReply
 
 
 def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | None:
-    """Return the denial of any of the pending requests, or None if all are still allowed."""
+    """Return the denial of any of the pending requests, or None if all are still allowed.
+
+    A client without a guard is unrestricted, unless the ACL change is closing its connection.
+    """
     if client.guard is None:
         return errors.USERS_CHANGED if client.close_after_reply else None
     if pending.transform is not None:
-        # A transaction or an ACL change is not rechecked; the client can retry it.
+        # The server has rewritten this request (a transaction or an ACL change), so it cannot be
+        # checked again. The client can retry it.
         return errors.USERS_CHANGED
     for request in pending.requests:
         denial = _check_request(client.guard, request)

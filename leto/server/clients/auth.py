@@ -1,4 +1,8 @@
 """Authentication and ACL enforcement for client connections.
+A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
+client has none. A denial is final once the request has passed a read barrier, which brings this
+node's users up to date. `Turn` (the current iteration of the event loop) provides the clock and the
+logger.
 
 Users are replicated through the log, and `leto.kv.acl` defines their rules. Each node checks its
 own clients. A restricted connection has a *guard*: a function that checks each request, and returns
@@ -91,6 +95,7 @@ class AccessControl:
         connected: Mapping[ConnectionId, ClientConnection],
         users: Users | None = None,
     ) -> None:
+        """Set up the ACL for the `connected` clients; `users` is the replicated user table."""
         settings = host.settings
         password = settings.requirepass
         self._is_protected = settings.protected_mode
@@ -280,10 +285,11 @@ class AccessControl:
 
     # --- changes of users ---
 
-    def on_users_changed(self, stamp_ms: int | None) -> None:
+    def on_users_changed(self, changed_at_ms: int | None) -> None:
         """Reload the users, and update or close each connection whose user has changed.
 
-        `stamp_ms` is the log time of the change, or None if the users come from a snapshot.
+        `changed_at_ms` is the timestamp of the change's log entry, or None if the users come from a
+        snapshot.
         """
         old_users, self.users = self.users, self._load_users()
         if self.bootstrap_password and self.bootstrap_password not in self.default_user.passwords:
@@ -294,7 +300,7 @@ class AccessControl:
             user = self.users.get(identity.name)
             if user == old_users.get(identity.name):
                 continue
-            if user is None or not _may_stay_connected(connection, identity, user, stamp_ms):
+            if user is None or not _may_stay_connected(connection, identity, user, changed_at_ms):
                 self._close_client(connection)
             else:
                 self._update_guard(connection)
@@ -360,7 +366,7 @@ def recheck_permissions(
     guard = connection.guard
     if guard is None:
         return commands
-    connection.has_passed_barrier = True  # a denial is final: the rules can only have become newer
+    connection.has_passed_barrier = True  # no need to wait for newer rules: a denial is final
     checked = [guard(command, unwrap_envelope(request)) for command, request in commands]
     return [(command, with_user(connection.identity.name, request)) for command, request in checked]
 
@@ -383,20 +389,22 @@ def _is_raft_prove(request: Request) -> bool:
 
 
 def _may_stay_connected(
-    connection: ClientState, identity: ClientIdentity, user: User, stamp_ms: int | None
+    connection: ClientState, identity: ClientIdentity, user: User, changed_at_ms: int | None
 ) -> bool:
     """Return whether a connection may stay open after its user has changed to `user`.
 
-    The client must have logged in before the change at `stamp_ms`, or with a password that is still
-    valid. All its subscriptions must still be permitted.
+    The client must have logged in before `changed_at_ms`, or with a password that is still valid.
+    All its subscriptions must still be permitted.
     """
-    logged_in_before_change = stamp_ms is not None and identity.authenticated_at_ms <= stamp_ms
+    logged_in_before_change = (
+        changed_at_ms is not None and identity.authenticated_at_ms <= changed_at_ms
+    )
     if (
         identity.is_authenticated
         and not logged_in_before_change
         and not user.accepts_password_hash(identity.password_hash)
     ):
-        return False  # invariant 1
+        return False  # it logged in with an old password before this node knew
     return all(
         user.may_subscribe(name, is_pattern=kind is SubscriptionKind.PATTERN)
         for kind, names in connection.subscriptions.items()

@@ -1,4 +1,6 @@
 """The accounting of the memory that a node uses on behalf of its clients.
+*State* is what a client builds up between commands, such as transactions and subscriptions. The
+*budget* is the memory that the process can spare for all clients.
 
 Three kinds of memory are counted: the connections themselves, their large buffers, and the state
 that clients build up between commands, such as transactions and subscriptions. Two limits apply.
@@ -110,6 +112,7 @@ class ClientMemory:
 
     @property
     def _configured_bytes(self) -> int:
+        """The operator's `maxmemory-clients` limit; practically unlimited if that is 0."""
         return self._runtime_config.client_memory_max_bytes or _UNLIMITED_BYTES
 
 
@@ -117,6 +120,7 @@ class MemoryAccount:
     """One connection's part of `ClientMemory`, apart from its buffers."""
 
     def __init__(self, pool: ClientMemory, *, is_encrypted: bool) -> None:
+        """Open an account, and add the fixed cost of one connection to `pool`."""
         self.pool = pool
         self._connection_bytes = _TLS_CONNECTION_BYTES if is_encrypted else _CONNECTION_BYTES
         self._state_bytes: dict[StateKind, int] = {}

@@ -1,10 +1,11 @@
 """The table of all client connections of this node.
+A *turn* is one iteration of the event loop; the `Turn` object provides the clock and the logger.
 
-The table accepts connections, flushes their replies at the end of each turn (one call into the
-server), and enforces the limits of `client_memory` on connections and buffers. When a limit is
-exceeded, the client that most recently started a large request gets an error. When the node itself
-runs out of memory, new clients are rejected, and those with much unread output are disconnected.
-The `dispatcher` serves the requests.
+The table accepts connections, flushes their replies at the end of each turn, and enforces the
+limits of `client_memory` on connections and buffers. When a limit is exceeded, the client that most
+recently started a large request gets an error. When the node itself runs out of memory, new clients
+are rejected, and those with much unread output are disconnected. The `dispatcher` serves the
+requests.
 """
 
 from collections.abc import Callable, Sequence
@@ -111,10 +112,10 @@ class ClientTable(ConnectionOwner):
         """True if a large reply to some client has been sent only in part."""
         return any(client.replies.partly_sent is not None for client in self.connected.values())
 
-    def accept(self, fact: ConnectionAccepted) -> Endpoint:
+    def accept(self, accepted: ConnectionAccepted) -> Endpoint:
         """Create the connection for a new client; reject it if there is no capacity for it."""
         self.statistics.accepted_count += 1
-        connection = ClientConnection(fact, self, self._turn, self._limits)
+        connection = ClientConnection(accepted, self, self._turn, self._limits)
         if len(self.connected) >= self._runtime_config.clients_max:
             self._reject_client(connection, "-maxclients is reached")
             return connection
@@ -126,7 +127,7 @@ class ClientTable(ConnectionOwner):
             return connection
         connection.client_mode = self._default_client_mode
         self.assign_default_user(connection)
-        self.connected[fact.connection] = connection
+        self.connected[accepted.connection] = connection
         self.schedule_idle_check()
         return connection
 
@@ -209,9 +210,12 @@ class ClientTable(ConnectionOwner):
                 newest.reject_large_request()
 
     def must_evict(self, connection: ClientConnection) -> bool:
-        """Return whether unread output exceeds the budget, and this client has more than average.
+        """Decide whether to disconnect a client for its unread output, and count the eviction if
+        so.
 
-        The rest of a large reply is left out: it was admitted, and is sent only as it is read.
+        A client is evicted if the memory budget is exceeded because of unread output, and the
+        client has at least the average amount. The unsent rest of a large reply does not count: it
+        was admitted, and is sent only as it is read.
         """
         memory = self.memory
         if memory.free_budget_bytes >= 0:

@@ -1,4 +1,6 @@
 """Statistics of completed commands for INFO: latencies, keyspace hits and misses, and traffic.
+An *envelope* is a prefix that adds the database or the user to a request. A *turn* is one iteration
+of the event loop.
 
 Completed commands are recorded together at the end of each turn. Latency is measured from the
 arrival of the request, so it includes replication but not the network to the client. Commands that
@@ -53,8 +55,8 @@ class CommandStats:
             return
         completed, self.completed = self.completed, []
         now = self._clock() if self._clock is not None else now
-        # Consecutive calls with the same name and arrival time are recorded as one run, for speed.
-        run_name, run_received_at, run_count = "", now, 0
+        # Consecutive calls with the same name and arrival time are recorded together, for speed.
+        group_name, group_received_at, group_count = "", now, 0
         for pending in completed:
             requests, received_at = pending.requests, pending.received_at
             if not requests:
@@ -72,12 +74,12 @@ class CommandStats:
             if not name:
                 for request in requests:
                     self._record_calls(self._command_name(request), now - received_at, 1)
-            elif name == run_name and received_at == run_received_at:
-                run_count += count
+            elif name == group_name and received_at == group_received_at:
+                group_count += count
             else:
-                self._record_calls(run_name, now - run_received_at, run_count)
-                run_name, run_received_at, run_count = name, received_at, count
-        self._record_calls(run_name, now - run_received_at, run_count)
+                self._record_calls(group_name, now - group_received_at, group_count)
+                group_name, group_received_at, group_count = name, received_at, count
+        self._record_calls(group_name, now - group_received_at, group_count)
 
     def _record_calls(self, name: str, duration_us: Micros, count: int) -> None:
         """Add `count` calls with the same duration to the command's total time and histogram."""

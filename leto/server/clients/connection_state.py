@@ -1,4 +1,6 @@
 """The state that a client connection keeps between commands.
+A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
+client has none.
 
 This module only defines the data. Each docstring or comment names the module that updates it.
 """
@@ -112,7 +114,8 @@ class ClientState:
     identity: ClientIdentity  # `AccessControl` sets this and the guard
 
     def __init__(self, accepted: ConnectionAccepted, memory: MemoryAccount) -> None:
-        self.memory = memory  # whoever adds to the state below counts it here
+        """Set the initial state of a client that has just connected."""
+        self.memory = memory  # accounts for the memory of the state below
         self.id = accepted.connection
         self.local_address = accepted.local
         self.remote_address = accepted.remote

@@ -30,23 +30,25 @@ class ReplyFilter:
         self._is_off = False
         self._skip_count = 0  # how many of the next replies to drop
 
-    def filter_replies(self, parts: list[bytes]) -> list[bytes]:
-        """Return the parts of the output that should be sent, applying the markers among them."""
+    def filter_replies(self, outputs: list[bytes]) -> list[bytes]:
+        """Return the encoded replies to send, applying the CLIENT REPLY markers among `outputs`."""
         wanted: list[bytes] = []
-        for part in parts:
-            if isinstance(part, ReplyMode):
-                self._is_off = part is ReplyMode.OFF or (self._is_off and part is ReplyMode.SKIP)
+        for output in outputs:
+            if isinstance(output, ReplyMode):
+                self._is_off = output is ReplyMode.OFF or (
+                    self._is_off and output is ReplyMode.SKIP
+                )
                 # The reply to CLIENT REPLY SKIP is dropped, too.
-                self._skip_count = 2 if part is ReplyMode.SKIP else 0
-            elif isinstance(part, PushMessage):
-                wanted.append(part)
+                self._skip_count = 2 if output is ReplyMode.SKIP else 0
+            elif isinstance(output, PushMessage):
+                wanted.append(output)
             elif not self._is_off:
-                wanted.append(self._strip_skipped(part) if self._skip_count else part)
+                wanted.append(self._strip_skipped(output) if self._skip_count else output)
         return wanted
 
-    def _strip_skipped(self, part: bytes) -> bytes:
-        """Remove the skipped replies from the start of `part`, which may hold many replies."""
+    def _strip_skipped(self, replies: bytes) -> bytes:
+        """Remove the skipped replies from the start of the concatenated, encoded `replies`."""
         parser = ReplyParser()
-        parser.feed(part)
+        parser.feed(replies)
         self._skip_count -= len(parser.take(self._skip_count))
-        return part[len(part) - parser.buffered_bytes :]
+        return replies[len(replies) - parser.buffered_bytes :]

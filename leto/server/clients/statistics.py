@@ -1,4 +1,6 @@
-"""Counters of connections, commands and errors, for INFO."""
+"""Counters of connections, commands and errors, for INFO.
+`Turn` (the current iteration of the event loop) provides the clock.
+"""
 
 from collections import defaultdict
 from typing import Final

@@ -1,4 +1,5 @@
 """Takeover of leadership from an old release that cannot accept forwarded writes.
+`Turn` (the current iteration of the event loop) provides the clock and the logger.
 
 During an upgrade from wire version 1.0, a follower with writes to forward sends `RAFT TRANSFER` to
 such a leader, as an operator would. The writes wait in the meantime.

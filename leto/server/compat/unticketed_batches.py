@@ -1,4 +1,5 @@
 """Batches without tickets, for a cluster in which some member lacks ticket support.
+A *ticket* is the header by which a node recognises its own batch of writes in a log entry.
 
 A node normally recognises its own batch in the log by its ticket (`leto.server.log.entries`).
 Without tickets, nothing is forwarded and each entry holds one batch of the leader. So the leader

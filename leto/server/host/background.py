@@ -1,8 +1,9 @@
 """Cooperative scheduling of long jobs, so that they do not block other clients.
+A job is a generator, and a *step* is its work up to the next `yield`. A *turn* is one iteration of
+the event loop.
 
-A job is a generator. The node runs one step of one job per turn, in round-robin order. Any state
-may change between two steps, so a job reads frozen views, and uses the node's live state only in
-its last step.
+The node runs one step of one job per turn, in round-robin order. Any state may change between two
+steps, so a job reads frozen views, and uses the node's live state only in its last step.
 """
 
 from collections import deque
@@ -13,6 +14,7 @@ from leto.steps import Steps
 
 
 def _always() -> bool:
+    """Return True; this is the default `is_needed` of a job that is never cancelled."""
     return True
 
 

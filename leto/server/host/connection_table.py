@@ -1,4 +1,5 @@
 """The table that routes the events of each connection to its handler.
+A *turn* is one iteration of the event loop; the `Turn` object collects its I/O actions.
 
 The handlers, called endpoints, serve clients, links to peers, and probes of other nodes. The table
 does not interpret any bytes.
@@ -104,22 +105,22 @@ class ConnectionTable:
             del self._endpoints[connection]
             self._turn.emit(Close(connection, abort))
 
-    def on_accepted(self, fact: ConnectionAccepted) -> None:
+    def on_accepted(self, event: ConnectionAccepted) -> None:
         """Create the endpoint for an incoming connection, or close it if there is no acceptor."""
-        acceptor = self._acceptors.get(fact.port)
+        acceptor = self._acceptors.get(event.port)
         if acceptor is None:
-            self._turn.emit(Close(fact.connection, abort=True))
+            self._turn.emit(Close(event.connection, abort=True))
         else:
-            self._attach(fact.connection, lambda: acceptor(fact))
+            self._attach(event.connection, lambda: acceptor(event))
 
-    def on_connected(self, fact: ConnectionDialled) -> None:
+    def on_connected(self, event: ConnectionDialled) -> None:
         """Create the endpoint for a dialled connection, or close it if the dial was cancelled."""
-        callbacks = self._dial_callbacks.pop(fact.dial, None)
+        callbacks = self._dial_callbacks.pop(event.dial, None)
         if callbacks is None:
-            self._turn.emit(Close(fact.connection, abort=True))
+            self._turn.emit(Close(event.connection, abort=True))
         else:
             create_endpoint, _ = callbacks
-            self._attach(fact.connection, lambda: create_endpoint(fact))
+            self._attach(event.connection, lambda: create_endpoint(event))
 
     def _attach(self, connection: ConnectionId, create_endpoint: Callable[[], Endpoint]) -> None:
         """Register a connection as open, then create and store its endpoint."""
@@ -128,12 +129,12 @@ class ConnectionTable:
         if connection in self._endpoints:  # the new endpoint may already have closed it
             self._endpoints[connection] = endpoint
 
-    def on_dial_failed(self, fact: DialFailed) -> None:
+    def on_dial_failed(self, event: DialFailed) -> None:
         """Call the failure callback of a dial, unless the dial was cancelled."""
-        callbacks = self._dial_callbacks.pop(fact.dial, None)
+        callbacks = self._dial_callbacks.pop(event.dial, None)
         if callbacks is not None:
             _, on_failure = callbacks
-            on_failure(fact)
+            on_failure(event)
 
     def on_data(self, connection: ConnectionId, data: bytes) -> None:
         """Pass received bytes to the connection's endpoint, if it is still open."""
@@ -147,8 +148,8 @@ class ConnectionTable:
         if endpoint is not None:
             endpoint.on_backlog(unsent_bytes)
 
-    def on_closed(self, fact: ConnectionClosed) -> None:
+    def on_closed(self, event: ConnectionClosed) -> None:
         """Remove a connection that has ended, and notify its endpoint."""
-        endpoint = self._endpoints.pop(fact.connection, None)
+        endpoint = self._endpoints.pop(event.connection, None)
         if endpoint is not None:
-            endpoint.on_closed(fact.reason)
+            endpoint.on_closed(event.reason)

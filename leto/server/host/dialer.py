@@ -1,4 +1,7 @@
 """The schedule on which this node dials (connects to) the other members.
+A member that has just closed its link is *suspect*: it may have crashed, and is redialled quickly
+to find out. Its *incarnation* counts its restarts. `Turn` (the current iteration of the event loop)
+provides the clock and the logger.
 
 Of two members, the one with the smaller id dials immediately. The other one dials only if there is
 still no link after a delay. An unreachable member is retried with exponential backoff.
@@ -119,12 +122,12 @@ class PeerDialer:
             route.is_dialing = False
             self.mark_suspect(route)
 
-    def on_dial_failed(self, route: Route, fact: DialFailed) -> bool:
+    def on_dial_failed(self, route: Route, failure: DialFailed) -> bool:
         """Schedule a retry of a failed dial; return whether the peer is now known to be dead."""
-        is_dead = self._is_suspect(route) and fact.refused
+        is_dead = self._is_suspect(route) and failure.refused
         if is_dead:
             route.suspect_until = None
-        self.postpone(route, fact.reason)
+        self.postpone(route, failure.reason)
         return is_dead
 
     def on_wrong_peer(self, route: Route, name: str) -> None:
@@ -143,7 +146,7 @@ class PeerDialer:
             return
         if route.unreachable_since is None:
             route.unreachable_since = self._turn.now
-        # A normal restart is quicker.
+        # Do not warn about an outage as short as a normal restart.
         is_long_outage = self._turn.now - route.unreachable_since >= _WARNING_DELAY_US
         if (
             is_long_outage

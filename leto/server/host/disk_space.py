@@ -1,4 +1,6 @@
 """The policy that decides whether the disk has enough space for more writes.
+The *reserve* is space that is kept free for Raft's own writes and for commands that delete data.
+`Turn` (the current iteration of the event loop) provides the clock and the logger.
 
 The I/O layer measures the free space, and the Raft core rejects proposals while there is too
 little. A reserve is kept free for Raft's own writes, along with space for the next snapshot: only a
@@ -46,7 +48,7 @@ class DiskSpace:
         """
         self._forecast.add_measurement(self._turn.now, free_bytes + log_bytes)
         self.free_bytes = free_bytes
-        before = self.has_space, self.has_reserve
+        previous_flags = self.has_space, self.has_reserve
         self._snapshot_bytes = snapshot_bytes
         self.has_reserve = free_bytes >= max(1, self._reserve_bytes // 4 + snapshot_bytes)
         needed_bytes = max(1, self._reserve_bytes + snapshot_bytes)
@@ -58,7 +60,7 @@ class DiskSpace:
         elif not self.has_space and free_bytes >= needed_bytes + self._reserve_bytes // 4:
             self.has_space = True
             self._turn.info("disk has room again: writes are taken", free_bytes=free_bytes)
-        return before != (self.has_space, self.has_reserve)
+        return previous_flags != (self.has_space, self.has_reserve)
 
     @property
     def time_until_full_us(self) -> Micros | None:

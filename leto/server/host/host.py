@@ -1,4 +1,6 @@
-"""The bundle of a node's basic services: time, connections, the disk and the cluster secret."""
+"""The bundle of a node's basic services: time, connections, the disk and the cluster secret.
+`Turn` is the current iteration of the event loop, with its clock and logger.
+"""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,6 @@
 """A link: one connection between this node and a peer.
+A `Hello` is the handshake message in which a node introduces itself. `Turn` (the current iteration
+of the event loop) provides the clock.
 
 A link decodes incoming messages, and buffers outgoing bytes until the next flush.
 `leto.server.host.links` handles the messages and decides when to close the link.
@@ -52,6 +54,7 @@ class Link(Endpoint):
         *,
         is_outbound: bool,
     ) -> None:
+        """Wrap an open connection whose handshake has not started yet."""
         self.connection = connection
         self.remote_address = remote_address
         self.is_outbound = is_outbound

@@ -1,4 +1,7 @@
 """The manager of links, which are the connections between this node and its peers.
+A `Hello` is the handshake message in which a node introduces itself. A *blank* node has no Raft
+configuration yet. A *turn* is one iteration of the event loop; the `Turn` object provides the clock
+and the logger.
 
 This module performs handshakes, detects dead links, and drops messages that cannot be sent, since
 Raft retransmits what it needs. `leto.server.host.dialer` schedules connection attempts, and
@@ -123,6 +126,7 @@ class Links(LinkOwner):
     _emit_event: Callable[[Event], None]
 
     def __init__(self, host: Host) -> None:
+        """Create the link tables and the dialer. No peer is contacted until `open` is called."""
         self._cluster_secret = host.cluster_secret
         self.turn = host.turn
         self._timers = host.timers
@@ -204,17 +208,22 @@ class Links(LinkOwner):
 
     def handshake_with(self, address: str, on_handshake: HandshakeCallback) -> None:
         """Dial an address, and pass the remote node's `Hello`, or an error, to `on_handshake`."""
-        self._dial(address, lambda fact: on_handshake(fact.reason), on_handshake=on_handshake)
+        self._dial(address, lambda failure: on_handshake(failure.reason), on_handshake=on_handshake)
 
     def is_reached_by_peers(self, own_id: NodeId) -> bool:
-        """Return whether a peer has reached this node by dialling its configured address."""
+        """Return whether a peer has reached this node by dialling its configured address.
+
+        `Hello.sought` is the id of the node that the peer meant to dial.
+        """
         return any(
             link.hello and link.hello.sought == own_id for link in self._newest_links.values()
         )
 
-    def accept(self, fact: ConnectionAccepted) -> Endpoint:
+    def accept(self, accepted: ConnectionAccepted) -> Endpoint:
         """Create a link for an incoming connection, and start its handshake."""
-        return self._start_handshake(Link(self, fact.connection, fact.remote, is_outbound=False))
+        return self._start_handshake(
+            Link(self, accepted.connection, accepted.remote, is_outbound=False)
+        )
 
     def hello_of(self, node_id: NodeId) -> Hello | None:
         """Return the `Hello` of a connected peer, or None if there is no link to it."""
@@ -351,8 +360,8 @@ class Links(LinkOwner):
                 self._dialer.on_wrong_peer(route, link.hello.name)
                 return
 
-        def on_failure(fact: DialFailed) -> None:
-            if self._dialer.on_dial_failed(route, fact):
+        def on_failure(failure: DialFailed) -> None:
+            if self._dialer.on_dial_failed(route, failure):
                 self._emit_event(PeerGone(route.node_id))
 
         self._dial(route.address, on_failure, expected_node_id=route.node_id)
@@ -367,12 +376,12 @@ class Links(LinkOwner):
     ) -> None:
         """Connect to `address` and start the handshake on the new link."""
 
-        def on_connected(fact: ConnectionDialled) -> Endpoint:
-            local = parse_address(fact.local)
+        def on_connected(dialled: ConnectionDialled) -> Endpoint:
+            local = parse_address(dialled.local)
             self.own_host = "" if local is None else local.host
-            link = Link(self, fact.connection, address, is_outbound=True)
+            link = Link(self, dialled.connection, address, is_outbound=True)
             link.resolved_address, link.expected_node_id, link.on_handshake = (
-                fact.remote,
+                dialled.remote,
                 expected_node_id,
                 on_handshake,
             )
@@ -383,6 +392,7 @@ class Links(LinkOwner):
     # --- the handshake -----------------------------------------------------------
 
     def _our_hello(self) -> Hello:
+        """Build the `Hello` that this node sends to start a handshake."""
         return self._identity.build_hello(blank=self._listener.is_blank)
 
     def _start_handshake(self, link: Link) -> Link:
@@ -521,7 +531,7 @@ class Links(LinkOwner):
                 other.is_outbound is link.is_outbound
                 or other.hello.incarnation < peer_hello.incarnation
             ):
-                self._abort(other)  # invariant 2, or it belongs to a dead process
+                self._abort(other)  # keep one link per direction, and none to a dead process
                 self._remove_link(other)
         dialled_route = self._route_of(link)
         if dialled_route is not None and dialled_route.node_id != peer_hello.node_id:

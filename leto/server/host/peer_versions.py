@@ -1,4 +1,6 @@
 """The versions and capabilities of the other nodes, for rolling upgrades.
+A `Hello` is the handshake message in which a node introduces itself. The *command level* is the
+version of the log entries' behaviour, which only rises.
 
 Each peer reports its command level and wire version in its `Hello`. A peer that has not connected
 since this process started is assumed to run the first release.

@@ -16,7 +16,7 @@ Acceptor: TypeAlias = Callable[[ConnectionAccepted], Endpoint]
 
 def shared_port_acceptor(accept_node: Acceptor, accept_client: Acceptor) -> Acceptor:
     """Return an acceptor that passes each connection to one of the two, by its first bytes."""
-    return lambda fact: ProtocolSniffer(fact, accept_node, accept_client)
+    return lambda accepted: ProtocolSniffer(accepted, accept_node, accept_client)
 
 
 class ProtocolSniffer:

@@ -1,7 +1,8 @@
 """The node's timers, kept in one heap with a single next deadline.
+A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 Callbacks run in the order of their deadlines, and ties run in the order of scheduling. A timer that
-a callback schedules runs in a later turn (iteration of the event loop).
+a callback schedules runs in a later turn.
 
 Cancellation is lazy: a cancelled or postponed timer keeps its heap entry until that entry expires
 or is swept.
@@ -61,6 +62,7 @@ class Timers:
         self._update_deadline()
 
     def _update_deadline(self) -> None:
+        """Set `deadline` to the time of the earliest heap entry."""
         self.deadline = self._heap[0][0] if self._heap else None
 
 

@@ -1,7 +1,8 @@
-"""The state of the current *turn*, which is one call of `Server.handle_all`.
+"""The state of the current *turn*: one iteration of the server's event loop, which is one call of
+`Server.handle_all`. The server does no I/O itself, so components read the time from the `Turn`, and
+add their *orders* (I/O actions, including log messages) to it.
 
-All components read the current time from the `Turn`, and add their orders (I/O actions) to it. The
-same object is reused for every turn.
+The same object is reused for every turn.
 """
 
 from leto.raft.types import Micros
@@ -9,7 +10,7 @@ from leto.server.world import LogLevel, LogLine, Order
 
 
 class Turn:
-    """The time of the current turn, and the orders that have been emitted in it."""
+    """The clock, logger and output queue of the current iteration of the event loop."""
 
     __slots__ = ("_last_orders", "_orders", "now", "number", "unix_ms")
 
@@ -55,4 +56,5 @@ class Turn:
         return orders
 
     def _log(self, level: LogLevel, event: str, fields: dict[str, str | int]) -> None:
+        """Emit an order to write a structured log message."""
         self._orders.append(LogLine(level, event, tuple(fields.items())))

@@ -1,4 +1,6 @@
 """The ACL command, which lists and changes users.
+A *control command* is one of Leto's internal log commands. `Turn` (the current iteration of the
+event loop) provides the clock and the logger.
 
 A change is validated, its passwords are replaced by their hashes, and then it is replicated through
 the log. So no plaintext password enters the log, not even one that was mistyped as a rule.
@@ -63,6 +65,7 @@ class AclCommands:
         upgrade: Upgrade,
         secure_random: SecureRandom,
     ) -> None:
+        """Store the collaborators, and offer the ACL handler in `handlers`."""
         self._status = status
         self._timers = timers
         self._submitter = submitter

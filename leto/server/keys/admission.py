@@ -1,4 +1,9 @@
 """The checks that one client request must pass before the router serves it.
+A *read barrier* waits until this node has applied every write acknowledged so far. A connection's
+*guard* is the function that checks its requests against the ACL; an unrestricted client has none.
+The *command level* is the version of the log entries' behaviour, which only rises. An *envelope* is
+a prefix that adds the database or the user to a request. `Turn` (the current iteration of the event
+loop) provides the clock.
 
 The checks form a list, and the first rejection wins: the ACL, stale users or settings, the command
 level, the argument count, subscriptions, and the shard. Reasons that concern the whole node, such
@@ -149,12 +154,17 @@ class RequestAdmission:
         return verdict, inner_request
 
     def _check(
-        self, connection: ClientConnection, found: Command | ErrorReply, request: Request
+        self, connection: ClientConnection, command_or_error: Command | ErrorReply, request: Request
     ) -> tuple[Verdict, Request]:
-        """Run the checks in order. `found` is the result of looking up the request's command."""
-        command: Verdict = found
+        """Run the checks in order; return the verdict and the possibly rewritten request.
+
+        `command_or_error` is the result of looking up the request's command.
+        """
+        command: Verdict = command_or_error
         if connection.guard is not None:
-            command, request = self._authorize(connection, connection.guard, found, request)
+            command, request = self._authorize(
+                connection, connection.guard, command_or_error, request
+            )
         if not isinstance(command, Command):
             return command, request
         if command.subcommands and command.runs_in_machine:

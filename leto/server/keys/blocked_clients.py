@@ -1,4 +1,6 @@
 """Blocking commands such as BLPOP: the clients that wait for an element, and their timeouts.
+An *attempt* is the non-blocking form of a waiting client's command, proposed to the log when a key
+may have an element.
 
 Each key has a FIFO queue of blocked clients. When a key has an element, the first client in its
 queue makes an *attempt*: the non-blocking form of its command is proposed to the log like any
@@ -87,6 +89,7 @@ class BlockedClient(PendingBlocked):
         request: Request,
         command: BlockingCommand,
     ) -> None:
+        """Create the state and timers of a client that starts to wait in the blocking `command`."""
         super().__init__(connection, [request], blocked_clients.timers.now)
         self.blocked_clients = blocked_clients
         self.client = connection
@@ -150,6 +153,7 @@ class PopAttempt(PendingWrite):
     __slots__ = ("_blocked",)
 
     def __init__(self, blocked: BlockedClient, request: Request) -> None:
+        """Wrap the non-blocking `request` as a write that has no timeout of its own."""
         # Share the client's unbatched reads, so that the attempt cannot overtake them.
         requester = InternalRequester(blocked.client.unbatched_reads)
         super().__init__(requester, [request], FAR_FUTURE_US)  # the client's timeout applies
@@ -224,7 +228,10 @@ class BlockedClients:
             self._ready_keys = []
 
     def on_remote_empty_pop(self, request: Request) -> None:
-        """Add a fairness debt for each key on which another node's attempt has found nothing."""
+        """Count another node's failed pop on each of its keys, so that this node lets it win later.
+
+        Each unit of this *fairness debt* delays one of this node's own attempts on the key.
+        """
         if self._fairness_debts:
             db_index = int(request[1]) if request[0] == DATABASE else 0
             for arg in request:
@@ -291,7 +298,10 @@ class BlockedClients:
                 self._machine.remove_blocking_key(blocked.db_index, key)
 
     def _offer_key(self, db_index: int, key: bytes) -> None:
-        """Start the next attempt on a key; delay it if a fairness debt favours other nodes."""
+        """Start the next attempt on a key, after a delay if other nodes' clients should go first.
+
+        The fairness debt of a key is the number of their attempts that this node has beaten.
+        """
         if self._fairness_debts.get((db_index, key)):
             self._fairness_debts[db_index, key] -= 1
             self.timers.call_in(_FAIRNESS_DELAY_US, lambda: self._start_next_attempt(db_index, key))
@@ -439,7 +449,7 @@ class BlockedClients:
     def _undo_pop(self, blocked: BlockedClient, pop_reply: Reply) -> None:
         """Push back the element in `pop_reply`, which was popped for a client that is gone.
 
-        The pop may have deleted the key, so its expiry is restored too (invariant 2).
+        The pop may have deleted the key, so its expiry is restored too.
         """
         undo = blocked.command.undo_request(pop_reply)
         if undo is None:

@@ -1,4 +1,5 @@
 """CONFIG SET for settings that apply to the whole cluster.
+A *control command* is one of Leto's internal log commands.
 
 These changes are replicated through the log, so that all nodes use them, including nodes that join
 later. `leto.server.admin.config_command` changes the settings of a single node.

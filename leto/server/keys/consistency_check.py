@@ -1,4 +1,7 @@
 """The consistency check, which compares the data of all nodes and repairs a diverged node.
+Every node freezes its state at the same log entry, and sends digests of it to the leader. `Steps`
+is a generator that yields to let the node do other work. `Turn` (the current iteration of the event
+loop) provides the logger.
 
 The leader starts a check with a log entry. When a node applies that entry, it freezes its state,
 computes digests of it incrementally (`leto.kv.storage.frozen_state`), and sends them to the leader.
@@ -69,7 +72,7 @@ class _CheckRound:
     check_id: int
     awaited_nodes: set[NodeId]  # only compared, never iterated, so it is deterministic
     digests: dict[NodeId, bytes] = attrs.field(factory=dict)
-    # The node and the part of the keyspace whose key digests the leader has requested.
+    # The node and the partition of the keyspace whose key digests the leader has requested.
     keys_request: tuple[NodeId, int] | None = None
 
 
@@ -84,6 +87,7 @@ class ConsistencyCheck:
         member: LocalMember,
         status: ServerStatus,
     ) -> None:
+        """Set up the timers, and have the state machine report each applied check entry."""
         self._host = host
         self._log = log
         self._machine = machine
@@ -251,7 +255,7 @@ class ConsistencyCheck:
                 self._on_result(CheckResult.decode(message.data))
 
     def _send_key_digests(self, sender: NodeId, request: CheckMessage) -> None:
-        """Send the leader the digest of each key in the requested part of the keyspace."""
+        """Send the leader the digest of each key in the requested partition of the keyspace."""
         if self._frozen_state is not None and self._frozen_state[0] == request.check_id:
             encoded_digests = encode_reply(
                 tuple(self._frozen_state[1].key_digests(request.index)), RESP3
@@ -345,9 +349,9 @@ class ConsistencyCheck:
     def _evaluate_digests(self) -> None:
         """Compare the nodes' digests, once all have arrived or the check has timed out.
 
-        If they differ, request the key digests of the first differing part from a node that
-        disagrees with this one. If that request times out, this method runs again and finishes the
-        check.
+        Each node sends one digest per partition of the keyspace. If they differ, request the key
+        digests of the first differing partition from a node that disagrees with this one. If that
+        request times out, this method runs again and finishes the check.
         """
         check = self._round
         if check is None or check.keys_request is not None:
@@ -361,19 +365,20 @@ class ConsistencyCheck:
         own_id = self._identity.node_id
         peer_id = diverged[0] if own_id in agreeing else agreeing[0]
         own_digests, peer_digests = check.digests.get(own_id, b""), check.digests[peer_id]
-        part = next(
+        partition = next(
             (
-                index
-                for index in range(PART_COUNT)
-                if _digest_of_part(own_digests, index) != _digest_of_part(peer_digests, index)
+                partition_index
+                for partition_index in range(PART_COUNT)
+                if _digest_of_part(own_digests, partition_index)
+                != _digest_of_part(peer_digests, partition_index)
             ),
             None,
         )
-        check.keys_request = peer_id, PART_COUNT if part is None else part
-        if part is None:
+        check.keys_request = peer_id, PART_COUNT if partition is None else partition
+        if partition is None:
             self._finish_round(())
         else:
-            self._links.send(peer_id, CheckMessage(Subject.KEYS_REQUEST, check.check_id, part))
+            self._links.send(peer_id, CheckMessage(Subject.KEYS_REQUEST, check.check_id, partition))
 
     def _on_key_digests(self, sender: NodeId, message: CheckMessage) -> None:
         """Finish the check with the keys whose digests differ between a peer and this node."""
@@ -480,6 +485,6 @@ class ConsistencyCheck:
             on_reply(reply)
 
 
-def _digest_of_part(digests: bytes, part_index: int) -> bytes:
-    """Extract the digest of one part of the keyspace from a node's concatenated digests."""
-    return digests[part_index * DIGEST_BYTES : (part_index + 1) * DIGEST_BYTES]
+def _digest_of_part(digests: bytes, partition_index: int) -> bytes:
+    """Extract the digest of one partition of the keyspace from a node's concatenated digests."""
+    return digests[partition_index * DIGEST_BYTES : (partition_index + 1) * DIGEST_BYTES]

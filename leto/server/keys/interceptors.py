@@ -1,4 +1,5 @@
 """CLIENT PAUSE, MONITOR and SLOWLOG: the features that see each request before the router does.
+`Turn` (the current iteration of the event loop) provides the clock.
 
 This module delays requests during a CLIENT PAUSE or a shard split, and reports requests to MONITOR
 clients and to `slowlog`. While none of these features is active, requests go straight to the
@@ -42,6 +43,7 @@ class Interceptors:
         machine: KeyValueMachine,
         deadlines: ReplyDeadlines,
     ) -> None:
+        """Start with no pause and no MONITOR client. A pause's end time of 0 means "not paused"."""
         self.router = router
         self.slowlog = slowlog
         self._turn = host.turn

@@ -40,17 +40,21 @@ class KeyValueClientTable(ClientTable):
         self._proxy = proxy
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
+        """Pass a connection's parsed requests through the interceptors to the router."""
         self.interceptors.serve(connection, requests)
 
     def execute_read(self, read: PendingRead, bytes_max: int) -> bool:
+        """Execute a pending read; return False if it must still wait for the state machine."""
         return self._router.execute_read(read, bytes_max)
 
     def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
+        """Record the keys that these requests have read, for CLIENT TRACKING."""
         self.tracking.track_reads(connection, requests)
 
     def try_proxy(
         self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
+        """Proxy the requests that this shard has rejected as MOVED; return whether any was."""
         return self._proxy.proxy_rejected(connection, pending, replies)
 
     def unsubscribe(self, connection: ClientConnection) -> None:

@@ -1,4 +1,6 @@
-"""INFO's `keyspace_hits` and `keyspace_misses`: counts of reads of existing and missing keys."""
+"""INFO's `keyspace_hits` and `keyspace_misses`: counts of reads of existing and missing keys.
+An *envelope* is a prefix that adds the database or the user to a request.
+"""
 
 from collections.abc import Callable, Sequence
 

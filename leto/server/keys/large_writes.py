@@ -1,4 +1,7 @@
 """Writes that are prepared over several turns, so that other clients are served in between.
+These are writes with very many arguments, and RESTOREs whose dump may unpack to a huge value.
+`Steps` is a generator that yields to let the node do other work. A *turn* is one iteration of the
+event loop; the `Turn` object provides the clock.
 
 There are two kinds. A request with very many arguments is encoded incrementally. A RESTORE is
 checked against the memory limit first: RDB compresses strings, so a 1 MB dump can hold 46 million
@@ -70,10 +73,10 @@ class LargeWrites:
         self._background.add(self._check_size_and_submit(write, requests), write.is_unresolved)
 
     def may_exceed_memory(self, requests: Sequence[Request]) -> bool:
-        """Return whether the RESTORE dumps in these requests need a size check.
+        """Return whether these requests' RESTORE dumps need a size check; if not, reserve memory.
 
-        They do if their worst-case size, plus that of all dumps in flight, exceeds the limit.
-        Otherwise their worst-case size is charged to the open batch.
+        They need one if their worst-case unpacked size, plus that of all dumps in flight, exceeds
+        the limit. Otherwise that size is reserved in the batch that is being collected.
         """
         dumps = [dump for request in requests if (dump := restore_payload_of(request)) is not None]
         if not dumps:
@@ -95,7 +98,7 @@ class LargeWrites:
         return growth_bytes > self._machine.memory_headroom().growth_bytes
 
     def _reserve_elements(self, request: Request, body_bytes: int) -> ErrorReply | None:
-        """Charge the elements of a large write to the open batch, or return an error."""
+        """Reserve memory for a large write's elements in the next batch, or return an error."""
         growth_bytes = body_bytes + _ARGUMENT_BYTES_MIN * len(request)
         bytes_left = self._machine.memory_headroom().growth_bytes - self._batches.unpacked_bytes_max
         if growth_bytes > bytes_left:

@@ -1,4 +1,5 @@
 """Proxying of client requests to the leader while this follower's disk is full.
+`Turn` (the current iteration of the event loop) provides the clock.
 
 Such a follower cannot append entries, so its data becomes stale. It proxies reads, and writes that
 add no data, to the leader, and rejects all other writes. This module implements both sides.
@@ -129,7 +130,7 @@ class LeaderProxy:
                 [client_request],
                 on_reply,
                 has_scripts=has_script(client_request),
-                needs_trial=True,  # such writes are rare, so they all get one
+                needs_trial=True,  # the leader first checks that it fits in memory
             )
         else:
             reader = _ProxiedReader(self._reads)

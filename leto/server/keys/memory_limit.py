@@ -1,4 +1,5 @@
 """The automatic `maxmemory` limit, which applies unless the operator has set one.
+`Turn` (the current iteration of the event loop) provides the clock and the logger.
 
 All nodes hold the same data. Without a limit, the operating system would kill them all at about the
 same time, and none could restart. So each node derives a limit from the memory of its container or
@@ -70,7 +71,10 @@ class MemoryLimit:
         self._log_transitions()
 
     def wants_snapshot(self, log_bytes: int) -> bool:
-        """Return whether to take a snapshot to free the log's memory; True at most once in 10 s."""
+        """Decide whether to take a snapshot to free the log's memory, and record the time if so.
+
+        The result is True at most once in ten seconds.
+        """
         now = self._turn.now
         is_due = now - self._snapshot_requested_at >= _SNAPSHOT_INTERVAL_US
         if not is_due or self._used_share < _SNAPSHOT_SHARE or log_bytes < _RESIDUAL_LOG_BYTES:
@@ -88,11 +92,11 @@ class MemoryLimit:
         )
 
     def headroom(self) -> Headroom:
-        """Return the memory that the next log entry may use.
+        """Return the memory that the next log entry may use, and update `_lowest_full_bytes`.
 
         As in Redis, an admitted command or a script that deletes first may take the data past
-        `maxmemory`. The hard limit is an overdraft above that. If the limit was lowered below the
-        data, the overdraft counts from the smallest size that the data has had since.
+        `maxmemory`. The hard limit is a margin (the overdraft) above that. If the limit was lowered
+        below the data, the margin counts from the smallest size that the data has had since.
         """
         limit_bytes = self._status.runtime_config.memory_max_bytes
         data_bytes = self._status.machine.memory_bytes

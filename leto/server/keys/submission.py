@@ -1,7 +1,11 @@
 """Submission of admitted requests: reads to a read barrier, and writes to the log.
+A *run* is a list of one client's consecutive reads or writes, which share one pending reply. A
+*read barrier* waits until this node has applied every write acknowledged so far. An *envelope* is a
+prefix that adds the database or the user to a request. `Turn` (the current iteration of the event
+loop) provides the clock.
 
 This module rejects what the node cannot serve now, and keeps a connection's reads and writes in
-order. A *run* is a list of consecutive requests of one kind, which share one pending reply.
+order.
 
 Ordering: a read executes when it reaches the head of its connection's reply queue, so it follows
 all earlier writes. A *later* write must not overtake it. So a read stays in the connection's
@@ -174,7 +178,10 @@ class Submitter:
         return kind
 
     def may_need_preparation(self, command: Command) -> bool:
-        """Return whether the leader may have to run this write before it proposes it."""
+        """Return whether the leader may have to execute this write before it proposes it.
+
+        It does so to run a script, or to check that a write fits in memory.
+        """
         return command.may_need_preparation or (
             self._meter.has_paged_strings and returns_string(command)
         )
@@ -301,9 +308,13 @@ class Submitter:
         return True
 
     def _new_pending_write(self, connection: ClientConnection, run: list[Request]) -> PendingWrite:
-        """Create the pending reply for a run of writes, marking scripts and tracked reads."""
+        """Create the pending reply for a run of writes, and set its flags.
+
+        They say whether it has scripts, whether the leader must first try it out to see if it fits
+        in memory (`needs_trial`), and whether CLIENT TRACKING must record its reads.
+        """
         write = PendingWrite(connection, run, self._turn.now)
-        command = command_for(unwrap_envelope(run[0]))  # runs are split by this property
+        command = command_for(unwrap_envelope(run[0]))  # all requests of a run are alike in this
         if isinstance(command, Command) and self.may_need_preparation(command):
             write.has_scripts = any(map(has_script, run))
             write.needs_trial = any(needs_trial(self._meter, request) for request in run)

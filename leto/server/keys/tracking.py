@@ -1,4 +1,5 @@
 """CLIENT TRACKING: invalidation messages for client-side caches.
+An *envelope* is a prefix that adds the database or the user to a request.
 
 This module records which keys each of this node's clients has read, and which prefixes it follows
 in BCAST mode. The state machine collects changed keys only while a client of this node uses
@@ -80,7 +81,7 @@ class ClientTracking:
     # --- recording reads ---
 
     def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
-        """Record the keys that a client's requests have just read (invariant 1).
+        """Record the keys that a client's requests have just read, to invalidate them on a change.
 
         The state machine reports only whether any script has read keys. So the router submits each
         script separately, and the scripts of one transaction are tracked all or none.
@@ -114,7 +115,7 @@ class ClientTracking:
             self._invalidate_key(next(iter(self._clients_by_key)), None)
 
     def enforce_key_limit(self) -> None:
-        """Invalidate the oldest tracked keys while there are too many (invariant 2)."""
+        """Invalidate the oldest tracked keys while there are more than the configured maximum."""
         keys_max = self._runtime_config.tracked_keys_max
         while keys_max and len(self._clients_by_key) > keys_max:
             self._invalidate_key(next(iter(self._clients_by_key)), None)
@@ -129,7 +130,7 @@ class ClientTracking:
     # --- sending invalidations ---
 
     def send_invalidations(self, writer: object) -> None:
-        """Send invalidations for all `dirty_keys`, and clear them.
+        """Send invalidations for all `dirty_keys`, and clear them. The key None means all keys.
 
         `writer` is the connection that made the changes, if any. It is skipped if it uses NOLOOP.
         """

@@ -1,4 +1,5 @@
 """Admission control: the node-wide reasons for rejecting reads or writes.
+`Turn` (the current iteration of the event loop) provides the clock.
 
 A node may be booting, stopping, not the leader, or out of disk space or memory. These checks apply
 both to local clients and to batches forwarded by followers. Errors in an individual request are
@@ -142,7 +143,11 @@ class AdmissionControl:
     # --- forwarded writes ---------------------------------------------------------------
 
     def check_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> BatchRejected | None:
-        """Return this leader's rejection of a follower's batch, or None to accept the batch."""
+        """Return this leader's rejection of a follower's batch, or None to accept the batch.
+
+        The rejection code tells the follower to fail the batch (FINAL), to resend it (LATER), or to
+        resend only the writes that add no data (GROWTH).
+        """
         view, batch_id = self.cluster_view, batch.batch_id
         assert view is not None, "it has links"
         if view.raft.configuration.member(sender) is None:

@@ -1,8 +1,9 @@
 """The heuristic that decides whether a batch should linger (wait briefly) for more clients.
+A *closed-loop* client sends its next request as soon as it has a reply. A *round* is the sending of
+one batch's replies.
 
-A *closed-loop* client sends its next request as soon as it has a reply. Without lingering, such
-clients fall into two alternating groups, and the log needs twice as many entries, each half as
-large.
+Without lingering, closed-loop clients fall into two alternating groups, and the log needs twice as
+many entries, each half as large.
 
 Replies are sent in *rounds*, one per batch. A client counts as closed-loop if its last request
 arrived shortly after its previous reply, and before the next round of replies.
@@ -25,7 +26,8 @@ _CLOSED_LOOP_WINDOW_US: Final = 10_000  # longer than a busy cluster takes to co
 class BatchLinger:
     """A counter of the closed-loop clients whose next request is expected.
 
-    `kind` is `WRITES` or `READS`; the two are tracked separately.
+    `kind` is `WRITES` or `READS`, and indexes each client's `reply_rounds` (its last round, or 0
+    once it has sent again) and `is_closed_loop`.
     """
 
     def __init__(self, kind: int) -> None:

@@ -1,4 +1,6 @@
 """Startup of a node from the files in its data directory.
+A *blank* node has no Raft configuration yet. The *incarnation* counts the node's starts. `Turn`
+(the current iteration of the event loop) provides the logger.
 
 The log is read in chunks. There are three ways to start:
 
@@ -80,7 +82,7 @@ def _open_or_create_log(recovered: Recovered, settings: Settings, rng: Rng) -> O
 
 
 def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
-    """Log whether the node is blank, has bootstrapped a cluster, or was restored from disk."""
+    """Log whether the node has yet to join a cluster, has created one, or was restored."""
     node = f"{restored.node_id:016x}"
     if cluster_id == NO_CLUSTER:
         turn.info("node new: looking for its cluster", node=node)

@@ -1,4 +1,6 @@
-"""A read-only view of a booted node, for the frontends and the components of the log."""
+"""A read-only view of a booted node, for the frontends and the components of the log.
+The *command level* is the version of the log entries' behaviour, which only rises.
+"""
 
 import attrs
 

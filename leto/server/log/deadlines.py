@@ -1,4 +1,6 @@
 """Request timeouts: every request gets a reply within `reply_within_us`, by default four seconds.
+The *open batch* holds the writes that have not been sent to the log yet. A *turn* is one iteration
+of the event loop.
 
 Clients such as redis-py give up after five seconds, and would then never learn whether a write was
 applied. All requests have the same timeout, so one FIFO queue and one timer are enough.

@@ -1,4 +1,7 @@
 """The follower's side of write forwarding: it sends its clients' batches to the leader.
+The *open* batch collects new writes, and an *in-flight* batch has been sent. To *withdraw* a batch
+is to tell the leader not to propose it. A *turn* is one iteration of the event loop; the `Turn`
+object provides the clock.
 
 `proposer` is the leader's side. The leader responds only to reject a batch. Otherwise the follower
 learns the outcome from the log; see `batches`.
@@ -46,6 +49,7 @@ class Forwarder:
     """The component that sends this node's write batches to the leader while it is a follower."""
 
     def __init__(self, host: Host, log: ReplicatedLog, status: Status, links: Links) -> None:
+        """Set up forwarding over `links` to the leader that the Raft `status` names."""
         self._turn = host.turn
         self._disk_space = host.disk_space
         self._leader_wait_us = host.settings.limits.leader_wait_us
@@ -129,7 +133,10 @@ class Forwarder:
             self._retry_timer.set_earlier(now + _LEADER_POLL_US)
 
     def _ensure_leader_supports_forwarding(self, leader: NodeId) -> bool:
-        """Return whether the leader accepts forwarded writes; if not, request its leadership."""
+        """Return whether the leader accepts forwarded writes.
+
+        If it runs too old a release for that, request a leadership transfer to this node.
+        """
         if self._links.peer_versions.supports_forwarding(leader):
             return True
         address = self._links.client_addresses.internal_address(leader)

@@ -48,7 +48,10 @@ class ReplicatedLog:
         forwards_writes: bool,
         on_reply: ReplyObserver | None = None,
     ) -> ReplicatedLog:
-        """Create the components for `machine`. With `forwards_writes`, a follower forwards."""
+        """Create the components for `machine`.
+
+        If `forwards_writes` is set, a follower forwards its clients' writes to the leader.
+        """
         settings, turn, timers = host.settings, host.turn, host.timers
         limits = settings.limits
         batches = WriteBatcher(turn, limits, host.rng.getrandbits(64))

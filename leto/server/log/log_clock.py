@@ -1,4 +1,7 @@
 """Log time: the leader's clock, which reaches all nodes as the timestamps (stamps) of entries.
+Unix time is a stamp plus a *correction* that is stored in the log. A *time entry* is an empty entry
+that only advances the time, so that keys expire. A *turn* is one iteration of the event loop; the
+`Turn` object provides the clock and the logger.
 
 This module assigns the stamps, maintains the correction between stamps and Unix time, requests an
 empty *time entry* when a key expires while no client is writing, and decides which reads must wait
@@ -84,6 +87,7 @@ class LogClock:
     """The source of log time on this node: its own clock as leader, or an estimate as follower."""
 
     def __init__(self, turn: Turn, timers: Timers, machine: LoggedMachine, limits: Limits) -> None:
+        """Start as a follower that has not received the leader's time yet."""
         self.peer_clocks = PeerClocks(turn)
         self.is_leading = False  # true while this node's clock defines the log time
         self.needs_time_entry = False  # a key has expired, and no write is there to carry the time
@@ -176,7 +180,7 @@ class LogClock:
         self._awaited_term = term
 
     def forget_terms_after(self, term: Term) -> None:
-        """Discard terms above `term` after a split, since the new shard continues from it."""
+        """Discard leader times from terms above `term`, at which a new shard's log continues."""
         self._leader_clock.term = min(self._leader_clock.term, term)
         self._awaited_term = 0
 

@@ -1,4 +1,8 @@
 """The local node as a member of its cluster, once it has booted.
+*Log time* is the leader's clock, which reaches all nodes as the timestamps (*stamps*) of log
+entries. The *command level* is the version of the log entries' behaviour, which only rises. A
+*link* is a connection to a peer. A *turn* is one iteration of the event loop; the `Turn` object
+provides the clock and the logger.
 
 This module wires the Raft core to the disk, the links to peers and the state machine. The policies
 are in the modules that it connects.
@@ -177,10 +181,10 @@ class LocalMember(LinkListener):
         # it.
         self._next_cluster_id: ClusterId | None = None
         self.is_transferring_for_shutdown = (
-            False  # true while leadership is being handed over for a shutdown
+            False  # true during a leadership transfer for a shutdown
         )
         self._is_transferring_for_full_disk = (
-            False  # true while it is being handed over for lack of disk space
+            False  # true during a leadership transfer for a full disk
         )
         self._clock_check_timer = Timer(host.timers, self._compare_clocks)
         links.open(identity, self, self._events.append)
@@ -200,7 +204,7 @@ class LocalMember(LinkListener):
             if driver.run():
                 if driver.status.configuration is not self._configuration:
                     self._adopt_configuration()
-                # A handover for a full disk starts and ends on the core's timer.
+                # A leadership transfer for a full disk starts and ends on the core's timer.
                 if driver.has_timer_fired:
                     self._log_full_disk_transfer()
                 is_state_partial = storage.is_restoring or applier.is_mid_entry
@@ -267,7 +271,7 @@ class LocalMember(LinkListener):
     def _enter_new_shard(self, cluster_id: ClusterId) -> None:
         """Finish a split: requeue the writes, and reopen the links once the new id is durable."""
         self._next_cluster_id = None
-        self._log.batches.requeue_all()  # see `Proposer`, invariant 6
+        self._log.batches.requeue_all()  # the old shard will never commit these batches
         self._log.log_clock.forget_terms_after(self.raft_driver.status.last_log.term)
 
         def on_durable(_data: tuple[bytes, ...]) -> None:
@@ -299,7 +303,7 @@ class LocalMember(LinkListener):
             self._clock_check_timer.set_in(CLOCK_CHECK_INTERVAL_US)
 
     def _correct_time(self, correction_ms: int) -> None:
-        """Propose a new offset between stamps and Unix time, if all members support that."""
+        """Propose a new offset between log time and Unix time, if all members support that."""
         machine, level_request = self._log.machine, self._log.upgrade.enable_control_commands()
         if level_request is None:
             return
@@ -328,10 +332,13 @@ class LocalMember(LinkListener):
         self.on_configuration_change()
 
     def _log_full_disk_transfer(self) -> None:
-        """Log a warning when this leader starts a leadership transfer because of full disks."""
+        """Log a warning when this leader starts a leadership transfer because of full disks.
+
+        The log line calls the transfer "handing over". Each transfer is logged once.
+        """
         status = self.raft_driver.status
         if status.is_transferring_for_full_disk and not self._is_transferring_for_full_disk:
-            assert status.transfer_target is not None, "a withdrawal has a target"
+            assert status.transfer_target is not None, "a leadership transfer has a target"
             has_space = self._host.disk_space.has_space
             reason = "too few nodes that answer have room" if has_space else "the disk stays full"
             self._turn.warn(f"handing over: {reason}", to=self._name_of(status.transfer_target))
@@ -364,26 +371,31 @@ class LocalMember(LinkListener):
         self._log.batches.on_snapshot_restored(last_included.term)
         self._listener.on_restored()
 
-    def _on_role_change(self, role: AnnounceRole) -> None:
+    def _on_role_change(self, announcement: AnnounceRole) -> None:
         """Log a new Raft role, term or leader, and update the components that depend on it."""
         log = self._log
-        if role.leader not in {None, self.identity.node_id}:
+        if announcement.leader not in {None, self.identity.node_id}:
             self.is_transferring_for_shutdown = False
-        if role.role is RoleName.LEADER:
+        if announcement.role is RoleName.LEADER:
             configuration = self.raft_driver.status.configuration
             log.log_clock.peer_clocks.set_configuration(configuration, self.identity.node_id)
-            self._turn.info("leading", term=role.term)
+            self._turn.info("leading", term=announcement.term)
         else:
             log.log_clock.end_term()
             self._proposer.end_term()
             if not self._admission.forwards_writes:
                 log.batches.reject_unsent(self._admission.redirect_to_leader())
-            if role.leader:  # a new cluster's first term has the placeholder leader 0
-                self._turn.info("following", leader=self._name_of(role.leader), term=role.term)
+            if announcement.leader:  # a new cluster's first term has the placeholder leader 0
+                self._turn.info(
+                    "following", leader=self._name_of(announcement.leader), term=announcement.term
+                )
             else:
-                self._turn.info("no leader", role=role.role.value, term=role.term)
-        if role.leader is not None and self.links.peer_versions.supports_withdrawal(role.leader):
-            log.log_clock.await_leader(role.term)  # earlier releases do not report their time
+                self._turn.info("no leader", role=announcement.role.value, term=announcement.term)
+        if announcement.leader is not None and self.links.peer_versions.supports_withdrawal(
+            announcement.leader
+        ):
+            # Only releases that can withdraw forwarded writes also report their time in pings.
+            log.log_clock.await_leader(announcement.term)
         log.reads.cancel_retry_delay()
         self._address_changes.schedule_poll()
         self._discovery.on_cluster_change()
@@ -399,16 +411,20 @@ class LocalMember(LinkListener):
 
     @property
     def command_level(self) -> int:
+        """The command level that the log has reached, which every peer must support."""
         return self._log.machine.command_level
 
     @property
     def is_blank(self) -> bool:
+        """True if this node has no Raft configuration yet."""
         return self.own_membership.is_blank
 
     def is_removed(self, node_id: NodeId) -> bool:
+        """Return whether the log shows that a node is no longer a member."""
         return self.own_membership.is_removed(node_id)
 
     def is_of_other_cluster(self, hello: Hello) -> bool:
+        """Return whether the peer that sent this `Hello` belongs to an unrelated cluster."""
         return self.own_membership.is_of_other_cluster(hello.cluster_id)
 
     def build_ping(self) -> Ping:
@@ -426,12 +442,15 @@ class LocalMember(LinkListener):
             log_clock.record_leader_time(ping.term, ping.stamp_us)
 
     def on_removal_notice(self, sender: Hello, text: str) -> None:
+        """Exit or rejoin, because a peer reports that this node is not a member."""
         self.own_membership.on_removal_notice(sender, text)
 
     def on_cluster_mismatch(self, hello: Hello, address: str, reason: str) -> None:
+        """Report that a node of another cluster was found at `address`."""
         self.cluster_mismatch.on_detected(hello.cluster_id, address, reason)
 
     def on_link_up(self) -> None:
+        """Check for changed member addresses, which a new link's handshake may have reported."""
         self._address_changes.schedule_poll()
 
     def on_peer_message(self, sender: NodeId, message: ServerMessage) -> None:

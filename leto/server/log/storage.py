@@ -1,4 +1,6 @@
 """Execution of the Raft core's disk actions: log writes and snapshots.
+A *step* is one file operation of a disk job. A *turn* is one iteration of the event loop; the
+`Turn` object provides the clock.
 
 Each `Write` becomes a disk job, whose completion becomes a `Written` event. Snapshots move between
 the state machine, the disk and the peers without blocking other work: the chunks are small, at most
@@ -93,6 +95,7 @@ class Storage:
     _chunk_timer: Timer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
+        """Count the startup as the last save, and create the timer that paces snapshot chunks."""
         self.saved_at_ms = self._turn.unix_ms
         self._chunk_timer = Timer(self._timers, self._write_next_chunk)
 

@@ -1,4 +1,6 @@
 """The rules for raising the log's command level; see `leto.levels`.
+That is the version of the log entries' behaviour, and every member must support it. A machine whose
+`stamp_ms` (its last entry's timestamp) is 0 has applied no write yet.
 
 An old release cannot read a log above its own level, so raising the level rules out a downgrade.
 The level is raised only if no member is known to lack it, and only in these cases:
@@ -73,7 +75,11 @@ class Upgrade:
         return errors.needs_raft_upgrade(command_name) if self.is_level_known else errors.LOADING
 
     def enable_control_commands(self) -> Request | None:
-        """Return the request that must precede a control command; None if a member is too old."""
+        """Return the request that raises the log to the command level for control commands.
+
+        Those are Leto's internal log commands, such as clock corrections. The caller submits this
+        request before one of them. Return None if a member is too old.
+        """
         view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
         assert view is not None, "only a leader asks"
         if self._machine.command_level < level and view.members_below(level):

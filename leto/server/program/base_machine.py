@@ -1,4 +1,5 @@
 """The base class for the state machines of embedding programs.
+The *command level* is the version of the log entries' behaviour, which only rises.
 
 It implements the parts of `leto.server.log.machine.LoggedMachine` that such machines do not need:
 clients do not read them, nothing in them expires, and their memory use is unknown.
@@ -29,6 +30,7 @@ class ProgramMachine:
     needs_preparation = False
 
     def __init__(self, command_level: int) -> None:
+        """Start at the given command level, with a log time of 0 and an empty result checksum."""
         self.command_level = command_level
         self.stamp_ms = 0
         self.result_checksum = ResultChecksum()

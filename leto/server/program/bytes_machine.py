@@ -1,4 +1,6 @@
 """The adapter between the log and a program's `StateMachine`, whose commands are bytes.
+*Log time* is the leader's clock, which reaches all nodes as the timestamps (*stamps*) of log
+entries.
 
 A request with one argument is a command of the program. Requests with more arguments belong to
 `consistency_check`. A snapshot is the machine's complete state, split into chunks. If a command
@@ -36,6 +38,7 @@ class ObjectMachine(ProgramMachine):
     """
 
     def __init__(self, machine: StateMachine, *, undoes_errors: bool = True) -> None:
+        """Wrap `machine`, starting at command level 1, which every release can apply."""
         super().__init__(command_level=1)
         self._machine = machine
         self._rollback = RollbackApplier(machine) if undoes_errors else None
@@ -75,9 +78,11 @@ class ObjectMachine(ProgramMachine):
         )
 
     def begin_restore(self) -> None:
+        """Start receiving a snapshot: discard the chunks of any earlier, unfinished restore."""
         self._restore_chunks.clear()
 
     def restore_chunk(self, chunk: bytes) -> None:
+        """Buffer the next chunk of a snapshot until `finish_restore`."""
         self._restore_chunks.append(chunk)
 
     def finish_restore(self) -> None:

@@ -1,4 +1,5 @@
 """Exactly-once execution of a program's calls, by means of client sessions (§6.3) and retries.
+A *named* call uses an idempotency key, its `name`, instead of a session.
 
 This module also rejects a call if some node runs a version of the program that is too old for it.
 Each node reports its program version in its `Hello`. Once all members have a version, it is
@@ -72,6 +73,7 @@ class CallSubmitter:
     """The submitter of one process's calls, which retries them without executing any twice."""
 
     def __init__(self, log_access: LogAccess, machine: ReplicatedMachine) -> None:
+        """Start without a session; the first call opens one."""
         self._log_access = log_access
         self._machine = machine
         self._session_id: int | None = None
@@ -102,7 +104,9 @@ class CallSubmitter:
         self._log_access.schedule(submit)
 
     def settle(self, name: str, on_result: ResultCallback) -> None:
-        """Fetch the result of the call with this name, or cancel it if it has not been executed."""
+        """Fetch the result of the call whose idempotency key is `name`; cancel it if it has not
+        run.
+        """
         self._log_access.schedule(
             lambda: self._submit_named((SETTLE, name.encode(*_TEXT_CODEC)), on_result)
         )
@@ -237,7 +241,10 @@ class CallSubmitter:
         self._send_queued()
 
     def _submit_named(self, request: Request, on_result: ResultCallback) -> None:
-        """Submit a NAMED or SETTLE request. A null reply means that the call was cancelled."""
+        """Submit a request with an idempotency key: NAMED (execute) or SETTLE (fetch or cancel).
+
+        A null reply means that the call was cancelled.
+        """
 
         def on_reply(reply: Reply | NotDone, _may_have_run: object) -> None:
             if reply is None:
@@ -252,9 +259,10 @@ class CallSubmitter:
     def _submit_with_retries(
         self, request: Request, on_done: AttemptCallback, *, may_have_run: bool = False
     ) -> None:
-        """Submit a request, and resubmit it until it is applied or rejected (invariant 2).
+        """Submit a request, and resubmit it while its outcome is unknown.
 
-        `may_have_run` is true if the outcome of an earlier attempt is unknown.
+        Sessions and idempotency keys make this safe. `may_have_run` is true if the outcome of an
+        earlier attempt is unknown.
         """
 
         def on_reply(reply: Reply) -> None:
@@ -282,8 +290,8 @@ class CallSubmitter:
     def _result_after_rejected_retry(self, request: Request, rejection: NotDone) -> Reply | NotDone:
         """Return the result of a request whose retry was rejected after an unknown outcome.
 
-        That is the cached reply if the earlier attempt has been applied here, and `Unknown`
-        otherwise (invariant 3).
+        That is the cached reply if the earlier attempt has been applied here. Otherwise it is
+        `Unknown`, because that attempt may still have run.
         """
         try:
             return self._machine.cached_reply(request)

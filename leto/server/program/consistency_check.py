@@ -1,4 +1,6 @@
 """Detection of nodes on which a program's commands have different results.
+The leader publishes a checksum of its results in a COMPARE log command, called a *check*, which has
+a unique name. A node whose checksum differs votes against it with DIFFER.
 
 A nondeterministic command, or different program versions, would otherwise make the nodes diverge
 silently. Each node keeps a running checksum of the command results, and the leader publishes its
@@ -159,14 +161,14 @@ class ResultChecksum:
             raise _divergence_error("at the leader", "the leader has")
 
     def _apply_compare(
-        self, name: bytes, previous_name: bytes, leader_sum: bytes, quorum: bytes = b""
+        self, name: bytes, previous_check_name: bytes, leader_sum: bytes, quorum: bytes = b""
     ) -> None:
         """Compare the leader's previous checksum with this node's, then start a new checksum."""
         own_sum = self._last_sum
         if quorum:
             self.uses_voting = True
         if (
-            previous_name == self._last_check_name
+            previous_check_name == self._last_check_name
             and leader_sum
             and own_sum is not None
             and _incarnation_of(name) != self._outvoted_incarnation
@@ -211,7 +213,7 @@ def _do_nothing() -> None:
     """Serve as the default hook until `ChecksumExchange` installs its own."""
 
 
-def _raise_divergence(_name: bytes, _own_sum: int, _quorum: bytes) -> None:
+def _raise_divergence(_check_name: bytes, _own_sum: int, _quorum: bytes) -> None:
     """Raise `OutcomesDiffer` for a mismatch without a vote, in which the leader is right."""
     raise _divergence_error("at the leader", "the leader has")
 
@@ -241,6 +243,7 @@ class ChecksumExchange:
     def __init__(
         self, checksum: ResultChecksum, timers: Timers, log: ReplicatedLog, status: ServerStatus
     ) -> None:
+        """Hook into `checksum`: new results trigger checks, and mismatches trigger votes."""
         self._checksum = checksum
         self._batches = log.batches
         self._status = status
@@ -283,8 +286,8 @@ class ChecksumExchange:
     def _new_check_command(self) -> Request:
         """Build a COMPARE command with a new, unique name."""
         self._check_count += 1
-        name = b"%x.%d" % (self._batches.incarnation, self._check_count)
-        return self._checksum.build_check_command(name, self._quorum)
+        check_name = b"%x.%d" % (self._batches.incarnation, self._check_count)
+        return self._checksum.build_check_command(check_name, self._quorum)
 
     @property
     def _quorum(self) -> int:

@@ -1,4 +1,5 @@
 """The API through which a program submits requests to the node that it embeds.
+A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 The program can propose commands, request read barriers, and change the cluster. Its commands join
 the same batches as clients' writes. The methods may be called at any time on the server's thread.
@@ -46,6 +47,7 @@ class Program:
         frontend: AdminFrontend,
         checksum: ResultChecksum | None = None,
     ) -> None:
+        """Connect to the node's log; compare results between nodes if given `checksum`."""
         self._batches = log.batches
         self._admission = log.admission
         self._status = frontend.status

@@ -1,4 +1,7 @@
 """The adapter between the log and a program's `leto.replicated.Machine`.
+A call is deduplicated by a session (CALL) or by an idempotency key (NAMED, and SETTLE to fetch or
+cancel it). The *command level* is the version of the log entries' behaviour, which only rises.
+`stamp_ms` is the timestamp of a log entry.
 
 This module decodes the requests in the log, and writes and restores snapshots. `leto.replicated`
 executes the calls, and `leto.sessions` deduplicates them. The requests are:
@@ -94,7 +97,8 @@ class ReplicatedMachine(ProgramMachine):
     upgrades_itself = True  # no RAFT UPGRADE is needed
 
     def __init__(self, machine: Machine) -> None:
-        super().__init__(command_level=LEGACY_LEVEL)  # the first level that has such machines
+        """Wrap the program's `machine`, with no sessions and no idempotency keys yet."""
+        super().__init__(command_level=LEGACY_LEVEL)  # the oldest level for this kind of machine
         self.commands = CommandTable(machine)
         self.machine = machine
         self._context = context_of(machine)
@@ -166,9 +170,9 @@ class ReplicatedMachine(ProgramMachine):
                     SessionReply(Verdict.DONE, SESSION.pack(self._sessions.register()))
                 )
             case b"NAMED":
-                name = args[0].decode(*_TEXT_CODEC)
+                idempotency_key = args[0].decode(*_TEXT_CODEC)
                 return self._idempotency_keys.perform(
-                    name, self.stamp_ms, lambda: self._execute_call(args[1])
+                    idempotency_key, self.stamp_ms, lambda: self._execute_call(args[1])
                 )
             case b"SETTLE":
                 return self._idempotency_keys.settle(args[0].decode(*_TEXT_CODEC), self.stamp_ms)
@@ -236,7 +240,7 @@ class ReplicatedMachine(ProgramMachine):
         def to_stored_format(result: bytes | None) -> str | bytes | None:
             return result.decode(*_TEXT_CODEC) if stores_text and result is not None else result
 
-        sessions, named_results, fields = (
+        sessions, results_by_key, fields = (
             self._sessions.freeze(),
             self._idempotency_keys.freeze(),
             freeze(self.machine),
@@ -245,8 +249,8 @@ class ReplicatedMachine(ProgramMachine):
             [(_VERSION_FRAME, b"%d" % version)],
             ((_SESSIONS_FRAME, chunk) for chunk in write_sessions(sessions)),
             (
-                (_NAMED_FRAME, to_bytes([name, at_ms, to_stored_format(result)]))
-                for name, (at_ms, result) in named_results
+                (_NAMED_FRAME, to_bytes([idempotency_key, at_ms, to_stored_format(result)]))
+                for idempotency_key, (at_ms, result) in results_by_key
             ),
             ((_FIELD_FRAME, line) for line in encode_lines(fields)),
         )
@@ -258,6 +262,7 @@ class ReplicatedMachine(ProgramMachine):
         return _frames_to_chunks(format_byte, frames, chunk_bytes)
 
     def begin_restore(self) -> None:
+        """Start receiving a snapshot: discard the state of any earlier, unfinished restore."""
         self._partial_frame, self._missing_bytes = [], 0
         self._reader = None
 
@@ -293,7 +298,11 @@ class ReplicatedMachine(ProgramMachine):
         self._partial_frame = [data[offset:]] if offset < len(data) else []
 
     def _restore_frame(self, kind: bytes, content: bytes) -> None:
-        """Restore one snapshot frame: the version, sessions, a named result, or a field."""
+        """Restore one snapshot frame by its kind.
+
+        V is the program version, S holds sessions, N is the result for an idempotency key, and F is
+        a field of the program's object.
+        """
         assert self._reader is not None, "it has begun"
         match kind:
             case b"V":
@@ -303,10 +312,10 @@ class ReplicatedMachine(ProgramMachine):
                 data = self._unread_session_bytes + content
                 self._unread_session_bytes = data[self._sessions_reader.read(data, 0) :]
             case b"N":
-                name, at_ms, result = from_bytes(content)
+                idempotency_key, at_ms, result = from_bytes(content)
                 is_text = isinstance(result, str)
                 self._idempotency_keys.restore(
-                    name, at_ms, result.encode(*_TEXT_CODEC) if is_text else result
+                    idempotency_key, at_ms, result.encode(*_TEXT_CODEC) if is_text else result
                 )
             case _:
                 try:

@@ -87,7 +87,7 @@ class ShardConnection(Endpoint):
 
     def send_requests(self, requests: Sequence[Request], on_response: ResponseCallback) -> None:
         """Send requests together after the handshake, and pass the replies to `on_response`."""
-        assert not self.is_closed, "a connection that has ended takes no questions"
+        assert not self.is_closed, "the connection is open"
         if self.is_ready:
             self._transmit(requests, on_response)
         else:
@@ -112,9 +112,9 @@ class ShardConnection(Endpoint):
 
     # --- handshake ---
 
-    def _on_connected(self, fact: ConnectionDialled) -> Endpoint:
+    def _on_connected(self, dialled: ConnectionDialled) -> Endpoint:
         """Start the handshake, with authentication first if there is a cluster secret."""
-        self._connection = fact.connection
+        self._connection = dialled.connection
         if self._host.cluster_secret.is_set:
             exchange = self._host.cluster_secret.auth_exchange()
             self._send_auth_step(exchange, next(exchange))
@@ -130,7 +130,7 @@ class ShardConnection(Endpoint):
 
         def on_response(replies: list[bytes] | ConnectionFailure) -> None:
             assert not isinstance(replies, ConnectionFailure), (
-                "`fail` tells only the questions of callers"
+                "`fail` does not call the handshake callbacks"
             )
             try:
                 self._send_auth_step(exchange, exchange.send(parse_reply(replies[0])))
@@ -145,7 +145,7 @@ class ShardConnection(Endpoint):
     def _on_handshake_response(self, replies: list[bytes] | ConnectionFailure) -> None:
         """Complete the handshake and send the queued requests, or fail if any reply is an error."""
         assert not isinstance(replies, ConnectionFailure), (
-            "`fail` tells only the questions of callers"
+            "`fail` does not call the handshake callbacks"
         )
         for reply in map(parse_reply, replies):
             if isinstance(reply, ErrorReply):
@@ -186,4 +186,5 @@ class ShardConnection(Endpoint):
         """Ignore the output backlog: the callers already limit their pending requests."""
 
     def on_closed(self, reason: str) -> None:
+        """Fail all pending requests, because the other side has closed the connection."""
         self.fail(reason)

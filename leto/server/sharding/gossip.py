@@ -1,9 +1,11 @@
 """Gossip between shards, by which each node learns the other shards' slots, nodes and leaders.
+A *row* is one shard's entry in the shard map. `Turn` (the current iteration of the event loop)
+provides the clock.
 
 Once per second, this node sends its shard map to one node of every other shard (`RAFT TELL`), and
-receives that node's report. A *row* is one shard's entry in the map. Gossip also lets a shard
-discover that it has lost slots: `RAFT RECOVER` may have dropped the split entry, or an operator may
-have restored an old backup. The same connections relay Pub/Sub messages to the other shards.
+receives that node's report. Gossip also lets a shard discover that it has lost slots: `RAFT
+RECOVER` may have dropped the split entry, or an operator may have restored an old backup. The same
+connections relay Pub/Sub messages to the other shards.
 
 Invariants:
     1. A node gossips a row only if it has applied the row, or has received it by gossip. So every
@@ -56,6 +58,7 @@ class RemoteShard:
     """The gossip client for one other shard, which tracks its leader and relays messages."""
 
     def __init__(self, host: Host, gossip: "ShardGossip", shard: Shard) -> None:
+        """Presume that the shard's first node leads, and schedule the first gossip request."""
         self.shard = shard
         self.likely_leader = shard.nodes[0]  # the node to contact next
         self.report: GossipReport | None = None  # the latest report
@@ -177,6 +180,7 @@ class RemoteShard:
             connection.fail(reason)
 
     def _find_node(self, node_id: int) -> ShardNode | None:
+        """Return the shard's node with this id, or None if it has none."""
         return next((node for node in self.shard.nodes if node.node_id == node_id), None)
 
 

@@ -1,4 +1,6 @@
 """Descriptions of the shards: INFO's Groups section, health warnings, and the input for CLUSTER.
+A *row* is one shard's entry in the shard map. `Turn` (the current iteration of the event loop)
+provides the clock.
 
 `leto status`, the node's web page and the metrics use the same fields.
 """

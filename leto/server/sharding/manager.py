@@ -1,4 +1,6 @@
 """The shard manager, which wires the sharding parts together and serves their commands.
+A *row* is one shard's entry in the shard map. In a shard split, the *splitting* members leave to
+form the new shard. `Turn` (the current iteration of the event loop) provides the logger.
 
 Operators send RAFT SPLIT, RAFT WEIGH and RAFT MEET, which the leader executes. Nodes of other
 shards send:
@@ -91,7 +93,7 @@ class ShardManager:
             entry.payload for entry in entries if isinstance(entry.payload, Configuration)
         ]
         member.identity.has_unapplied_split = any(
-            after.voters == before.splitting for before, after in pairwise(configurations)
+            current.voters == previous.splitting for previous, current in pairwise(configurations)
         )
         self._member = member
         self._split = ShardSplitter(self._host, self._log, self._machine, member, self.gossip)
@@ -145,12 +147,12 @@ class ShardManager:
 
         Without the pause, both shards would redirect those clients until the new one is serving.
         """
-        member, split = self._member, self._split
+        member, splitter = self._member, self._split
         assert member is not None, "the node has booted"
-        assert split is not None, "the node has booted"
+        assert splitter is not None, "the node has booted"
         is_splitting = member.identity.node_id in member.raft_driver.status.configuration.splitting
         self.set_clients_paused(is_splitting or self._is_moving)
-        split.schedule_poll()
+        splitter.schedule_poll()
 
     def _on_shard_map_change(self) -> None:
         """Propagate a new shard map to the redirector, the relay, the split and the frontend."""
@@ -271,21 +273,21 @@ class ShardManager:
 
     def _execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
         """Execute RAFT WEIGH, MEET or SPLIT on the leader, and pass the reply to `on_reply`."""
-        split, subcommand, args = self._split, request[1].upper(), request[2:]
-        assert split is not None, "the node has booted"
+        splitter, subcommand, args = self._split, request[1].upper(), request[2:]
+        assert splitter is not None, "the node has booted"
         first_slot = parse_integer(args[0]) if args else None
         if not self._log.log_clock.is_leading:
             on_reply(errors.LOADING)  # this leader may not have applied the last split yet
         elif subcommand == b"WEIGH" and not args:
             self._host.background.add(
-                self._reply_with_split_point(split.shard_map.own_slots, on_reply)
+                self._reply_with_split_point(splitter.shard_map.own_slots, on_reply)
             )
         elif subcommand == b"MEET" and len(args) == 1:
-            self._meet(split, decode_arg(args[0]), on_reply)
+            self._meet(splitter, decode_arg(args[0]), on_reply)
         elif subcommand not in {b"SPLIT", b"DIVIDE"} or not args:
             on_reply(help_or_error(request))
         elif [arg.upper() for arg in args] == [b"CANCEL"]:
-            split.cancel(on_reply)
+            splitter.cancel(on_reply)
         elif first_slot is None or len(args) == 1:
             on_reply(
                 admin_error(
@@ -293,13 +295,13 @@ class ShardManager:
                 )
             )
         else:
-            split.start(first_slot, [decode_arg(arg) for arg in args[1:]], on_reply)
+            splitter.start(first_slot, [decode_arg(arg) for arg in args[1:]], on_reply)
 
     def _reply_with_split_point(self, slots: range, on_reply: ReplyCallback) -> Steps[None]:
         """Serve RAFT WEIGH as a background job: find the slot that halves this shard's data."""
         on_reply((yield from find_split_point(self._machine, slots)))
 
-    def _meet(self, split: ShardSplitter, address_text: str, on_reply: ReplyCallback) -> None:
+    def _meet(self, splitter: ShardSplitter, address_text: str, on_reply: ReplyCallback) -> None:
         """Serve RAFT MEET: add this shard, restored from a backup, to the cluster at an address.
 
         Fetch a gossip report from that address, and then merge the two shard maps.
@@ -317,19 +319,19 @@ class ShardManager:
             if isinstance(report, str):
                 on_reply(admin_error(f"cannot meet {address}: {report}"))
             else:
-                self._join_shard_map(split, report, on_reply)
+                self._join_shard_map(splitter, report, on_reply)
 
         connection.send_requests([(b"RAFT", b"TELL", b"%x" % ANY_SHARD)], on_response)
 
     def _join_shard_map(
-        self, split: ShardSplitter, report: GossipReport, on_reply: ReplyCallback
+        self, splitter: ShardSplitter, report: GossipReport, on_reply: ReplyCallback
     ) -> None:
         """Finish RAFT MEET: propose a shard map that merges the reported rows with ours.
 
         If another shard starts at the same slot, this one replaces it by getting a later creation
         time. That is rejected while the other shard is alive.
         """
-        shard_map, rejection = split.shard_map, split.check_can_write_shard_map()
+        shard_map, rejection = splitter.shard_map, splitter.check_can_write_shard_map()
         own_shard = shard_map.own_shard
         if own_shard is None or rejection is not None:
             on_reply(rejection or admin_error("a restored shard has replaced this one"))
@@ -350,7 +352,7 @@ class ShardManager:
             own_shard = attrs.evolve(
                 own_shard, created_at_ms=max(own_shard.created_at_ms, existing.created_at_ms + 1)
             )
-        split.propose(
+        splitter.propose(
             changes.merge_rows_command(
                 shard_map.own_shard_id, (*shard_map.rows, *report.rows, own_shard)
             ),

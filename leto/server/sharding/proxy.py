@@ -1,4 +1,7 @@
 """The shard proxy: with `-writes forward`, this node relays requests for other shards' keys.
+A request's *log form* is how the state machine receives it: behind a prefix (*envelope*) with its
+database or user, and with a whole transaction as one request. `Turn` (the current iteration of the
+event loop) provides the clock.
 
 So clients that know only one address keep working after a split. Each client gets its own
 connections to the other shards, set up with its database, protocol version and user. The proxy
@@ -148,6 +151,7 @@ class _ProxySession:
     """
 
     def __init__(self, proxy: "ShardProxy", client: ClientConnection | None) -> None:
+        """Create an idle session for `client`, or for the node's own writes if that is None."""
         self._proxy = proxy
         self._host = proxy.host
         self._client = client
@@ -211,7 +215,8 @@ class _ProxySession:
         if any(
             token != self._watch_token or not is_watch_connection for token in request.watch_tokens
         ):
-            self._finish(encode_reply(NULL_ARRAY, request.protocol))  # invariant 3
+            # The keys were watched on a connection that is gone, so EXEC must fail.
+            self._finish(encode_reply(NULL_ARRAY, request.protocol))
             return
         self._in_flight, self._check_count, self._other_leader_count = (
             (remote, node, connection),
@@ -378,7 +383,8 @@ class _ProxySession:
             return
         remote.on_node_failure(node)
         if failure.was_sent and not request.is_read:
-            self._finish(encode_reply(errors.UNKNOWN, request.protocol))  # invariant 2
+            # A write must not run twice.
+            self._finish(encode_reply(errors.UNKNOWN, request.protocol))
         else:
             self._retry_or_fail(_encode_unreachable_error(request, node, failure.reason))
 

@@ -1,4 +1,6 @@
 """The early check of which shard serves a request, before the request enters the log.
+The result is a MOVED or CROSSSLOT error, as in Redis Cluster. `Turn` (the current iteration of the
+event loop) provides the clock.
 
 The authoritative check is in the state machine (`leto.kv.sharding`). This one keeps requests that
 would be rejected out of the log, and lets `MOVED` name the other shard's current leader.
@@ -39,6 +41,7 @@ class Redirector:
     """The check for MOVED and CROSSSLOT. The router calls it for the `checked_commands`."""
 
     def __init__(self, turn: Turn, gossip: ShardGossip) -> None:
+        """Classify the commands: those with keys, those with several keys, and scripts."""
         self._turn = turn
         self._gossip = gossip
         with_keys = [

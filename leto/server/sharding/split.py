@@ -1,4 +1,8 @@
 """The leader's procedure for splitting its shard.
+Some learners get the role `SPLITTING`, and leave to form the new shard when they apply the *split
+entry*. The *sweep* then deletes the keys that a shard no longer owns. A *row* is one shard's entry
+in the shard map. `Turn` (the current iteration of the event loop) provides the clock and the
+logger.
 
 Steps:
     1. An operator names some learners. The leader gives them the role `SPLITTING`, and waits until
@@ -10,9 +14,9 @@ Steps:
     4. When the new shard has a quorum, both shards delete the keys that they no longer own, a few
        per log entry. This is the *sweep*.
 
-The leader also writes updates of the shard map to the log; a *row* is one shard's entry in that
-map. Only the operator's request is kept in memory. Every later step follows from the log and the
-configuration, so a new leader continues where the old one stopped.
+The leader also writes updates of the shard map to the log. Only the operator's request is kept in
+memory. Every later step follows from the log and the configuration, so a new leader continues where
+the old one stopped.
 
 Invariants:
     1. A splitting member becomes a plain learner again only if no split entry names it, or ever
@@ -118,7 +122,7 @@ class ShardSplitter:
             self._timer.set_in(0)
 
     def on_role_change(self) -> None:
-        """Abandon the proposals and the request from the previous role or term (invariant 1)."""
+        """Abandon the proposals and the request that were made in the previous role or term."""
         for write in list(self._pending_writes):
             write.reject(errors.CHANGE_UNKNOWN)
             self._log.batches.drop_abandoned()
@@ -319,7 +323,10 @@ class ShardSplitter:
         )
 
     def _may_remove_splitting_member(self, node_id: NodeId) -> bool:
-        """Return whether a node is a splitting member that may be removed (invariant 2)."""
+        """Return whether a node is a splitting member whose new shard has a quorum.
+
+        Until then, it must stay a member, so that it can still get the split entry from this shard.
+        """
         row = self._shard_bootstrapped_by(node_id)
         is_splitting = node_id in self._raft.configuration.splitting
         return is_splitting and row is not None and self._has_new_shard_started
@@ -363,7 +370,7 @@ class ShardSplitter:
         if not self._member.raft_driver.is_leading:
             return
         if not self._log.log_clock.is_leading:
-            self._timer.set_in(_SHORT_DELAY_US * 5)  # invariant 1
+            self._timer.set_in(_SHORT_DELAY_US * 5)  # earlier terms are not applied yet
             return
         if self._pending_writes or self._is_membership_change_pending:
             return  # its completion schedules the next poll

@@ -1,4 +1,7 @@
 """The leader's tracking of members whose addresses have changed.
+A member's *reported* address comes from its handshake (`Hello`), and its *observed* address is the
+remote end of its connection. A *turn* is one iteration of the event loop; the `Turn` object
+provides the clock and the logger.
 
 A member is identified by its node id, so its address may change. A member that restarts at a new
 address dials its peers, and reports that address in its `Hello`. The leader verifies the address

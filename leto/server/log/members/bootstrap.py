@@ -1,7 +1,8 @@
 """The election of the blank node that creates a cluster, when -join lists all of its nodes.
+A *blank* node has no Raft configuration yet. The *targets* are the addresses in -join. A node votes
+for a *founder* by adopting that node's id as its cluster id.
 
-This lets every node use the same command line, on its first start and on all later ones. The
-addresses in -join are the *targets*, and a node is *blank* if it has no configuration. A target
+This lets every node use the same command line, on its first start and on all later ones. A target
 that does not respond may hold existing data, so a cluster is created only when all targets have
 responded in the same round and all are blank. An operator can exclude dead targets once with `RAFT
 FOUND WITHOUT`, as long as a majority remains.
@@ -128,7 +129,7 @@ class Bootstrap:
 
         The Raft core expects its first configuration from a leader, so this injects two messages
         from a fictitious one: an `AppendEntries` with the configuration, and a `TimeoutNow` that
-        hands over leadership (§3.10).
+        transfers leadership (§3.10).
         """
         identity = self._identity
         address, name = str(identity.peer_address), identity.settings.name
@@ -177,7 +178,8 @@ class Bootstrap:
         """True if a majority of the targets is blank, including this node and another one."""
         nodes = self._blank_nodes
         is_majority = len(self._blank_by_target) * 2 > len(self._targets)
-        return is_majority and len(nodes) > 1 and self._identity.node_id in nodes  # invariant 2
+        # A node never creates a cluster alone.
+        return is_majority and len(nodes) > 1 and self._identity.node_id in nodes
 
     @property
     def _may_vote(self) -> bool:

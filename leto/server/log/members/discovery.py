@@ -1,4 +1,6 @@
 """Rediscovery of peers whose addresses have changed.
+A *probe* sends `INFO raft` to a node's client port. `Turn` (the current iteration of the event
+loop) provides the clock.
 
 A member that has no leader, or lacks a link to some member, probes the client addresses in `-join`
 and those of its connected peers. Each response names the node, its peer address and the leader.
@@ -171,6 +173,7 @@ class PeerDiscovery:
         self._close_probe()
 
     def _close_probe(self) -> None:
+        """Close the probe in progress, if there is one."""
         if self._probe is not None:
             self._probe.close()
             self._probe = None

@@ -1,9 +1,12 @@
 """The procedure by which a blank node, one without a configuration, joins a cluster.
+It sends `INFO raft` (a *probe*) to each address in -join (the *targets*), and then JOIN. If all are
+blank, one of them, the *founder*, creates the cluster. `Turn` (the current iteration of the event
+loop) provides the clock and the logger.
 
-The node probes the client addresses in `-join`, called the *targets*. It learns the cluster id from
-`INFO raft`, makes that id durable, and then sends `JOIN`, just as an operator could. A node that is
-not the leader redirects it. The leader dials the new node, and Raft does the rest. If all targets
-are blank, `leto.server.log.members.bootstrap` decides which of them creates the cluster.
+The node probes the client addresses in `-join`. It learns the cluster id from `INFO raft`, makes
+that id durable, and then sends `JOIN`, just as an operator could. A node that is not the leader
+redirects it. The leader dials the new node, and Raft does the rest. If all targets are blank,
+`leto.server.log.members.bootstrap` decides which of them creates the cluster.
 
 Invariants:
     1. JOIN is sent only after the cluster id is durable, because this node accepts links only from
@@ -70,6 +73,7 @@ class Joiner:
         status: Status,
         emit_event: Callable[[Event], None],
     ) -> None:
+        """Set up the retry and logging state, and start probing the first target."""
         self._host = host
         self._turn = host.turn
         self._limits = host.settings.limits
@@ -132,6 +136,7 @@ class Joiner:
             callback(reply)
 
     def _clear_exclusions(self) -> None:
+        """Forget the targets that the operator has declared dead."""
         self.bootstrap.excluded_targets = ()
 
     def _probe_target(self) -> None:
@@ -263,7 +268,7 @@ class Joiner:
     def _handle_blank_node(self, result: ProbeResult, *, is_self: bool) -> None:
         """Record a blank target for the bootstrap decision, and move to the next target.
 
-        `is_here` means that the target is this node itself.
+        `is_self` means that the target is this node itself.
         """
         if result.node_id is None:
             self._try_next_target("it is still starting")
@@ -320,6 +325,7 @@ class Joiner:
             self._host.stop(EXIT_FAILED, f"{self._current_target} refused the JOIN: {message}")
 
     def _stop(self) -> None:
+        """Stop probing: cancel the retry timer, and close the current connection."""
         self._is_stopped = True
         self._timer.set(None)
         self._probe.close()

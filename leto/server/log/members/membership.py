@@ -1,4 +1,6 @@
 """The leader's handling of JOIN, LEAVE and all other configuration changes.
+Each request is a generator (`ChangeSteps`) that yields the changes to propose, and returns the
+reply. `Turn` (the current iteration of the event loop) provides the clock and the logger.
 
 Before it adds a node, the leader checks the address and the name, and verifies with a handshake
 which node is there. A wrong address therefore changes nothing. The Raft core allows one change at a
@@ -122,33 +124,41 @@ class Membership:
             request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
             return
         self._links.handshake_with(
-            address, lambda found: self._on_joiner_handshake(request, address, name, found)
+            address,
+            lambda hello_or_error: self._on_joiner_handshake(
+                request, address, name, hello_or_error
+            ),
         )
 
     def _on_joiner_handshake(
-        self, request: _ChangeRequest, address: str, name: str, result: Hello | str
+        self, request: _ChangeRequest, address: str, name: str, hello_or_error: Hello | str
     ) -> None:
         """Start admitting a node if its `Hello` is acceptable; otherwise reject the JOIN.
 
-        `result` is the node's `Hello`, or an error message if the handshake failed.
+        `hello_or_error` is the node's `Hello`, or an error message if the handshake failed.
         """
         if request.is_done:
             return
-        if isinstance(result, str):
-            rejection = f"cannot reach {address}, which must be a node's -raftbind: {result}"
-        elif result.name != name:
-            rejection = f"the node at {address} is named '{result.name}', not '{name}'"
-        elif result.command_level < self._machine.command_level:
+        if isinstance(hello_or_error, str):
+            rejection = (
+                f"cannot reach {address}, which must be a node's -raftbind: {hello_or_error}"
+            )
+        elif hello_or_error.name != name:
+            rejection = f"the node at {address} is named '{hello_or_error.name}', not '{name}'"
+        elif hello_or_error.command_level < self._machine.command_level:
             rejection = f"{name} would not know every command of the log: upgrade it first"
         else:
             role = MemberRole.JOINING
-            joiner = Member(node_id=result.node_id, name=name, address=address, role=role)
+            joiner = Member(node_id=hello_or_error.node_id, name=name, address=address, role=role)
             self._advance(request, self._admit(joiner, request.requested_at))
             return
         request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
 
     def _admit(self, joiner: Member, requested_at: Micros) -> ChangeSteps:
-        """Yield the changes that add `joiner`, then wait for their commit and its promotion."""
+        """Yield the changes that add `joiner`, then wait for their commit and its promotion.
+
+        The caller proposes each yielded change, and waits briefly when None is yielded.
+        """
         change = self._next_change_for(joiner)
         while change is not None:
             rejection = _check_joiner(self._status.configuration, joiner)
@@ -204,7 +214,11 @@ class Membership:
         self._advance(self._start_request(on_reply, timeout_reply), self._remove(name))
 
     def _remove(self, name: str) -> ChangeSteps:
-        """Yield the removal of the named member until it is committed; keep the last voter."""
+        """Yield the removal of the named member until it is committed; keep the last voter.
+
+        The caller sends back whether the change was committed, and waits briefly when None is
+        yielded.
+        """
         while True:
             configuration = self._status.configuration
             member = configuration.named(name)

@@ -1,4 +1,5 @@
 """Tracking of this node's own membership in its cluster.
+A *blank* node has no Raft configuration yet.
 
 A node without a configuration starts a `Joiner`, and a node that has been removed exits.
 `leto.server.log.members.membership` changes the membership of other nodes.
@@ -40,6 +41,7 @@ class OwnMembership:
         log: WriteAheadLog,
         start_joiner: Callable[[], Joiner] | None,
     ) -> None:
+        """Record whether this node is a member, and start joining if it has no configuration."""
         self._host = host
         self._identity = identity
         self._status = status

@@ -38,6 +38,7 @@ class Probe:
         on_failure: Callable[[str], None],
         response_timeout_us: Micros = RESPONSE_TIMEOUT_US,
     ) -> None:
+        """Start connecting to the client port at `address`."""
         self.address = address
         self.local_address = ""  # this node's end of the connection
         self.is_closed = False
@@ -73,9 +74,9 @@ class Probe:
             self.close()
             self._on_failure(reason)
 
-    def _on_connected(self, fact: ConnectionDialled) -> Endpoint:
+    def _on_connected(self, dialled: ConnectionDialled) -> Endpoint:
         """Start authenticating if a cluster secret is set; otherwise send `INFO raft` directly."""
-        self._connection, self.local_address = fact.connection, fact.local
+        self._connection, self.local_address = dialled.connection, dialled.local
         if self._host.cluster_secret.is_set:
             self._auth_exchange = self._host.cluster_secret.auth_exchange()
             self.send_request(*next(self._auth_exchange))
