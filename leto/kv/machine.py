@@ -4,11 +4,11 @@ long command returns an `Incremental`, whose short *steps* let other clients be 
 *fork* is a temporary copy-on-write copy, on which the leader runs scripts before it logs their
 writes.
 
-It dispatches commands, scripts, transactions, session commands (§6.3) and the server's control
-commands to the modules that implement them.
+The machine dispatches commands, scripts, transactions, session commands (§6.3) and the server's
+control commands to the modules that implement them.
 
-It does not depend on the log or on clients: the same requests with the same stamps (the log's
-timestamps) give the same replies and the same state on every node.
+It does not depend on the log or on clients: the same requests with the same stamps give the same
+replies and the same state on every node.
 
 Invariants:
     1. `apply` never raises because of a client's mistake. It returns an error reply and changes

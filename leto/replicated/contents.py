@@ -3,8 +3,7 @@ They record each change in an undo log, so that a failed command can be rolled b
 *normalize* inserted values: validate them, and convert them to the form that they would have after
 a snapshot is restored.
 
-Each change is recorded in the undo log before it is made. Inserted values are immutable, and are
-normalized (`Codec.normalize`) to the form that they would have after restoring a snapshot.
+Inserted values are immutable, and `Codec.normalize` converts them.
 
 Sets keep insertion order, because the order of Python's sets differs between nodes.
 

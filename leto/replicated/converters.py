@@ -5,9 +5,9 @@ is the encoding of earlier releases.
 The hooks here cover the types that cattrs does not support, or would not restore exactly. For
 example, it would turn a member of a string enum into a plain string.
 
-There is one converter per command level (see `leto.control_commands`). At `LEGACY_LEVEL`, values
-are converted exactly as in earlier releases, so that a cluster with old nodes computes the same
-results everywhere. Data written at that level can be read at both levels.
+`leto.control_commands` defines the levels. At `LEGACY_LEVEL`, values are converted exactly as in
+earlier releases, so that a cluster with old nodes computes the same results everywhere. Data
+written at that level can be read at both levels.
 """
 
 import ipaddress

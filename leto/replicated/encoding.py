@@ -1,9 +1,8 @@
 r"""Serialization of plain data (JSON values and bytes): JSON with a placeholder for each `bytes`
 value, followed by a zero byte and those values.
 
-JSON has no binary type, and encodings such as base64 are slow and large. So data with bytes is
-written as the JSON, a zero byte, and then all bytes values in order. In the JSON, each of them is
-replaced by the placeholder `{"\0": length}`. Data without bytes is just JSON.
+JSON has no binary type, and encodings such as base64 are slow and large. The placeholder is
+`{"\0": length}`. Data without bytes is just JSON.
 """
 
 import json

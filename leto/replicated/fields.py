@@ -3,7 +3,6 @@ Values are serialized as chunks of *plain data* (JSON values and bytes); `NotPla
 that is impossible. The *command level* is the cluster-wide version of that encoding.
 
 A field object knows the field's initial value, validates assignments, and serializes the value.
-Dicts, lists and sets are serialized in chunks.
 """
 
 import copy

@@ -2,7 +2,7 @@
 Each *line* of a snapshot holds a field's dotted path, one chunk of its value, and an optional flag
 that the value is the default.
 
-Each line is `[path, chunk]`, or `[path, chunk, true]` if the field has its default value.
+The format is `[path, chunk]`, or `[path, chunk, true]` if the field has its default value.
 
 A snapshot can be restored by another version of the program. A field that is missing from the
 snapshot gets its initial value. A field that is missing from the program must have its default

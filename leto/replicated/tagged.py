@@ -2,7 +2,7 @@
 The tag lets the decoder restore the original type from *plain data* (JSON values and bytes).
 `NotPlain` is raised for a value that cannot be encoded.
 
-The tag lets the decoder restore the original type:
+The formats are:
 
     union   a JSON scalar as it is; otherwise {index of its type in the union: value}
     class   its fields by name; an instance of a subclass as {"module:name": fields}

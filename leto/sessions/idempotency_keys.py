@@ -14,8 +14,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
 
-NAMES_MAX: Final = 100_000
-NAME_TTL_MS: Final = 7 * 86_400_000
+NAMES_MAX: Final = 100_000  # the most idempotency keys that are kept
+NAME_TTL_MS: Final = 7 * 86_400_000  # how long an idempotency key is kept
 _SWEPT_PER_CALL: Final = 2  # more than one, so that keys expire faster than they are added
 
 

@@ -9,8 +9,7 @@ and its result is cached until the client acknowledges it. A session ends when i
 or is evicted. Only commands and their timestamps change the table, so it is identical on all nodes
 at the same log index. `machine` and `leto.kv` use it.
 
-Snapshots use copy-on-write: `freeze` starts a new generation, and a session from an older
-generation is copied before it is modified.
+`freeze` starts a new generation.
 
 Invariants:
     1. A command of a session is executed at most once.

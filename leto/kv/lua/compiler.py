@@ -1,8 +1,8 @@
 """Compilation of Lua source code within limits on time and memory, and a cache for the results.
+A long source is compiled in *pieces* of `PIECE_BYTES`, and the clock is checked between them.
 
 Lua's compiler takes quadratic time for some sources, such as an expression with thousands of `or`
-operators, or thousands of constants with the same hash. It counts no steps, so a long source is
-compiled piece by piece, and the clock is checked between the pieces.
+operators, or thousands of constants with the same hash. It cannot be interrupted in any other way.
 """
 
 from collections import OrderedDict
@@ -60,7 +60,10 @@ class _SlownessDetector:
         self._excess_us = 0
 
     def is_too_slow(self) -> bool:
-        """Count the time of the last piece, and return whether the compilation must stop."""
+        """Add the last piece's time beyond its allowance to a running total, and check the limits.
+
+        Return True if that total is too high, or if other clients have waited for `TIME_MAX_US`.
+        """
         now_us = self._clock()
         excess_us = now_us - self._last_us - _PIECE_FREE_US
         self._excess_us += min(max(excess_us, 0), _PIECE_EXCESS_MAX_US)

@@ -90,12 +90,16 @@ class Libraries:
         execute: Execute,
         mode: ScriptMode,
     ) -> Reply | Incremental[Reply]:
-        """Execute FCALL or FCALL_RO."""
-        found = self._find_function(arguments[1])
-        if found is None:
+        """Execute FCALL or FCALL_RO: find the function, check its flags, and run it in the sandbox.
+
+        `execute` runs the commands that it calls. `stamp_ms` is its current time and its random
+        seed.
+        """
+        function_entry = self._find_function(arguments[1])
+        if function_entry is None:
             return _NO_FUNCTION
         key_count = read_key_count(arguments, _BAD_KEY_COUNT)
-        name, function, source = found
+        name, function, source = function_entry
         may_write = b"no-writes" not in function.flags
         if may_write and (command.name == "fcall_ro" or mode is ScriptMode.READ):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
@@ -118,8 +122,8 @@ class Libraries:
 
     def is_read_only(self, arguments: Request) -> bool:
         """Return whether the function that an FCALL request names has the `no-writes` flag."""
-        found = self._find_function(arguments[1])
-        return found is not None and b"no-writes" in found[1].flags
+        function_entry = self._find_function(arguments[1])
+        return function_entry is not None and b"no-writes" in function_entry[1].flags
 
     def _find_function(self, requested_name: bytes) -> tuple[bytes, FunctionInfo, bytes] | None:
         """Look up a function, ignoring case; return its name, metadata and library source."""
@@ -205,15 +209,20 @@ class Libraries:
         return OK
 
     def _validate_libraries(
-        self, added: _SourcesByName, sources: _SourcesByName, mode: ScriptMode
+        self, added: _SourcesByName, existing_sources: _SourcesByName, mode: ScriptMode
     ) -> None:
         """Raise `CommandError` unless the `added` libraries load and have unique function names.
 
-        `sources` are the stored libraries that stay, unless an added one has the same name.
+        `existing_sources` are the stored libraries that stay, unless an added one has the same
+        name.
         """
-        stored = self._sandbox.functions_by_library(self._sources.get_all())
-        kept = [stored[library_name] for library_name in sources if library_name not in added]
-        used_names = {name.lower() for functions in kept for name in functions}
+        stored_functions = self._sandbox.functions_by_library(self._sources.get_all())
+        kept_libraries = [
+            stored_functions[library_name]
+            for library_name in existing_sources
+            if library_name not in added
+        ]
+        used_names = {name.lower() for functions in kept_libraries for name in functions}
         for code in map(strip_shebang, added.values()):
             functions = self._sandbox.load_library(code, is_limited=mode is not ScriptMode.LEGACY)
             if isinstance(functions, ErrorReply):

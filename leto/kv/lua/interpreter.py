@@ -1,7 +1,11 @@
 """A Lua runtime that runs scripts and functions one at a time, within resource limits.
+*Steps* measure a script's work, in units of about one Lua instruction. The *prelude* is the Lua
+side of the sandbox, which calls back into Python through lupa; a callback's *control code* tells it
+to pause, wait or abort. The *host* executes the script's Redis commands. A script that pauses, so
+that other clients are served, returns an `Incremental` that resumes it.
 
 The interpreter passes values between Python and Lua, and limits the memory, steps and time of a
-script. A `ScriptHost` executes the Redis commands that the script calls.
+script.
 
 Lua raises an error with a `longjmp` to the nearest protected call. If that happens while lupa is
 creating a Lua value, the jump skips lupa's cleanup, and Python deadlocks on its own lock or the
@@ -156,6 +160,7 @@ class Interpreter:
     ]
 
     def __init__(self, engine: Engine = LUA51, clock: Clock | None = None) -> None:
+        """Create a Lua runtime, load the sandbox's prelude into it, and keep its entry points."""
         assert clock is None or engine.is_guarded, "all nodes must agree on how a script ends"
         self.engine = engine
         self.ignored_reply_fields = engine.ignored_reply_fields
@@ -503,7 +508,10 @@ class Interpreter:
         return None, _WAIT
 
     def _abort_with_exception(self, exception: BaseException) -> Value:
-        """Abort the script, and save a command's exception for `_call_lua` to raise."""
+        """Abort the script, and save a command's exception for `_call_lua` to raise.
+
+        The limit that is given as the reason is only a placeholder, because the exception wins.
+        """
         self._host_exception = exception
         return self._abort_script(TOO_MANY_STEPS)
 
@@ -563,11 +571,15 @@ class Interpreter:
         return value
 
     def _to_lua(self, reply: Reply) -> Value:
+        """Convert a reply to a Lua value, after any rewriting that the engine requires."""
         adapt = self.engine.adapt_reply
         return to_lua(self, reply if adapt is None else adapt(reply), is_resp3=self._is_resp3)
 
     def _has_memory_for_reply(self, reply: Reply) -> bool:
-        """Return whether the reply's strings and table slots fit in the script's memory."""
+        """Return whether the reply's strings and table slots fit in the script's memory.
+
+        With an empty string, this checks that the script is still within its limit.
+        """
         size_bytes, count = (len(reply), 1) if isinstance(reply, bytes) else measure_reply(reply)
         return self._has_memory_for(size_bytes, count)
 

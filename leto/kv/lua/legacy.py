@@ -1,8 +1,9 @@
-"""The engine for legacy scripts: those that logs of command level 2 or less contain.
+"""The Lua engine for legacy scripts: those that earlier releases (command level 2 or less) wrote
+into the log. Replaying them must give the same results, so this module reproduces the old
+libraries' quirks, including the Python function names in their error messages.
 
-Every node runs such a script, and runs it again when it replays the log. The script must therefore
-behave exactly as in earlier releases, including their differences from Redis. This module overrides
-the parts of the current libraries and conversions that have changed since. It can be removed once
+Every node runs such a script, and runs it again when it replays the log. This module overrides the
+parts of the current libraries and conversions that have changed since. It can be removed once
 upgrades from level 2 are no longer supported.
 """
 
@@ -132,7 +133,7 @@ class _StructCodec(StructCodec):
     """A `struct` that does not convert between strings and numbers, or check the position."""
 
     def charge_field(self) -> None:
-        pass
+        """Do nothing: earlier releases did not count the work of parsing a format string."""
 
     def to_string(self, value: Value) -> Value:
         return value
@@ -166,7 +167,10 @@ def _struct(lua: LuaContext) -> Library:
 
 
 def _adapt_reply(reply: Reply) -> Reply:
-    """Give doubles their shorter format, and let RESP2 flatten every map."""
+    """Rewrite a command's reply as earlier releases passed it to scripts.
+
+    Doubles lose their exact text, and maps are always flattened in RESP2.
+    """
     match reply:
         case Double(number=number):
             return Double(number)

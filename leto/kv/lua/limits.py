@@ -1,4 +1,7 @@
-"""The limits on the steps, time and memory of a script, and the results for exceeding them."""
+"""The limits on a script's work, time and memory, and the results for exceeding them.
+Work is counted in *steps* of about one Lua instruction. A *turn* is one iteration of the node's
+event loop.
+"""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
@@ -42,7 +45,11 @@ class MemoryAllowance:
 
     @classmethod
     def within(cls, free_bytes: int) -> "MemoryAllowance":
-        """Share out a node's free memory. Copied strings count twice: they are also encoded."""
+        """Return the limits for a node with `free_bytes` of memory left, clamped to fixed bounds.
+
+        Lua gets half. Copied strings get a quarter, because each is held twice: once more when
+        encoded.
+        """
         return cls(
             min(max(free_bytes // 2, _MEMORY_BYTES_MIN), MEMORY_BYTES_MAX),
             min(max(free_bytes // 4, _COPIED_BYTES_MIN), _COPIED_BYTES_MAX),

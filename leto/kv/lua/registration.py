@@ -95,7 +95,7 @@ class Registration:
         fields = _table_fields(table)
         name = description = callback = None
         flags: tuple[bytes, ...] = ()
-        # sorted, so that every node reports the same error.
+        # Sort the fields, so that every node reports the same error.
         for field, value in sorted(fields.items()):
             error_prefix = (
                 f"{field.decode('latin-1')} argument given to redis.register_function must be a"

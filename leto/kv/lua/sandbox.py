@@ -1,4 +1,7 @@
 """Compilation of scripts, and management of the interpreters that run them.
+Work is counted in *steps* of about one Lua instruction. After enough of them, the node ends its
+*turn* (one iteration of its event loop) to serve other clients. A *legacy* script is one that an
+earlier release wrote into the log, which every node runs.
 
 Creating an interpreter takes longer than running most scripts, so each state machine keeps one for
 reuse. `prelude.lua` ensures that a script cannot observe earlier ones. Only interpreters of the
@@ -189,9 +192,9 @@ class Sandbox:
         libraries: dict[bytes, tuple[bytes, Functions]] = {}
         lua: Interpreter | None = None
         for name, source in sources.items():
-            known = self._libraries.get(name)
-            if known is not None and known[0] == source:
-                libraries[name] = source, known[1]
+            cached = self._libraries.get(name)
+            if cached is not None and cached[0] == source:
+                libraries[name] = source, cached[1]
                 continue
             compiled = self.compile(strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False)
             assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
@@ -213,6 +216,7 @@ class Sandbox:
         return 0 if self._clock is None else self._clock()
 
     def _new_interpreter(self, engine: Engine) -> Interpreter:
+        """Create an interpreter, and count the work of doing so."""
         self._steps += _NEW_INTERPRETER_STEPS
         return Interpreter(engine, self._clock)
 

@@ -47,7 +47,7 @@ class SourceCache:
             self._execute_and_record((b"PEXPIREAT", name, expires_at_ms))
 
     def is_stored_for(self, duration_ms: int, name: bytes) -> bool:
-        """Return whether the source is stored and will last for over half of `duration_ms`."""
+        """Return whether `name` is stored, and has more than half of `duration_ms` left to live."""
         keyspace = self._databases[self._db_index]
         expires_at_ms = keyspace.expires_at_ms(name)
         lasts_long_enough = (
@@ -67,7 +67,11 @@ class SourceCache:
         self._execute_and_record((b"FLUSHDB",))
 
     def _execute_and_record(self, request: Request) -> None:
-        """Execute a write on the internal database, and record it as an effect of the script."""
+        """Execute a write on the internal database, and record it for replication.
+
+        Only a leader that is running a scripting command has a record, whose writes go into the
+        log.
+        """
         command = command_for(request)
         assert isinstance(command, Command), request
         keyspace = self._databases[self._db_index]

@@ -1,10 +1,14 @@
 """EVAL, EVALSHA and SCRIPT: Lua scripts that run atomically.
+The leader runs a script on a *fork* (a temporary copy of the data), and a `ScriptRecord` collects
+its writes for the log. A *legacy* script was logged by an earlier release, and runs on every node.
+Work is counted in *steps* of about one Lua instruction, which decide when to pause and serve other
+clients.
 
 This module manages the script cache, decides which commands a script may call, and rolls back a
 script that exceeds a limit. `sandbox` and `interpreter` run the Lua code.
 
-The leader runs a script and replicates its effects (see `leto.kv.script_effects`). Logs of command
-level 2 or less contain the script itself, and every node runs it; these are the "legacy scripts".
+`leto.kv.script_effects` replicates the writes. Legacy scripts are in logs of command level 2 or
+less.
 
 Every node stores the source, so EVALSHA also works after a failover. A script sent with EVAL
 expires after up to an hour without use. One sent with SCRIPT LOAD never expires.
@@ -213,9 +217,10 @@ def _to_reply(result: ScriptResult) -> Reply:
 def account_for_work(
     databases: Databases, sandbox: Sandbox, mode: ScriptMode, reply: Reply | Incremental[Reply]
 ) -> Reply | Incremental[Reply]:
-    """Let the work that the sandbox has counted for a command end the turn, and return the reply.
+    """Account for the work that the sandbox has counted for a command, and return the reply.
 
-    A read yields here. For a recorded command, `leto.kv.script_effects` yields.
+    After much work, a read's reply is wrapped so that the server first serves other clients. For a
+    write, the work is added to the script's record, and `leto.kv.script_effects` pauses.
     """
     if mode is ScriptMode.READ:
         if not isinstance(reply, Incremental) and sandbox.should_end_turn():
@@ -292,10 +297,8 @@ class AsUser:
 
 @attrs.define(eq=False)
 class ScriptContext:
-    """The `ScriptHost` for one run of a script or function.
-
-    It tracks the selected database, checks and executes the script's commands, and counts their
-    cost in steps.
+    """The environment of one run of a script or function, which executes its `redis.call`s.
+    It tracks the selected database, checks each command, and counts its cost in steps.
     """
 
     _databases: Databases
@@ -399,7 +402,9 @@ class ScriptContext:
         return None
 
     def _admit(self, command: Command, request: Request) -> ErrorReply | None:
-        """Return an error if memory or disk space is too low for this write, else None."""
+        """Return an error if memory or disk space is too low for this write; else note it as
+        allowed.
+        """
         record = self._databases.script_record
         admission = None if record is None else record.admission
         if admission is None or command.group == "pubsub" or not self.allows(request):

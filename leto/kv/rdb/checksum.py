@@ -1,8 +1,9 @@
 """The CRC-64 checksum that Redis appends to RDB files and DUMP payloads.
+For speed, a long message is first *folded*: multiples of the CRC polynomial are XORed in to cancel
+its leading bits, which shortens it without changing its checksum.
 
-The table-driven algorithm takes 60 ns per byte in Python, or a minute per gigabyte. A long message
-is therefore first folded into a short one with the same checksum, using shifts and XORs on one
-large integer.
+The table-driven algorithm takes 60 ns per byte in Python, or a minute per gigabyte. Folding needs
+only shifts and XORs on one large integer.
 
 A message is a polynomial over GF(2), and its checksum is the remainder after division by the CRC
 polynomial. Adding a multiple of that polynomial does not change the remainder. The multiple that

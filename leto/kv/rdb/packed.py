@@ -1,4 +1,5 @@
 """Redis's compact encodings, which pack the elements of a small collection into one string.
+In a listpack, each element is followed by its *back length*: its size, for traversal in reverse.
 
 This module decodes listpacks, intsets, and the ziplists and zipmaps that Redis wrote before 7.0.
 Integers are returned as decimal strings. It also encodes listpacks, because streams have no other
@@ -52,8 +53,8 @@ class CorruptEncoding(ValueError):
 def decode_listpack(data: bytes, *, is_below_level_4: bool = False) -> Iterator[list[bytes]]:
     """Yield the elements of a listpack in chunks.
 
-    `is_below_level_4` decodes back lengths as nodes below command level 4 do, so that the same
-    input is rejected.
+    `is_below_level_4` decodes back lengths as older Leto nodes (below command level 4) do, so that
+    all nodes reject the same input.
     """
     size, count = _read_header(data, _LISTPACK_HEADER, "listpack")
     elements: list[bytes] = []

@@ -1,8 +1,10 @@
 """Reading and writing streams in the RDB format. All five stream versions can be read.
+Entries are stored in listpacks, relative to a *master* entry's id and field names. A *part* is one
+string of Leto's own serialization (`Stream.dump`), and a *record* is an encoded entry. Readers
+yield an empty list wherever the caller may pause.
 
-Redis stores entries in listpacks of about a hundred. Each listpack starts with a master entry that
-lists field names. An entry with the same fields stores only its values, and every id is stored as a
-difference from the master id.
+A listpack holds about a hundred entries, after its master entry. An entry with the master's fields
+stores only its values, and every id is stored as a difference from the master id.
 """
 
 import struct

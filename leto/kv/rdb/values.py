@@ -1,7 +1,9 @@
 """Reading and writing values in the RDB format, for every type and encoding since Redis 2.
+A reader yields a value in *chunks*, which are lists of its strings. An empty chunk only lets the
+caller pause.
 
 This module maps each RDB type number to a collection type and a reader. A value may be larger than
-memory, so a reader yields chunks of strings in the format of `Collection.dump`.
+memory, so a reader yields chunks, which are in the format of `Collection.dump`.
 `Collection.is_valid_dump` checks their meaning, for example that members are unique and ids are
 ascending.
 """
@@ -94,7 +96,7 @@ def _read_elements(
     """Read `count` elements that are stored one after another, and yield them in chunks.
 
     Each element has `strings_per_element` strings. `read_suffix` reads an extra field after them,
-    and `first` one before them. In the output, either field follows the element's strings.
+    and `read_prefix` one before them. In the output, either field follows the element's strings.
     """
     chunk: Chunk = []
     size_bytes = 0

@@ -1,8 +1,7 @@
 """Execution of requests with very many arguments as a sequence of smaller requests, whose replies
 are merged. Each runs in its own *step*, and other clients are served between steps.
 
-For commands such as DEL, MSET and SADD, a large request is equivalent to a sequence of smaller
-requests whose replies are merged. Each step executes one of them.
+This works for commands such as DEL, MSET and SADD.
 
 Invariants:
     1. No other request interferes between the first step and the last: a read has its own view of

@@ -2,10 +2,10 @@
 Each shard is a Raft cluster, and has one *row* (a `Shard`) in the map, identified by its first
 slot.
 
-A *shard* is a Raft cluster with its own log, and has one *row* in the map. It owns the slots from
-its first slot up to the first slot of the next shard. A split gives away the upper slots, so a
-shard's first slot never changes, and each split only adds a row. Shards exchange their maps by
-gossip. Maps can be merged in any order with the same result.
+A shard has its own log. It owns the slots from its first slot up to the first slot of the next
+shard. A split gives away the upper slots, so a shard's first slot never changes, and each split
+only adds a row. Shards exchange their maps by gossip. Maps can be merged in any order with the same
+result.
 
 This module also builds the errors for requests whose keys belong to another shard.
 

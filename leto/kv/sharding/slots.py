@@ -2,8 +2,7 @@
 A request's slot is `NO_SLOT` if it has no keys, and `SEVERAL_SLOTS` if its keys are in different
 slots.
 
-This module computes the slot of a key and of a request. A request may have no keys (`NO_SLOT`), or
-keys in different slots (`SEVERAL_SLOTS`).
+This module computes the slot of a key and of a request.
 """
 
 from binascii import crc_hqx

@@ -5,10 +5,10 @@ current round have already been split in two, by one more bit.
 It keeps operations on very large values short: it can be copied without copying its elements,
 scanned with a cursor, and sampled at random.
 
-The high bits of a key's CRC-32 select its bucket. Whenever the dictionary grows by 64 elements, the
-next bucket in turn is split in two, and whenever it shrinks by 64, the last split is undone. The
-number of buckets therefore depends only on the number of elements, and a small dictionary is a
-single bucket in insertion order. Copies share each bucket until one of them changes it.
+Whenever the dictionary grows by 64 elements, the next bucket in turn is split in two, and whenever
+it shrinks by 64, the last split is undone. The number of buckets therefore depends only on the
+number of elements, and a small dictionary is a single bucket in insertion order. Copies share each
+bucket until one of them changes it.
 
 Invariants:
     1. The iteration order depends only on the sequence of changes. A dictionary that is rebuilt by

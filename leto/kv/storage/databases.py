@@ -3,10 +3,8 @@ Clients can select the first sixteen, and *internal* ones after those hold scrip
 settings. A *fork* is a temporary copy-on-write copy, on which the leader runs a script to record
 its writes.
 
-Clients can select sixteen databases. Internal databases after those hold scripts, function
-libraries, users, settings and the shard map. Most clients use only database 0, so the others are
-created on first use. This module also has the operations on all databases, and the record of a
-script's writes.
+Function libraries and the shard map have internal databases too. This module also has the
+operations on all databases, and the record of a script's writes.
 """
 
 from collections import defaultdict
@@ -132,16 +130,14 @@ class ScriptRecord:
 
 class Databases:
     """The keyspaces of a machine, by database index.
-    `first` is database 0, and the others are created on first use.
+    Database 0 always exists, and the others are created on first use.
     """
 
     def __init__(self, first: Keyspace | None = None, meter: Meter | None = None) -> None:
-        """Start with only database 0.
+        """Start with only database 0, which is the given keyspace or else an empty one.
 
-        Args:
-            first: The keyspace of database 0. The default is an empty one.
-            meter: The work counter and memory limits that all keyspaces share. The default is a new
-                meter without limits.
+        `meter` counts the CPU work of commands and limits their memory, for all keyspaces together.
+        The default is a new one without limits.
         """
         # Database 0, which nearly every command uses.
         self.first = Keyspace() if first is None else first

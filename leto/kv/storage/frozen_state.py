@@ -2,9 +2,9 @@
 To locate differences between replicas, the keys are partitioned by hash into *parts*, each with its
 own digest.
 
-Nodes compare digests to find out whether their states are equal, and which keys differ. The keys
-are partitioned into `PART_COUNT` parts by their bucket, and each part has a digest. One more digest
-covers the state that belongs to no key.
+Nodes compare digests to find out whether their states are equal, and which keys differ. There are
+`PART_COUNT` parts, each a range of buckets. One more digest covers the state that belongs to no
+key.
 """
 
 from collections.abc import Iterator

@@ -5,7 +5,7 @@ yields so that other clients are served.
 Bit 0 is the most significant bit of the first byte. Bits beyond the end of a string read as 0.
 
 To count, search or combine many bits, each window of the string is converted to one large integer,
-on which Python is as fast as C. A long string is processed in steps.
+on which Python is as fast as C.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

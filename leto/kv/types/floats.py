@@ -2,9 +2,9 @@
 A number is represented as an integer multiple of the smallest long double, 2**-`_SMALLEST_BITS`.
 
 Redis adds in long doubles with 64 bits of precision, which Python lacks. Every long double is a
-multiple of the smallest one, so this module represents a number as that integer multiple, and
-rounds where the processor would. Sums therefore match Redis to the last digit, and are identical on
-every node and architecture.
+multiple of the smallest one, so the integers are exact, and this module rounds where the processor
+would. Sums therefore match Redis to the last digit, and are identical on every node and
+architecture.
 
 Sorted set scores are ordinary doubles; see `leto.resp.doubles`.
 """

@@ -2,13 +2,12 @@
 Values use Redis's dense or sparse format. An element's hash selects a register, which keeps the
 highest *rank* (position of the first 1 bit) seen so far.
 
-A HyperLogLog is a string in Redis's format, so Leto and Redis can read each other's values and
-compute the same estimate.
+A HyperLogLog is a string. Leto and Redis can read each other's values and compute the same
+estimate.
 
-Each element is hashed, and 14 bits of the hash select a register. The element's rank is the
-position of the first 1 in the remaining bits, and each register keeps the highest rank so far. The
-estimate is computed from the registers (Ertl, *New cardinality estimation algorithms for
-HyperLogLog sketches*, 2017).
+14 bits of the hash select the register, and the remaining bits give the rank. The estimate is
+computed from the registers (Ertl, *New cardinality estimation algorithms for HyperLogLog sketches*,
+2017).
 
     header   4 bytes  "HYLL"
              1        encoding: 0 is dense, 1 is sparse

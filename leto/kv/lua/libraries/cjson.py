@@ -1,4 +1,6 @@
-"""The `cjson` library for scripts: JSON encoding and decoding compatible with lua-cjson."""
+"""The `cjson` library for scripts: JSON encoding and decoding compatible with lua-cjson.
+`charge_steps` counts work against the script's CPU limit, and raises an error beyond it.
+"""
 
 import json
 import math
@@ -116,8 +118,10 @@ class JsonCodec:
         """
         numbers = [int(value) if isinstance(value, bool) else to_number(value) for value in values]
         self._overrides.update(zip(_SPARSE_SETTINGS, numbers, strict=False))
-        converts, ratio, safe_size = [self._setting(name) for name in _SPARSE_SETTINGS]
-        return bool(converts), ratio, safe_size
+        converts_sparse_to_object, ratio, safe_size = [
+            self._setting(name) for name in _SPARSE_SETTINGS
+        ]
+        return bool(converts_sparse_to_object), ratio, safe_size
 
     def _is_too_deep(self, depth: int, name: bytes) -> bool:
         """Return whether `depth` exceeds the setting `name` or Leto's own limit."""
@@ -160,14 +164,16 @@ class JsonCodec:
 
     def _encode_table(self, pairs: list[tuple[Value, Value]], depth: int) -> bytes:
         """Encode a table as an array if its keys are dense indices, and otherwise as an object."""
-        size, encode = array_size(pairs), self.encode
-        converts, ratio, safe_size = [to_number(self._setting(name)) for name in _SPARSE_SETTINGS]
-        is_sparse = ratio > 0 and size > safe_size and size > ratio * len(pairs)
-        if is_sparse and not converts:
+        highest_index, encode = array_size(pairs), self.encode
+        converts_sparse_to_object, ratio, safe_size = [
+            to_number(self._setting(name)) for name in _SPARSE_SETTINGS
+        ]
+        is_sparse = ratio > 0 and highest_index > safe_size and highest_index > ratio * len(pairs)
+        if is_sparse and not converts_sparse_to_object:
             raise ValueError("Cannot serialise table: excessively sparse array")
-        if size and not is_sparse:
+        if highest_index and not is_sparse:
             members = dict(pairs)
-            indices = range(1, size + 1)
+            indices = range(1, highest_index + 1)
             return b"[%b]" % b",".join([encode(members.get(index), depth) for index in indices])
         fields = [(_key_to_string(key), value) for key, value in pairs]
         return b"{%b}" % b",".join(

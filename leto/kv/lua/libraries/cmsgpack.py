@@ -1,4 +1,6 @@
-"""The `cmsgpack` library for scripts: MessagePack compatible with lua-cmsgpack."""
+"""The `cmsgpack` library for scripts: MessagePack compatible with lua-cmsgpack.
+`charge_steps` counts work against the script's CPU limit, and raises an error beyond it.
+"""
 
 import math
 import struct

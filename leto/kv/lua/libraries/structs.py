@@ -108,10 +108,10 @@ class StructCodec:
                     )
                 yield letter, size, byte_order
 
-    # Steps that `leto.kv.lua.legacy` overrides.
+    # Hooks that `leto.kv.lua.legacy` overrides.
 
     def charge_field(self) -> None:
-        """Charge steps for one field of a long format string."""
+        """Count one field of a long format string against the script's CPU limit."""
         self._lua.charge_steps()
 
     def to_string(self, value: Value) -> Value:

@@ -51,7 +51,10 @@ class LuaContext(Protocol):
         ...
 
     def charge_steps(self, size_bytes: int = 0) -> None:
-        """Charge steps for one value of `size_bytes`; raise `LibraryError` at the step limit."""
+        """Count the work for one value of `size_bytes` against the script's CPU limit.
+
+        Raise `LibraryError` if that limit is exceeded.
+        """
         ...
 
 

@@ -2,9 +2,7 @@
 A range by rank, score or name is parsed into a *selector*: a function that returns the selected
 ranks for a given sorted set.
 
-A range is given by rank, by score or lexicographically. In each case its members have consecutive
-ranks, so it is parsed into a selector: a function that returns those ranks as a Python `range` for
-a given sorted set.
+The members of every kind of range have consecutive ranks, so a selector returns a Python `range`.
 """
 
 import math

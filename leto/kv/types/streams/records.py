@@ -1,11 +1,10 @@
 """Stream ids, and an ordered container for records that start with an id.
 A *record* is a byte string: a 16-byte big-endian id followed by a payload, so records sort by id.
 
-A record is a byte string: an id followed by a payload that this module ignores. Streams use records
-for their entries and for the pending entries of consumer groups.
+This module ignores the payload. Streams use records for their entries and for the pending entries
+of consumer groups.
 
-An id is 16 bytes: the milliseconds and the sequence number, both big-endian. Comparing ids or
-records as bytes therefore gives the order of the ids.
+An id consists of the milliseconds and the sequence number, 8 bytes each.
 """
 
 import re

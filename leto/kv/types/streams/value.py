@@ -1,13 +1,12 @@
 """The stream type: entries ordered by id, and the consumer groups that read them.
-Both are stored as *records*, byte strings that start with the id. A *dump* serializes a stream as
-*parts*, each starting with a type letter: entry (`e`), state (`s`), producers (`p`, `i`), group
-(`g`), consumer (`c`) or delivery (`d`).
+Entries and pending entries are stored as *records*, byte strings that start with the id. A *dump*
+serializes a stream as *parts*, each starting with a type letter: entry (`e`), state (`s`),
+producers (`p`, `i`), group (`g`), consumer (`c`) or delivery (`d`).
 
 This module defines the value, its counters and its snapshot format. `commands` and
 `consumer_groups` implement the commands.
 
-Both entries and pending entries are stored as records that start with the id. An entry's record
-holds its fields and values. A pending entry's record holds its latest `Delivery`.
+An entry's record holds its fields and values. A pending entry's record holds its latest `Delivery`.
 """
 
 import struct
