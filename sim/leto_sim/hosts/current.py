@@ -1,4 +1,4 @@
-"""The simulated thread that is running now, which is how the fakes find their process."""
+"""The simulated thread that is running now, by which fake system calls find their process."""
 
 from _thread import get_ident
 from collections.abc import Generator
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 class _Current:
     thread: "SimulatedThread | None" = None  # None while the simulator's own code runs
-    ident = 0  # of the real thread that carries it
+    ident = 0  # the ID of the real thread that runs it
 
 
 _current = _Current()

@@ -1,8 +1,8 @@
-"""A host's disk: a real directory, and a copy of what each file in it held at its last sync.
+"""A simulated machine's disk: a real directory, and each file's content as of its last fsync.
 
-Writes go to the real files, so they also work from C. What differs from the copy is what a power
-loss may take. After a process has ended, every file is copied to a new inode. The dead process's
-file locks, buffers and memory maps then refer to files that nobody else can see.
+Writes go to the real files, so they also work from C. A power loss may undo any difference from the
+synced content. After a process has ended, every file is copied to a new inode. The dead process's
+file locks, buffers and memory maps then refer to files that no other process can see.
 """
 
 import errno
@@ -53,6 +53,7 @@ class Inode:
     opener: str = ""
 
     def read(self) -> bytes:
+        """Return the current content, including writes that have not been synced."""
         if self.descriptor is None:
             return self.content
         return os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0)
@@ -64,7 +65,7 @@ class Inode:
 
 
 class Disk:
-    """The directory of one host.
+    """The simulated disk of one machine, which tracks what a power loss would leave of its files.
 
     Attributes:
         path: The real directory.
@@ -75,6 +76,7 @@ class Disk:
     """
 
     def __init__(self, path: Path, scheduler: Scheduler, seed: int) -> None:
+        """Create the empty directory `path`. `seed` determines how long each sync takes."""
         path.mkdir()
         self.path = path
         self.device = path.stat().st_dev
@@ -86,7 +88,7 @@ class Disk:
         self._inodes: dict[int, Inode] = {}  # by the number of the real inode
         self._links: dict[tuple[str, bytes], Inode] = {}  # symbolic ones, by name and target
         self._root = self._inode_at(str(path))
-        self._at_rest: dict[Inode, object] = {}  # the state of each when the last process ended
+        self._at_rest: dict[Inode, object] = {}  # each one's state when the last process ended
         self._idle_at = 0  # when the last sync will be complete
         self._power_losses = 0
 

@@ -1,11 +1,11 @@
-"""The hand-over between real threads that lets exactly one of them run at a time.
+"""Cooperative scheduling of real threads: exactly one of them has control and runs at a time.
 
-The thread that runs holds the *baton*. When it has to wait, it runs the scheduler's events itself
-until one of them chooses a thread, and then passes the baton to that one. If it is chosen itself,
-which is the usual case, the operating system does not switch threads at all.
+When the running thread has to wait, it runs the scheduler's events itself until one of them chooses
+a thread, and then passes control to that one. If it is chosen itself, which is the usual case, the
+operating system does not switch threads at all.
 
-The thread that started the run is the *supervisor*. It gets the baton when a thread ends or the run
-stops, and meanwhile watches for a thread that never gives the baton up.
+The thread that started the run is the *watchdog*. It gets control when a thread ends or the run
+stops, and meanwhile watches for a thread that never gives up control.
 """
 
 import ctypes
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 BLOCKED_LIMIT_S = 30.0  # real time without any use of the processor
 BUSY_LIMIT_S = 60.0  # processor time
 _WATCH_INTERVAL_S: Final = 0.25
-_IDLE_PROCESSOR_SHARE: Final = 0.005  # the supervisor's own checks use less than this
+_IDLE_PROCESSOR_SHARE: Final = 0.005  # the watchdog's own checks use less than this
 _STACK_FRAMES_MAX: Final = 8
 
 
 class Dispatcher:
-    """The owner of the baton, which runs the scheduler's events and the threads that they choose.
+    """Passes control between simulated threads, and the watchdog thread that started the run.
 
     Attributes:
         step: Runs the next event.
@@ -42,11 +42,15 @@ class Dispatcher:
     """
 
     def __init__(self, scheduler: Scheduler) -> None:
+        """Start with control in the calling thread, which becomes the watchdog.
+
+        A thread without control blocks on a lock of its own. Releasing that lock resumes it.
+        """
         self.step: Callable[[], object] = scheduler.step
         self.failure: BaseException | None = None
         self.is_stopped = False
         self._chosen: SimulatedThread | None = None
-        self._holder: SimulatedThread | None = None  # None if the supervisor has the baton
+        self._holder: SimulatedThread | None = None  # None while the watchdog has control
         self._entered: Process | None = None
         self._progress = 0  # counts the events
         self._supervisor_gate = allocate_lock()
@@ -64,9 +68,9 @@ class Dispatcher:
     def enter(self, process: "Process | None") -> None:
         """Put the modules and settings of `process` into effect, or the test's for None."""
         if process is not self._entered:
-            left, self._entered = self._entered, None
-            if left is not None:
-                left.swap_out()
+            previous, self._entered = self._entered, None
+            if previous is not None:
+                previous.swap_out()
             if process is not None:
                 process.swap_in()
             self._entered = process
@@ -74,7 +78,11 @@ class Dispatcher:
     # --- In a simulated thread ---
 
     def switch_from(self, thread: "SimulatedThread") -> None:
-        """Give up the baton, and return when `thread` has it again."""
+        """Suspend the calling `thread`, and return once the scheduler has chosen it again.
+
+        Meanwhile, run the scheduler's events, and pass control to any other thread that they
+        choose.
+        """
         set_current_thread(None)
         chosen = self._run_events()
         if chosen is not thread:
@@ -83,11 +91,11 @@ class Dispatcher:
         set_current_thread(thread)
 
     def return_baton(self, thread: "SimulatedThread") -> None:
-        """Pass the baton of a thread that will never run again to the supervisor."""
-        if self._holder is thread:  # otherwise the supervisor has given up on it
+        """Pass control to the watchdog from a thread that will never run again."""
+        if self._holder is thread:  # otherwise the watchdog has already abandoned it
             self._supervisor_gate.release()
 
-    # --- In the supervisor ---
+    # --- In the watchdog thread ---
 
     def run(self) -> None:
         """Run events and threads until the run stops."""
@@ -95,7 +103,11 @@ class Dispatcher:
             self.run_thread(thread)
 
     def run_thread(self, thread: "SimulatedThread") -> None:
-        """Pass the baton to `thread`, and wait until it comes back."""
+        """Pass control to `thread`, and block until control returns to the watchdog.
+
+        If the wait is interrupted, stop the run, and abandon the running thread unless it gives up
+        control soon.
+        """
         self._pass_to(thread)
         try:
             self._wait_for_baton()
@@ -105,49 +117,57 @@ class Dispatcher:
                 self._abandon_holder()
             raise
         finally:
-            holder, self._holder = self._holder, None
-            if holder is not None and holder.is_done:
-                holder.carrier.join(BLOCKED_LIMIT_S)  # its thread-local objects are being finalized
+            last_running, self._holder = self._holder, None
+            if last_running is not None and last_running.is_done:
+                last_running.carrier.join(
+                    BLOCKED_LIMIT_S
+                )  # its thread-local objects are being finalized
             set_current_thread(None)
 
     def _wait_for_baton(self) -> None:
-        """Wait for the baton, and raise `Stuck` if its holder makes no progress."""
-        progress, blocked_s, busy_s = self._progress, 0.0, 0.0
+        """Block until control returns to the watchdog; raise `Stuck` if no event runs for too long.
+
+        Separate limits apply to a thread that is blocked and to one that is using the processor.
+        """
+        last_event_count, blocked_s, busy_s = self._progress, 0.0, 0.0
         while True:
-            before_s = time.process_time()
+            cpu_before_s = time.process_time()
             if self._supervisor_gate.acquire(timeout=_WATCH_INTERVAL_S):
                 return
-            used_s = time.process_time() - before_s
-            if progress != self._progress:
-                progress, blocked_s, busy_s = self._progress, 0.0, 0.0
-            is_idle = used_s < _WATCH_INTERVAL_S * _IDLE_PROCESSOR_SHARE
-            blocked_s, busy_s = blocked_s + _WATCH_INTERVAL_S if is_idle else 0.0, busy_s + used_s
+            cpu_used_s = time.process_time() - cpu_before_s
+            if last_event_count != self._progress:
+                last_event_count, blocked_s, busy_s = self._progress, 0.0, 0.0
+            is_idle = cpu_used_s < _WATCH_INTERVAL_S * _IDLE_PROCESSOR_SHARE
+            blocked_s, busy_s = (
+                blocked_s + _WATCH_INTERVAL_S if is_idle else 0.0,
+                busy_s + cpu_used_s,
+            )
             if blocked_s >= BLOCKED_LIMIT_S:
                 self._raise_stuck("blocks on a pipe, or on a lock that was created before the run")
             elif busy_s >= BUSY_LIMIT_S:
                 self._raise_stuck("computes without ever waiting, so simulated time stands still")
 
     def _raise_stuck(self, reason: str) -> None:
-        """Raise `Stuck` with the stack of the baton's holder, unless that is in the debugger."""
-        holder = self._holder
+        """Raise `Stuck` with the running thread's stack, unless it is gone or in the debugger."""
+        running = self._holder
         frames = sys._current_frames()  # noqa: SLF001 - documented
-        frame = None if holder is None else frames.get(holder.carrier.ident or 0)
-        if holder is None or frame is None:
+        frame = None if running is None else frames.get(running.carrier.ident or 0)
+        if running is None or frame is None:
             return
         if all(caller.f_globals.get("__name__") != "bdb" for caller, _ in walk_stack(frame)):
             stack = "".join(format_stack(frame, _STACK_FRAMES_MAX))
-            raise Stuck(f"{holder.process.name} {reason}:\n{stack}")
+            raise Stuck(f"{running.process.name} {reason}:\n{stack}")
 
     def _abandon_holder(self) -> None:
-        """Take the baton by force, and make its holder unwind when it next runs Python code."""
-        holder, self._holder = self._holder, None
-        if holder is not None:
-            holder.is_done = True
+        """Take control from the running thread, and raise `Killed` in it asynchronously."""
+        running, self._holder = self._holder, None
+        if running is not None:
+            running.is_done = True
             ctypes.pythonapi.PyThreadState_SetAsyncExc(
-                ctypes.c_ulong(holder.carrier.ident or 0), ctypes.py_object(Killed)
+                ctypes.c_ulong(running.carrier.ident or 0), ctypes.py_object(Killed)
             )
 
-    # --- In either ---
+    # --- In any thread ---
 
     def _run_events(self) -> "SimulatedThread | None":
         """Run events until one chooses a thread, and return that; None if the run has stopped."""
@@ -164,6 +184,7 @@ class Dispatcher:
         return None
 
     def _pass_to(self, thread: "SimulatedThread | None") -> None:
+        """Resume `thread`, or the watchdog for None, by releasing the lock it blocks on."""
         if thread is None:
             self._supervisor_gate.release()
         else:

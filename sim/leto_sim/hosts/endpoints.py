@@ -1,4 +1,4 @@
-"""The kernel's side of sockets: buffers and connection states. Nothing here ever waits."""
+"""The operating system's side of simulated sockets: buffers and states. Nothing here blocks."""
 
 import errno
 from collections import deque
@@ -28,14 +28,15 @@ _UNBOUND: Final = (ANY, 0)
 
 
 class SocketTable(Sockets):
-    """The sockets of one process, to which it passes the events of the stream network."""
+    """The sockets of one simulated process, to which it passes the network's events."""
 
     def __init__(self, process: "Process", address: str) -> None:
+        """Create the empty table for `process`, whose machine has the IP address `address`."""
         super().__init__(address, self._on_fact)
         self.process = process
         self.endpoints: dict[int, Endpoint] = {}  # by descriptor
         self.connections: dict[world.ConnectionId, StreamEndpoint] = {}
-        self.dials: dict[int, StreamEndpoint] = {}  # by descriptor
+        self.dials: dict[int, StreamEndpoint] = {}  # the sockets that are connecting, by descriptor
         self.descriptors = count(FIRST_DESCRIPTOR)
         self.ephemeral_ports = count(_FIRST_EPHEMERAL_PORT)
 
@@ -44,7 +45,7 @@ class SocketTable(Sockets):
         return self.process.kernel.network
 
     def resolve(self, name: str, port: int) -> Sequence[Address]:
-        """Return the addresses of a name, and reject a name that the world does not know."""
+        """Return the addresses of a host name; fail the run if the simulation has no such host."""
         if name in LOCAL_NAMES:
             return [(LOCAL_NAMES[name], port)]
         if name in {self.host, self.process.name}:
@@ -69,30 +70,32 @@ class SocketTable(Sockets):
             endpoint.unbind()
 
     def forget_all(self) -> None:
+        """Drop all references to sockets without closing them, so that they can be collected."""
         for table in (self.endpoints, self.connections, self.dials, self.ends):
             table.clear()
 
-    def _on_fact(self, fact: world.Fact) -> None:
+    def _on_fact(self, event: world.Fact) -> None:
+        """Pass a network event to its socket, unless the process ended or a fault drops it."""
         process = self.process
-        if process.has_ended or not self.network.observer.on_fact(process, fact):
+        if process.has_ended or not self.network.observer.on_fact(process, event):
             return
-        match fact:
+        match event:
             case world.BytesReceived():
-                self.connections[fact.connection].on_data(fact.data)
+                self.connections[event.connection].on_data(event.data)
             case world.OutputBacklog():
-                wake_all(self.connections[fact.connection].waiters)
+                wake_all(self.connections[event.connection].waiters)
             case world.ConnectionClosed():
-                self.connections.pop(fact.connection).on_closed(is_reset="reset" in fact.reason)
+                self.connections.pop(event.connection).on_closed(is_reset="reset" in event.reason)
             case world.ConnectionAccepted():
-                listener = self.network.bindings[SOCK_STREAM, self.host, _parse(fact.local)[1]]
+                listener = self.network.bindings[SOCK_STREAM, self.host, _parse(event.local)[1]]
                 assert isinstance(listener, StreamEndpoint), "it is bound as one"
-                listener.on_accepted(fact)
+                listener.on_accepted(event)
             case world.ConnectionDialled():
-                self.dials.pop(fact.dial).on_connected(fact)
+                self.dials.pop(event.dial).on_connected(event)
             case world.DialFailed():
-                self.dials.pop(fact.dial).on_dial_failed(is_refused=fact.refused)
+                self.dials.pop(event.dial).on_dial_failed(is_refused=event.refused)
             case _:
-                raise AssertionError(f"not an event of the network: {fact}")
+                raise AssertionError(f"not an event of the network: {event}")
 
 
 class Endpoint:
@@ -137,6 +140,7 @@ class Endpoint:
         raise NotImplementedError
 
     def take_error(self) -> int:
+        """Return the pending `errno` value, or 0, and clear it."""
         error, self.error = self.error, 0
         return error
 
@@ -154,11 +158,13 @@ class Endpoint:
         self.local = host, port
 
     def unbind(self) -> None:
+        """Release the port, if this socket is the one bound to it."""
         key, bindings = (self.kind, self.table.host, self.local[1]), self.table.network.bindings
         if bindings.get(key) is self:
             del bindings[key]
 
     def close(self) -> None:
+        """Release the descriptor and the port, and wake the threads that wait for this socket."""
         self.is_closed = True
         del self.table.endpoints[self.descriptor]
         self.unbind()
@@ -178,6 +184,7 @@ class DatagramEndpoint(Endpoint):
         return bool(self._queue)
 
     def connect(self, name: str, port: int) -> None:
+        """Set the default destination, and bind to a free port if the socket is not bound yet."""
         self.remote = self._target(name, port)
         if self.local == _UNBOUND:
             self.bind(LOOPBACK if self.remote[0] == LOOPBACK else self.table.host, 0)
@@ -188,6 +195,7 @@ class DatagramEndpoint(Endpoint):
         return self.send_to(data, *self.remote)
 
     def send_to(self, data: bytes, name: str, port: int) -> int:
+        """Send a datagram to host `name`, binding to a free port if necessary; return its size."""
         if len(data) > _DATAGRAM_BYTES_MAX:
             raise os_error(errno.EMSGSIZE)
         if self.local == _UNBOUND:
@@ -200,16 +208,18 @@ class DatagramEndpoint(Endpoint):
         return data[:size], source
 
     def on_datagram(self, data: bytes, source: Address) -> None:
+        """Queue an arriving datagram. Drop it if the queue is full or it is not from the peer."""
         if self.remote in {None, source} and len(self._queue) < _DATAGRAMS_QUEUED_MAX:
             self._queue.append((data, source))
             wake_all(self.waiters)
 
     def _target(self, name: str, port: int) -> Address:
+        """Return the IP address and port to which a datagram for host `name` is sent."""
         return (LOOPBACK, port) if name in LOCAL_NAMES else self.table.resolve(name, port)[0]
 
 
 class StreamEndpoint(Endpoint):
-    """A TCP socket, or one end of a socket pair.
+    """A simulated TCP socket, or one end of a `socket.socketpair`.
 
     Attributes:
         backlog: The connections that wait for `accept`; None unless the socket listens.
@@ -239,6 +249,7 @@ class StreamEndpoint(Endpoint):
         return bool(self._received or self.backlog or self._is_at_end)
 
     def is_writable(self) -> bool:
+        """Return whether `send` would not block: no connect is pending, and no data is queued."""
         if self._end is None:
             return self.descriptor not in self.table.dials
         return self._end.is_gone or not self._end.outgoing.unsent
@@ -246,6 +257,7 @@ class StreamEndpoint(Endpoint):
     # --- Listening ---
 
     def listen(self) -> None:
+        """Start to accept connections, binding to a free port if the socket is not bound yet."""
         if self.local == _UNBOUND:
             self.bind(ANY, 0)
         self.backlog = self.backlog or deque()
@@ -256,75 +268,82 @@ class StreamEndpoint(Endpoint):
         suffix = _LOOPBACK_SUFFIX if self.local[0] == LOOPBACK else ""
         return f"{self.table.host}{suffix}:{self.local[1]}"
 
-    def on_accepted(self, fact: world.ConnectionAccepted) -> None:
+    def on_accepted(self, event: world.ConnectionAccepted) -> None:
+        """Queue a socket for an incoming connection, and wake the threads that wait in `accept`."""
         assert self.backlog is not None, "it listens"
         accepted = StreamEndpoint(self.table)
-        accepted.on_connected(fact)
+        accepted.on_connected(event)
         self.backlog.append(accepted)
         wake_all(self.waiters)
 
     # --- Connecting ---
 
     def connect(self, name: str, port: int) -> None:
+        """Start to connect, trying each address of host `name` in turn."""
         if self.remote is not None or self.descriptor in self.table.dials:
             raise os_error(errno.EISCONN if self.remote else errno.EALREADY)
         self._untried = deque(self._routes(name, port))
         self._dial_next()
 
     def _routes(self, name: str, port: int) -> Sequence[str]:
-        """Return the addresses of the stream network at which to try a connection."""
+        """Return the `host:port` addresses to try for a connection to host `name`."""
         table = self.table
         if name not in LOCAL_NAMES:
-            return [f"{host}:{number}" for host, number in table.resolve(name, port)]
+            return [f"{host}:{resolved_port}" for host, resolved_port in table.resolve(name, port)]
         listener = table.network.bindings.get((SOCK_STREAM, table.host, port))
         if listener is not None and listener.local[0] == ANY:
             return [f"{table.host}:{port}"]
-        # A world with Redis servers lets `localhost` lead to them.
+        # In a simulation with Redis servers, `localhost` leads to them.
         servers = () if listener is not None else table.network.resolve(LOOPBACK, port)
-        routes = [f"{host}:{number}" for host, number in servers]
+        routes = [f"{host}:{resolved_port}" for host, resolved_port in servers]
         return routes or [f"{table.host}{_LOOPBACK_SUFFIX}:{port}"]
 
     def _dial_next(self) -> None:
+        """Start a connection attempt to the next untried address."""
         self.table.dials[self.descriptor] = self
         dial = world.DialId(self.descriptor)
         self.table.network.streams.dial(self.table, dial, self._untried.popleft())
 
     def on_dial_failed(self, *, is_refused: bool) -> None:
+        """Try the next address after a failed attempt, or report the error if none is left."""
         if self._untried and not self.is_closed:
             self._dial_next()
         else:
             self.error = errno.ECONNREFUSED if is_refused else errno.ETIMEDOUT
             wake_all(self.waiters)
 
-    def on_connected(self, fact: world.ConnectionAccepted | world.ConnectionDialled) -> None:
+    def on_connected(self, event: world.ConnectionAccepted | world.ConnectionDialled) -> None:
+        """Attach a new connection and wake the waiters; reset it if the socket was closed."""
         self.unbind()
-        self.local, self.remote = _parse(fact.local), _parse(fact.remote)
+        self.local, self.remote = _parse(event.local), _parse(event.remote)
         if LOOPBACK in {self.local[0], self.remote[0]}:
             self.local, self.remote = (LOOPBACK, self.local[1]), (LOOPBACK, self.remote[1])
-        self._end, self._can_send = self.table.ends[fact.connection], True
-        self.table.connections[fact.connection] = self
+        self._end, self._can_send = self.table.ends[event.connection], True
+        self.table.connections[event.connection] = self
         if self.is_closed:
-            self.table.network.streams.close(self.table, fact.connection, abort=True)
+            self.table.network.streams.close(self.table, event.connection, abort=True)
         wake_all(self.waiters)
 
     # --- Transferring data ---
 
     def send(self, data: bytes) -> int:
+        """Send up to `BUFFER_BYTES` of `data`, and return the number of bytes taken."""
         if not self._can_send:
             raise os_error(self.take_error() or (errno.EPIPE if self.remote else errno.ENOTCONN))
-        end, table, data = self._end, self.table, data[:BUFFER_BYTES]
+        connection_end, table, data = self._end, self.table, data[:BUFFER_BYTES]
         if self.twin is not None:
             self.twin.on_data(data)
-        elif end is None or end.is_gone:
+        elif connection_end is None or connection_end.is_gone:
             self._can_send = False  # the peer has closed, and answers this write with a reset
         elif data:
-            table.network.observer.on_send(table.process, end, data)
+            table.network.observer.on_send(table.process, connection_end, data)
             if thread := current_thread():
                 thread.stop_if_interrupted()  # by a fault that the observer has injected
-            table.network.streams.transmit(table, end.connection, data)
+            table.network.streams.transmit(table, connection_end.connection, data)
         return len(data)
 
     def receive(self, size: int, *, peek: bool) -> tuple[bytes, Address | None]:
+        """Return up to `size` buffered bytes, and resume a paused connection if there is space."""
         if self.error and not self._received:
             raise os_error(self.take_error())
         data, end = bytes(self._received[:size]), self._end
@@ -336,6 +355,10 @@ class StreamEndpoint(Endpoint):
         return data, None
 
     def on_data(self, data: bytes) -> None:
+        """Buffer arriving bytes and wake the readers. Pause the connection if the buffer is full.
+
+        On a half-closed connection, the last byte is not data but the marker `_FIN`.
+        """
         self._received += data
         end, network = self._end, self.table.network
         if end is not None:
@@ -369,11 +392,13 @@ class StreamEndpoint(Endpoint):
             network.streams.close(self.table, end.connection, abort=False)
 
     def on_closed(self, *, is_reset: bool) -> None:
+        """Handle the end of the connection: reads reach EOF, or fail if it was reset."""
         if is_reset:
             self.error, self._can_send = errno.ECONNRESET, False
         self.shut_down_reading()
 
     def close(self) -> None:
+        """Close the socket and its connection; for a listener, also those not yet accepted."""
         super().close()
         streams = self.table.network.streams
         if self.backlog is not None:
@@ -388,5 +413,6 @@ class StreamEndpoint(Endpoint):
 
 
 def _parse(address: str) -> Address:
+    """Split `host:port`, and map a host's loopback interface to 127.0.0.1."""
     host, _, port = address.rpartition(":")
     return LOOPBACK if host.endswith(_LOOPBACK_SUFFIX) else host, int(port)

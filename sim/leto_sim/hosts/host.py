@@ -1,4 +1,4 @@
-"""A simulated machine, as a test sees it: it runs one program, and things can happen to it."""
+"""A simulated machine (host) that runs one program, and the faults that a test can inject."""
 
 import signal
 from collections.abc import Callable, Generator
@@ -36,6 +36,7 @@ class Host:
     """
 
     def __init__(self, world: "HostWorld", name: str, address: str, directory: "Path") -> None:
+        """Create a host with an empty disk at `directory`, a drifting clock, and no program yet."""
         self.name, self.address, self.directory = name, address, directory
         self.result: object = None
         self.error: BaseException | None = None
@@ -145,10 +146,10 @@ class Host:
             self._world.raft.on_disk_erased(self.name)
             self._record("gets an empty disk")
 
-    # --- For the storm and the world ---
+    # --- For random fault injection and `HostWorld` ---
 
     def _restart(self) -> None:
-        """Start the program again if it has crashed."""
+        """Start a process for the program, unless it is running, was stopped, or has finished."""
         if self._process is not None or self._program is None or not self._is_wanted:
             return
         with outside():
@@ -168,6 +169,10 @@ class Host:
             self._record("starts")
 
     def _cut_power(self, seed: int) -> None:
+        """Kill the process and lose some unsynced data, chosen by `seed`; record what was lost.
+
+        Paths that test-case shrinking has marked as spared lose nothing.
+        """
         with self._interrupting():
             process, self._process = self._process, None
             if process is not None:
@@ -210,7 +215,11 @@ class Host:
 
     @contextmanager
     def _interrupting(self) -> Generator[None]:
-        """Run the block with the real files; then stop the caller if it is this host's program."""
+        """Wrap the injection of a fault, which may pause or kill the calling program itself.
+
+        The block runs with the real system calls. Afterwards, the calling thread is suspended if
+        its own process was hit.
+        """
         with outside():
             yield
         if thread := current_thread():

@@ -1,4 +1,4 @@
-"""The record of what happened to the hosts in a run, and a digest of all their traffic."""
+"""The record of faults, starts and exits in a simulated run, and a digest of all its traffic."""
 
 from collections.abc import Sequence
 from hashlib import blake2b
@@ -45,6 +45,7 @@ class Journal(TrafficObserver):
         return self._hash.hexdigest()
 
     def record(self, source: str, text: str, losses: Sequence[Loss] = ()) -> None:
+        """Append an entry at the current time. `losses` is the data that a power loss destroyed."""
         self.entries.append(Entry(self._scheduler.now, source, text, losses))
         self._add_to_digest(source, b"")
 
@@ -52,10 +53,14 @@ class Journal(TrafficObserver):
         """Observe an event that a Raft node has handled."""
 
     def on_fact(self, process: "Process", fact: Fact) -> bool:
+        """Add the bytes of a network event to the digest. Return True, so that it is delivered."""
         if type(fact) is BytesReceived:
             # OpenSSL has a random generator of its own, so ciphertext differs between runs.
-            key, is_handshake = (process.pid, fact.connection), fact.data.startswith(TLS_HANDSHAKE)
-            is_encrypted = self._is_encrypted.setdefault(key, is_handshake)
+            connection_key, is_handshake = (
+                (process.pid, fact.connection),
+                fact.data.startswith(TLS_HANDSHAKE),
+            )
+            is_encrypted = self._is_encrypted.setdefault(connection_key, is_handshake)
             self._add_to_digest(process.name, b"" if is_encrypted else fact.data)
         return True
 

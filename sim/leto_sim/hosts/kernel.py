@@ -74,6 +74,7 @@ class Kernel:
                 gc.enable()
 
     def _run(self, test: Callable[[], object]) -> object:
+        """Run the test as a simulated process; return its result or raise the first error."""
         self.test.start(lambda: _complete(test()))
         try:
             self.dispatcher.run()
@@ -84,6 +85,7 @@ class Kernel:
         return self._result
 
     def _on_test_ended(self, result: object, error: BaseException | None) -> None:
+        """Store the test's result or error, and stop the simulation."""
         if error is not None:
             self.dispatcher.fail(error)
         self._result, self.dispatcher.is_stopped = result, True

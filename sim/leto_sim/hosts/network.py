@@ -1,4 +1,4 @@
-"""The network between hosts: names, bound ports and datagrams, beside the simulator's streams."""
+"""The simulated network between hosts: names, bound ports and UDP, on top of simulated TCP."""
 
 from collections.abc import Callable, Sequence
 from itertools import count
@@ -32,7 +32,7 @@ class TrafficObserver:
         """Observe data before it is sent on a connection."""
 
     def on_fact(self, process: "Process", fact: Fact) -> bool:  # noqa: ARG002
-        """Observe an incoming event of a connection; return whether the process receives it."""
+        """Observe a network event (`fact`) on a connection; return whether to deliver it."""
         return True
 
     def on_datagram_sent(self, number: int, source: str, target: str, data: bytes) -> None:

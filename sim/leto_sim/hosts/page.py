@@ -1,4 +1,4 @@
-"""The recording of a run on hosts, as the document that `reports.view` draws."""
+"""The recording of a simulated run as a timeline of events, for the HTML page of a failure."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -31,7 +31,7 @@ _RUNNING: Final = "running"  # shown in place of a role, for a program without a
 
 @attrs.define(eq=False)
 class _Message:
-    """The data of one `send` or datagram. `sent` and `arrivals` are positions of moments."""
+    """The data of one `send` or datagram. `sent` and `arrivals` are indexes into the timeline."""
 
     source: str
     target: str
@@ -45,6 +45,7 @@ class RecordingJournal(Journal):
     """A journal that also keeps each message, each Raft event, and the hosts' states."""
 
     def __init__(self, scheduler: Scheduler, world: "HostWorld") -> None:
+        """Start an empty recording. States, partitions and messages refer to timeline indexes."""
         super().__init__(scheduler)
         self._world = world
         self._moments: list[tuple[Micros, str, str]] = []  # time, host or "", text
@@ -56,6 +57,7 @@ class RecordingJournal(Journal):
         self._datagrams: dict[int, _Message] = {}
 
     def record(self, source: str, text: str, losses: Sequence[Loss] = ()) -> None:
+        """Record a fault, start or exit, also on the timeline, with the links that are now cut."""
         super().record(source, text, losses)
         self._cuts.append((len(self._moments), self._world.kernel.network.streams.cut_links))
         damage = "".join(f"; {loss.path}: {loss.description}" for loss in losses)
@@ -69,6 +71,7 @@ class RecordingJournal(Journal):
         self._in_transit.setdefault(end.outgoing, deque()).append(message)
 
     def on_fact(self, process: "Process", fact: Fact) -> bool:
+        """Count the bytes of a network event (`fact`), and mark completed messages as arrived."""
         if type(fact) is BytesReceived:
             messages = self._in_transit.get(process.sockets.ends[fact.connection].incoming)
             size = len(fact.data)
@@ -116,6 +119,7 @@ class RecordingJournal(Journal):
         return render_page({**document, "steps": [], "resets": [], "operations": []})
 
     def _describe_run(self, error: BaseException, command: str) -> dict[str, Any]:
+        """Return the page's header: the run's statistics, its failure, and how to repeat it."""
         world = self._world
         if not isinstance(error, PropertyViolated):
             error = PropertyViolated(type(error).__name__, str(error))
@@ -137,6 +141,7 @@ class RecordingJournal(Journal):
         }
 
     def _add_message(self, source_address: str, target_address: str, data: bytes) -> _Message:
+        """Record and return a sent message, and add its sending to the timeline."""
         source, target = self._host_at(source_address), self._host_at(target_address)
         text = repr(data[:_PREVIEW_BYTES])[2:-1] + "…" * (len(data) > _PREVIEW_BYTES)
         self._messages.append(_Message(source, target, text, len(self._moments), len(data)))
@@ -148,9 +153,14 @@ class RecordingJournal(Journal):
         self._add_moment(message.target, f"receives data from {message.source}")
 
     def _add_moment(self, host: str, text: str) -> None:
-        """Add a moment in a host's column, or in the world's, and note the states that changed."""
-        is_own = host and self._moments
-        for name in [host] if is_own else [*(other.name for other in self._world.hosts), TEST]:
+        """Append an event to the timeline, and record the node states that have changed.
+
+        An empty `host` means an event of the whole simulation, which may change any host's state.
+        """
+        affects_one_host = host and self._moments
+        for name in (
+            [host] if affects_one_host else [*(other.name for other in self._world.hosts), TEST]
+        ):
             summary = self._summarize(name)
             if self._latest_summaries.get(name) != summary:
                 self._latest_summaries[name] = summary
@@ -179,6 +189,7 @@ class RecordingJournal(Journal):
         return summary
 
     def _name_of(self, node_id: NodeId) -> str:
+        """Return the name of the host that runs a Raft node, or else the node's ID as text."""
         names = (node.name for node in self._world.raft.nodes if node.node_id == node_id)
         return next(names, str(node_id))
 

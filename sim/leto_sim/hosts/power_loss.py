@@ -35,20 +35,24 @@ class Loss:
 
 
 class PowerLoss:
-    """One power loss, which decides the fate of each file and directory that it is shown.
+    """One simulated power loss, which decides which unsynced changes to each path are lost.
 
     Its choices for a path depend only on `seed`, so sparing one path does not affect another.
     Nothing is lost at the `spared` paths, which is how shrinking finds the losses that matter.
     """
 
     def __init__(self, seed: int, spared: Collection[str]) -> None:
+        """Draw the probability with which each unsynced change is lost.
+
+        `spared` paths lose nothing.
+        """
         self.losses: list[Loss] = []
         self._seed, self._spared = seed, spared
         rng = stream(seed)
         self._probability = rng.choice((0.0, 0.5, rng.random(), 1.0, 1.0))
 
     def surviving_content(self, path: str, file: "Inode", current: bytes) -> bytes:
-        """Return what is left of a file whose content is `current`."""
+        """Return the content of a file after the power loss, and record any loss in `losses`."""
         durable = bytes(file.durable_content)
         if current == durable or path in self._spared:
             return current
@@ -61,7 +65,7 @@ class PowerLoss:
     def surviving_names(
         self, path: str, directory: "Inode", current: Mapping[str, "Inode"]
     ) -> Mapping[str, "Inode"]:
-        """Return what is left of a directory whose entries are `current`."""
+        """Return a directory's entries after the power loss, and record any loss in `losses`."""
         durable = directory.durable_names
         if current == durable or path in self._spared:
             return current
@@ -78,6 +82,7 @@ class PowerLoss:
         return names
 
     def _record(self, path: str, description: str, inode: "Inode", subject: str) -> None:
+        """Add a `Loss` for the failure report, which names the missing sync of `subject`."""
         remedy = (
             f"the sync of {subject} had not returned yet"
             if inode.syncs_in_progress
@@ -86,7 +91,10 @@ class PowerLoss:
         self.losses.append(Loss(path=path, description=description, remedy=remedy))
 
     def _tear(self, durable: bytes, current: bytes, rng: Random) -> bytes:
-        """Mix the sectors of both versions. The length is that of either, or lies in between."""
+        """Simulate a torn write: return `current` with random sectors reverted to `durable`.
+
+        The length is that of either version, or lies in between.
+        """
         if self._probability in {0.0, 1.0}:
             return durable if self._probability else current
         shortest, longest = sorted((len(durable), len(current)))
@@ -102,7 +110,10 @@ class PowerLoss:
     def _revert_names(
         self, durable: Mapping[str, "Inode"], current: Mapping[str, "Inode"], rng: Random
     ) -> dict[str, "Inode"]:
-        """Undo some changes of names. One draw for each file makes its rename atomic."""
+        """Return a directory's entries with some of the unsynced changes undone at random.
+
+        The choice is made once for each file, so that a rename is atomic.
+        """
         is_reverted: dict[Inode, bool] = {}
         names = {}
         for name in sorted({*durable, *current}):
@@ -117,17 +128,19 @@ class PowerLoss:
 
 
 def _describe_damage(before: bytes, after: bytes) -> str:
+    """Describe how a power loss changed a file's content from `before` to `after`."""
     if before.startswith(after):
         extent = "all" if not after else f"the last {len(before) - len(after):,} of its"
         return f"lost {extent} {len(before):,} bytes"
     if after.startswith(before):
         return f"is {len(after):,} bytes long again, after it was truncated to {len(before):,}"
     pairs = enumerate(zip(before, after, strict=False))
-    first = next(offset for offset, (old, new) in pairs if old != new)
-    return f"lost writes, the first at offset {first:,} of {len(before):,} bytes"
+    first_difference = next(offset for offset, (old, new) in pairs if old != new)
+    return f"lost writes, the first at offset {first_difference:,} of {len(before):,} bytes"
 
 
 def _describe_name(name: str, after: Mapping[str, "Inode"], before: Mapping[str, "Inode"]) -> str:
+    """Describe how a power loss changed the directory entry `name`."""
     if name not in after:
         return f"{name} is gone"
     return f"{name} is the old file again" if name in before else f"{name} is back"

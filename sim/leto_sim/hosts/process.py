@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from leto_sim.hosts.kernel import Kernel
 
 TURN_US: Final = 10
-"""The least time between two turns of a thread, so that time passes even if it polls."""
+"""The least time between two resumptions of a thread, so that time passes even if it polls."""
 
 _EXIT_INTERRUPTED: Final = 130  # the shell's exit code for SIGINT
 _FIRST_PID: Final = 1_000
@@ -66,6 +66,7 @@ class Process:
         disk: "Disk | None" = None,
         clock: Clock | None = None,
     ) -> None:
+        """Create the process and register it with the kernel. It has no thread until `start`."""
         self.kernel: Kernel = kernel
         self.name: str = name
         self.modules, self.disk = modules, disk
@@ -99,6 +100,11 @@ class Process:
         SimulatedThread(self, carrier)
 
     def _run_main(self, main: Callable[[], object]) -> None:
+        """Call `main`, join the other threads, run the `atexit` handlers, and exit.
+
+        `SystemExit(0)` counts as success in a program, which has its own `modules`, but not in the
+        test.
+        """
         result: object = None
         error: BaseException | None = None
         try:
@@ -124,7 +130,11 @@ class Process:
                 carrier.join()
 
     def exit(self, result: object, error: BaseException | None) -> None:
-        """End the process by its own decision, and report the outcome with the test's classes."""
+        """End the process normally: close its sockets, and pass the outcome to `on_exit`.
+
+        The result and error are converted from the program's copies of the user's classes to the
+        test's.
+        """
         if self.has_ended:
             return
         self.has_ended = True
@@ -136,7 +146,7 @@ class Process:
             self._on_exit(result, error)
 
     def kill(self, *, loses_power: bool = False) -> None:
-        """End the process at once. Its threads stay parked, so no `finally` block runs."""
+        """End the process at once. Its threads stay suspended, so no `finally` block runs."""
         self.has_ended = self.is_killed = True
         self.sockets.break_all(loses_power=loses_power)
 
@@ -191,13 +201,14 @@ class Process:
         return FIRST_UNIX_MS * 1000 + self.now_us - self._clock.offset_us
 
     def time_after(self, seconds: float) -> Micros:
-        """Return the time of the world at which `seconds` will have passed on the host's clock."""
+        """Return the simulated time at which `seconds` will have passed on the host's clock."""
         if seconds <= 0:
             return self.kernel.scheduler.now
         duration_us = ceil(min(seconds, threading.TIMEOUT_MAX) * SECOND)
         return self._clock.world_time_of(self.now_us + duration_us)
 
     def draw_jitter_us(self) -> Micros:
+        """Return a random delay for the wake-up of a thread, which varies the order of threads."""
         return int(self._jitter.random() * self.kernel.jitter_us)
 
     # --- Signals ---
@@ -234,11 +245,14 @@ class Process:
 
 
 def _detach(error: BaseException) -> BaseException:
-    """Give a program's error the test's class, and free the local variables in its tracebacks."""
+    """Prepare a program's error for the test, which has its own copy of the user's modules.
+
+    Switch the error to the test's version of its class, and free the locals in its tracebacks.
+    """
     seen: list[BaseException] = []  # a chain of causes may be cyclic
-    link: BaseException | None = error
-    while link is not None and link not in seen:
-        clear_frames(link.__traceback__)
-        seen.append(link)
-        link = link.__cause__ or link.__context__
+    cause: BaseException | None = error
+    while cause is not None and cause not in seen:
+        clear_frames(cause.__traceback__)
+        seen.append(cause)
+        cause = cause.__cause__ or cause.__context__
     return rebind_error_class(error)

@@ -63,11 +63,12 @@ class _Group:
 
 
 class WatchedNode:
-    """One incarnation of a node, as the checkers see it (`ObservedNode`)."""
+    """One incarnation (start) of a Raft node, whose events are passed to the safety checkers."""
 
     def __init__(
         self, group: _Group, process: "Process", status: Status, restored: Restored
     ) -> None:
+        """Set up the models of the node's durable state and in-memory log from `restored`."""
         self.name, self.node_id, self.status = process.name, restored.node_id, status
         self.durable_state = _ReportedState(restored)
         self.memory_log = LogImage(self.durable_state.log.before_log, restored.entries)
@@ -91,8 +92,10 @@ class WatchedNode:
         group.nodes[self.node_id] = self
         group.incarnations.add((self.node_id, restored.incarnation))
         # Writes that were in progress may have reached the disk.
-        found = act.Write(seq=0, hard_state=restored.hard_state, entries=restored.entries)
-        self._checkers.on_write_durable(self, found)
+        restored_as_write = act.Write(
+            seq=0, hard_state=restored.hard_state, entries=restored.entries
+        )
+        self._checkers.on_write_durable(self, restored_as_write)
         self._checkers.on_node_started(self)
 
     def on_handled(self, event: ev.Event, actions: Sequence[act.Action] | None) -> None:
@@ -114,6 +117,7 @@ class WatchedNode:
             self._check_machine_actions(actions)
 
     def _check_output(self, actions: Sequence[act.Action]) -> None:
+        """Pass the node's writes and messages to the checkers, and track the writes as pending."""
         for action in actions:
             if type(action) is act.Write:
                 self._checkers.on_write_issued(self, action)
@@ -123,6 +127,7 @@ class WatchedNode:
                 self._checkers.on_send(self, action)
 
     def _check_machine_actions(self, actions: Sequence[act.Action]) -> None:
+        """Check the entries applied and the snapshots restored, and mirror log compaction."""
         for action in actions:
             if type(action) is act.Apply:
                 self._checkers.safety.on_applied(self, action.entries)
@@ -135,38 +140,51 @@ class WatchedNode:
     # --- Checks of what was restored ---
 
     def _check_incarnation(self, previous: "WatchedNode", restored: Restored) -> None:
+        """Raise a violation if the node reuses an incarnation number when it restarts."""
         if (self.node_id, restored.incarnation) in self._group.incarnations:
             hint = f" ({_GROUPS_HINT})" if previous.process is self.process else ""
             explanation = f"starts as incarnation {restored.incarnation} again{hint}"
             raise node_violation(NEW_INCARNATION, self, explanation)
 
     def _check_nothing_lost(self, previous: "WatchedNode") -> None:
-        """Check the hard state, snapshot and entries against what was reported as written."""
-        found, written = self.durable_state, previous.durable_state
+        """Raise a violation if the node restarts without state that `previous` had made durable.
+
+        Entries that a pending write was about to truncate may be missing.
+        """
+        restored, written = self.durable_state, previous.durable_state
         pending = previous.pending_writes
-        lost = ""
-        kept_until = min(
+        loss_description = ""
+        truncated_from = min(
             (write.truncate_from for write in pending if write.truncate_from is not None),
             default=written.log.last_index + 1,
         )
         missing = [
             entry.id
             for entry in written.log.entries
-            if entry.id.index < kept_until and not found.contains(entry.id)
+            if entry.id.index < truncated_from and not restored.contains(entry.id)
         ]
-        if found.hard_state not in [written.hard_state, *(write.hard_state for write in pending)]:
-            lost = f"with {found.hard_state}, but had written {written.hard_state}"
+        if restored.hard_state not in [
+            written.hard_state,
+            *(write.hard_state for write in pending),
+        ]:
+            loss_description = f"with {restored.hard_state}, but had written {written.hard_state}"
         elif written.snapshot is not None and (
-            found.snapshot is None or found.snapshot.last_included < written.snapshot.last_included
+            restored.snapshot is None
+            or restored.snapshot.last_included < written.snapshot.last_included
         ):
-            lost = f"without the snapshot at {written.snapshot.last_included}, which it had written"
+            loss_description = (
+                f"without the snapshot at {written.snapshot.last_included}, which it had written"
+            )
         elif missing:
-            lost = f"without entry {missing[0]}, but had written its log up to {written.last}"
-        if lost:
+            loss_description = (
+                f"without entry {missing[0]}, but had written its log up to {written.last}"
+            )
+        if loss_description:
             hint = " (a node that has lost its disk needs a new id)" * previous.has_lost_disk
-            raise node_violation(WRITTEN_IS_RESTORED, self, f"restarts {lost}{hint}")
+            raise node_violation(WRITTEN_IS_RESTORED, self, f"restarts {loss_description}{hint}")
 
     def _check_nothing_added(self, previous: "WatchedNode") -> None:
+        """Raise a violation if the node restarts with an entry that `previous` did not write."""
         log = previous.durable_state.log
         known = {entry.id: entry for entry in log.entries}
         for write in previous.pending_writes:
@@ -178,6 +196,7 @@ class WatchedNode:
                 raise node_violation(RESTORED_WAS_WRITTEN, self, explanation)
 
     def _reject_namesake(self, other: "WatchedNode") -> None:
+        """Fail the run because `other`, which is still running, has the same node ID."""
         self.process.reject(
             f"a second Raft node with id {self.node_id}, beside one on {other.name}; {_GROUPS_HINT}"
         )
@@ -220,6 +239,7 @@ class RaftChecks:
             HOOK.factory = previous
 
     def on_disk_erased(self, host: str) -> None:
+        """Tell the checkers that the nodes on `host` have lost their durable state."""
         for group in self._groups.values():
             for node in group.nodes.values():
                 if node.name == host and not node.has_lost_disk:
@@ -231,12 +251,12 @@ class RaftChecks:
         process = current_process()
         if process is None or process.has_ended:
             return None
-        number = self._created[process.pid]
+        earlier_node_count = self._created[process.pid]
         self._created[process.pid] += 1
-        key = self._group_of and self._group_of(process.name, number, restored)
-        if key not in self._groups:
-            self._groups[key] = _Group(Checkers(trusts_clocks=False, config=config))
-        node = WatchedNode(self._groups[key], process, status, restored)
+        group_key = self._group_of and self._group_of(process.name, earlier_node_count, restored)
+        if group_key not in self._groups:
+            self._groups[group_key] = _Group(Checkers(trusts_clocks=False, config=config))
+        node = WatchedNode(self._groups[group_key], process, status, restored)
         self.start_count += 1
 
         def observe(event: ev.Event, actions: Sequence[act.Action] | None) -> None:

@@ -34,7 +34,7 @@ def describe_run(world: "HostWorld") -> Iterator[str]:
 
 
 def describe_losses(entries: "list[Entry]") -> Iterator[str]:
-    """Yield two lines for each of the last losses: what was lost, and the missing sync."""
+    """Yield two lines for each file recently damaged by a power loss: the damage, and its cause."""
     losses = [(entry, loss) for entry in entries for loss in entry.losses]
     if len(losses) > _LOSSES_MAX:
         yield f"lost        ({len(losses) - _LOSSES_MAX} earlier losses)"

@@ -23,7 +23,7 @@ class Outcome:
 
     @property
     def signature(self) -> object:
-        """The kind of failure: a violated property, or the line that raised the error."""
+        """A value that is equal for equal failures: the violated property, or the raising line."""
         if self.error is None or isinstance(self.error, PropertyViolated):
             return self.error and self.error.property_name
         frames = walk_tb(self.error.__traceback__)
@@ -65,14 +65,14 @@ class Shrinker:
         self._tried: set[Selection] = set()
 
     def shrink(self) -> None:
-        """Remove faults, then losses, until no single one can go."""
+        """Remove faults, then data losses, for as long as the run still fails in the same way."""
         while any(map(self._fails, self._with_fewer_faults())):
             pass
         while any(map(self._fails, self._with_fewer_losses())):
             pass
 
     def _with_fewer_faults(self) -> Iterator[Selection]:
-        """Yield no fault, the last one alone, and then all except ever smaller groups of them."""
+        """Yield subsets of the faults: none, only the last, then all but a shrinking chunk."""
         numbers = sorted(self.best.world.storms.injected)
         for kept in ([], numbers[-1:]):
             if len(kept) < len(numbers):
@@ -84,13 +84,16 @@ class Shrinker:
             size //= 2
 
     def _with_fewer_losses(self) -> Iterator[Selection]:
-        """Yield the best selection with all damaged paths spared, and then with each one."""
+        """Yield variants of the best run in which power losses spare all damaged files, or one."""
         best, paths = self.best.world.selection, self.best.damaged_paths
         for spared in (paths, *([path] for path in paths)) if paths else ():
             yield attrs.evolve(best, spared=best.spared | frozenset(spared))
 
     def _fails(self, selection: Selection) -> bool:
-        """Run a selection, and keep it if it fails like the best one."""
+        """Run the selected faults; on the same failure, update `best` and return True.
+
+        Return False without running if the selection was tried before, or a limit is reached.
+        """
         if selection in self._tried:
             return False
         if self._attempts_left <= 0 or time.monotonic() >= self._deadline_s:

@@ -1,4 +1,4 @@
-"""The socket objects that programs get, and the calls that wait for several of them.
+"""The simulated `socket.socket`, `select.select` and `select.poll` that programs get.
 
 A simulated socket has no real descriptor, so a method that is not overridden here fails with
 `EBADF` instead of reaching the real network.
@@ -196,6 +196,7 @@ class SimulatedSocket(_Socket):
         return self.send(data, flags) if address is None else self.sendto(data, address)
 
     def sendfile(self, *arguments: object, **options: object) -> object:
+        """Send a file with the standard library's fallback, which uses `send`."""
         return vars(socket.socket)["_sendfile_use_send"](self, *arguments, **options)
 
     # --- Receiving ---
@@ -231,6 +232,10 @@ class SimulatedSocket(_Socket):
     # --- Helpers ---
 
     def _open_endpoint(self) -> Endpoint:
+        """Return the endpoint, or raise `EBADF` if it is closed.
+
+        In an ended process, raise `Killed`.
+        """
         if self._endpoint.table.process.has_ended and current_thread() is not None:
             raise Killed
         if self._endpoint.is_closed or self._endpoint.table.process.has_ended:
@@ -238,6 +243,7 @@ class SimulatedSocket(_Socket):
         return self._endpoint
 
     def _open_stream(self) -> StreamEndpoint:
+        """Return the endpoint, or raise an `OSError` unless it is an open TCP socket."""
         endpoint = self._open_endpoint()
         if not isinstance(endpoint, StreamEndpoint):
             raise os_error(errno.EOPNOTSUPP)
@@ -290,7 +296,7 @@ def select_sockets(
     _exceptional: Iterable[Any],
     timeout_s: float | None = None,
 ) -> tuple[list[Any], list[Any], list[Any]]:
-    """Implement `select.select`. It always takes a turn, so that time passes for a busy loop."""
+    """Implement `select.select`. It always yields, so that simulated time passes in a busy loop."""
     thread = current_thread()
     assert thread is not None, "only the fakes call this"
     if process.is_unwinding:
@@ -301,6 +307,7 @@ def select_sockets(
     writable: list[Any] = []
 
     def find_ready() -> bool:
+        """Refill `readable` and `writable`, and return whether any socket is ready."""
         readable[:] = [file for file, endpoint in reading if endpoint.is_readable()]
         writable[:] = [file for file, endpoint in writing if endpoint.is_writable()]
         return bool(readable or writable)
@@ -314,6 +321,7 @@ def select_sockets(
 
 
 def _endpoint_of(process: "Process", file: Any) -> Endpoint:  # noqa: ANN401 - has a descriptor
+    """Return the simulated socket for a descriptor or file object; fail the run for a real one."""
     descriptor = file if isinstance(file, int) else file.fileno()
     endpoint = process.sockets.endpoints.get(descriptor)
     if 0 <= descriptor < FIRST_DESCRIPTOR:

@@ -1,4 +1,4 @@
-"""Random faults for a period of time.
+"""Storms: periods of a simulated run in which random faults are injected.
 
 A storm plans all its faults when it begins, and numbers them. Each fault ends by itself and has its
 own random numbers, so shrinking can leave one out without changing the others.
@@ -57,7 +57,7 @@ class Selection:
 
 
 class Storms:
-    """The storms of one run.
+    """The scheduler of all storms (periods of random faults) in one run.
 
     Attributes:
         injected: The name of each fault that has been injected, by its number.
@@ -74,12 +74,16 @@ class Storms:
 
     @property
     def counts(self) -> Counter[str]:
+        """How often each kind of fault has been injected."""
         return Counter(self.injected.values())
 
     def begin(
         self, for_us: Micros, faults: Sequence[str], hosts: Sequence[Host], every_us: Micros
     ) -> None:
-        """Schedule the selected faults of a new storm, and the healing at its end."""
+        """Schedule random `faults` on `hosts` for `for_us`, one per `every_us` on average.
+
+        Faults that shrinking has deselected keep their numbers, but are not injected.
+        """
         self._storm_count += 1
         self.active_count += 1
         rng, selected = stream(self._world.seed, self._storm_count), self._world.selection.faults
@@ -98,18 +102,25 @@ class Storms:
         self.active_count = 0
 
     def _end(self) -> None:
+        """End one storm, and heal all faults if no other storm is active."""
         self.active_count -= 1
         if not self.active_count:
             self._world.heal()
 
     def _after(self, delay_us: Micros, action: Callable[[], None]) -> None:
+        """Schedule `action` after a delay. It is skipped if `cancel` is called in the meantime."""
         self._scheduler.after(delay_us, self._unless_cancelled, self._epoch, action)
 
     def _unless_cancelled(self, epoch: int, action: Callable[[], None]) -> None:
+        """Run `action`, unless `cancel` has incremented the epoch since it was scheduled."""
         if epoch == self._epoch:
             action()
 
     def _inject(self, number: int, fault: str, hosts: Sequence[Host]) -> None:
+        """Inject the fault named `fault` into random `hosts`, and schedule the recovery from it.
+
+        `number` identifies the fault in the run, and seeds its random choices.
+        """
         self.injected[number] = fault
         rng = stream(self._world.seed, "fault", number)
         host, duration_us = rng.choice(hosts), rng.randrange(_DURATION_MAX_US)
@@ -137,6 +148,7 @@ class Storms:
                 self._after(duration_us, host.repair_disk)
 
     def _cut_power(self, hosts: Collection[Host], rng: Random) -> None:
+        """Cut the power of each host, and schedule its restart after a random downtime."""
         for host in hosts:
             host._cut_power(rng.getrandbits(64))
             self._after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
@@ -159,5 +171,6 @@ class Storms:
             self._world.journal.record(host.name, f"loses its connections to {other.name}")
 
     def _stop_losing_packets(self) -> None:
+        """Make the network reliable again, unless it already is."""
         if self._network.streams.conditions != StreamConditions():
             self._world.lose_packets(0)

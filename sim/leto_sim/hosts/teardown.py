@@ -66,7 +66,11 @@ def _unwind(process: "Process") -> None:
 
 
 def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
-    """Close the coroutine of each task. Keep alive for ever those that stay open."""
+    """Close the coroutine of each task, or none with `leak`.
+
+    A task that stays open is leaked on purpose, so that garbage collection never runs its `finally`
+    blocks.
+    """
     asyncio._set_running_loop(loop)  # noqa: SLF001 - a `finally` block may try to await
     try:
         for task in sorted(asyncio.all_tasks(loop), key=hash):
@@ -132,7 +136,7 @@ def _clear_stack(error: BaseException) -> None:
 
 @contextmanager
 def _run_as(process: "Process") -> Generator[None]:
-    """Let the block's code find the fakes and an ended process, and not the real world."""
+    """Run the block as the ended main thread of `process`, so that system calls stay simulated."""
     thread = process.threads[0]
     was_done, thread.is_done = thread.is_done, True
     set_current_thread(thread)

@@ -1,7 +1,7 @@
-"""Simulated threads and locks.
+"""Simulated threads and locks, of which only one thread runs at a time.
 
-Each simulated thread is carried by a real one, so blocking code runs unchanged. Threads switch only
-where they wait: for a lock, a socket, a timer or a sync. Python's conditions, events, queues and
+Each simulated thread runs on a real one, so blocking code runs unchanged. Threads switch only where
+they wait: for a lock, a socket, a timer or a sync. Python's conditions, events, queues and
 executors are all built on `Lock`, and need nothing of their own.
 """
 
@@ -23,24 +23,25 @@ _KILL_ATTEMPTS_MAX: Final = 1_000
 
 
 class SimulatedThread:
-    """A thread of a simulated process, which runs `carrier.run` when the scheduler lets it.
+    """A thread of a simulated process: a real thread that runs only when the scheduler resumes it.
 
     Attributes:
         carrier: The real thread, which is also the object that the program sees.
-        gate: The lock on which the carrier waits for the baton.
+        gate: The lock on which the real thread blocks until the dispatcher resumes it.
         joiners: The threads that wait for this one to end.
         has_timer: Whether its current wait has a timeout.
-        last_ran_at: When it last got the baton.
+        last_ran_at: When it was last resumed.
     """
 
-    def __init__(self, process: "Process", carrier: threading.Thread) -> None:
+    def __init__(self, process: "Process", real_thread: threading.Thread) -> None:
+        """Start the real thread suspended, add it to `process`, and schedule its first run."""
         self.process = process
-        self.carrier = carrier
+        self.carrier = real_thread
         self.joiners: WaitQueue = []
         self.is_done = self.has_timer = False
         self._scheduler, self._dispatcher = process.kernel.scheduler, process.kernel.dispatcher
         self.last_ran_at: Micros = self._scheduler.now
-        self._turn = 0  # counts its turns, so that a wake-up for an earlier wait is ignored
+        self._turn = 0  # lets a wake-up for an earlier wait be ignored
         self._is_woken = False
         self._kill_attempts = 0
         with outside():
@@ -63,18 +64,18 @@ class SimulatedThread:
         queues: Sequence[WaitQueue] = (),
         timeout_s: float | None = None,
     ) -> bool:
-        """Wait until `is_ready()`, which is asked again whenever one of `queues` is woken.
+        """Wait until `is_ready()`, which is checked again whenever one of `queues` is woken.
 
         Return False if the timeout expires first. The main thread runs signal handlers meanwhile.
         """
-        until = None if timeout_s is None else self.process.time_after(timeout_s)
+        deadline_us = None if timeout_s is None else self.process.time_after(timeout_s)
         while not is_ready():
-            if until is not None and self._scheduler.now >= until:
+            if deadline_us is not None and self._scheduler.now >= deadline_us:
                 return False
             for queue in queues:
                 queue.append(self)
             try:
-                self._park(until)
+                self._park(deadline_us)
             finally:
                 for queue in queues:
                     queue.remove(self)
@@ -82,7 +83,7 @@ class SimulatedThread:
         return True
 
     def sleep(self, seconds: float) -> None:
-        """Let other threads run for at least one turn, and until `seconds` have passed."""
+        """Let other threads run until `seconds` of simulated time have passed. Zero only yields."""
         if seconds > 0:
             self.wait(bool, timeout_s=seconds)
         else:
@@ -91,35 +92,42 @@ class SimulatedThread:
             self.process.handle_signals(self)
 
     def block_until(self, time_us: Micros) -> None:
-        """Wait for a time of the world, without handling signals, as a disk operation does."""
+        """Wait until the simulated time `time_us` without handling signals, as disk I/O does."""
         self._park(time_us)
         while self._scheduler.now < time_us:
             self._park(time_us)
 
     def stop_if_interrupted(self) -> None:
-        """Stop here if the thread's own action has paused or ended its process, or the run."""
+        """Suspend the calling thread if its process is paused or has ended, or the run is over."""
         if self.process.is_paused or self.process.has_ended or self._dispatcher.is_stopped:
             self.wake()
             self._park(None)
 
-    def _park(self, until: Micros | None) -> None:
-        """Give up the baton until `wake` is called, or until that time of the world."""
+    def _park(self, deadline_us: Micros | None) -> None:
+        """Suspend the thread until `wake` is called, or until the simulated time `deadline_us`.
+
+        During the clean-up after the run, raise `Killed` instead, to unwind the thread.
+        """
         if not self.process.is_unwinding and not self.is_done:
-            self.has_timer = until is not None
-            if until is not None:
-                wake_at = max(until, self.last_ran_at + self.process.turn_us)
+            self.has_timer = deadline_us is not None
+            if deadline_us is not None:
+                wake_at = max(deadline_us, self.last_ran_at + self.process.turn_us)
                 jitter_us = self.process.draw_jitter_us()
                 self._scheduler.at(wake_at + jitter_us, self._resume, self._turn)
             self._dispatcher.switch_from(self)
         if self.process.is_unwinding or self.is_done:
             self._kill_attempts += 1
             if self._kill_attempts > _KILL_ATTEMPTS_MAX and not self.is_done:
-                self._dispatcher.return_baton(self)  # it catches everything, so leave it parked
+                self._dispatcher.return_baton(self)  # it swallows `Killed`, so block for ever
                 self.gate.acquire()
             raise Killed
 
-    def _resume(self, turn: int) -> None:
-        if turn != self._turn or self.is_done or self.process.has_ended:
+    def _resume(self, resume_count: int) -> None:
+        """Handle a scheduled wake-up: let the thread run next, unless its process is paused.
+
+        The wake-up is stale, and is ignored, if the thread has been resumed since it was scheduled.
+        """
+        if resume_count != self._turn or self.is_done or self.process.has_ended:
             return
         if self.process.is_paused:
             self._is_woken = False  # `Process.resume` wakes it again
@@ -137,6 +145,7 @@ class SimulatedThread:
         attributes["_daemonic"] = is_daemon
 
     def _run(self, run: Callable[[], None]) -> None:
+        """Be the real thread's body: wait to be scheduled, call `run`, then give up control."""
         self.gate.acquire()
         set_current_thread(self)
         del vars(self.carrier)["run"]
@@ -170,6 +179,7 @@ class Lock:
         self._waiters: WaitQueue = []
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:  # noqa: FBT001, FBT002
+        """Acquire the lock like `threading.Lock`. A simulated thread waits in simulated time."""
         if self._real.acquire(blocking=False):
             return True
         thread = current_thread()

@@ -1,4 +1,4 @@
-"""The simulated world with hosts, and the API that tests use on it."""
+"""`HostWorld`: a simulation of machines (hosts) and their network, and its API for tests."""
 
 import re
 import shutil
@@ -90,7 +90,7 @@ class HostWorld:
 
     @property
     def is_stormy(self) -> bool:
-        """True from the call of `storm` until the storm has ended."""
+        """True while random faults are being injected, after a call of `storm`."""
         return self.storms.active_count > 0
 
     def host(self, name: str) -> Host:
@@ -151,6 +151,7 @@ class HostWorld:
         streams = self.kernel.network.streams
 
         def change(apply: Callable[[Sequence[tuple[str, str]]], None], verb: str) -> None:
+            """Cut or restore the links with `apply`, and record that in the journal."""
             if links:
                 apply(links)
                 self.journal.record(_NETWORK, f"{verb} {text}")
@@ -172,7 +173,7 @@ class HostWorld:
         self.journal.record(_NETWORK, text)
 
     def heal(self) -> None:
-        """End all storms and faults, and start the programs that were killed or lost power."""
+        """Stop injecting faults, undo those in effect, and restart the killed programs."""
         self.storms.cancel()
         network = self.kernel.network
         if network.streams.cut_links:
@@ -223,6 +224,7 @@ class HostWorld:
             stack.callback(self.hosts[-1]._disk.close)  # noqa: SLF001
 
     def _resolve(self, name: str, port: int) -> Sequence[Address]:
+        """Return the address of the host, or of the test, that has this name or IP address."""
         addresses = {**self._addresses, TEST: TEST_ADDRESS}
         return [(address, port) for host, address in addresses.items() if name in {host, address}]
 

@@ -1,4 +1,4 @@
-"""Tracking of the calls that programs make to servers, and of the faults planned for them.
+"""Tracking of the Redis calls that programs make to servers, and of the faults planned for them.
 
 A call is a command or a pipeline that a program sends in one write. A fault identifies its call by
 the program, the command names with their first arguments, and an occurrence count. It therefore
@@ -163,6 +163,10 @@ class CallTracker:
         self._log(source, text)
 
     def _start_call(self, connection: ConnectionState, requests: Sequence[Request]) -> Call:
+        """Record and return a new call for the commands that a program has sent in one write.
+
+        Only the first call with a given name counts as activity, so a polling program is idle.
+        """
         name = ", ".join(
             _format_request(request[:2], _UNIQUE_ID) for request in requests[:_COMMANDS_MAX]
         )
@@ -181,6 +185,7 @@ class CallTracker:
         return call
 
     def _finish_call(self, call: Call, failure: str = "") -> None:
+        """Record the end of a call. It counts as activity if it failed or its replies changed."""
         call.ended_us, call.failure = self._now(), failure
         key = call.program, call.name
         if failure or self._last_replies.get(key) != call.replies:

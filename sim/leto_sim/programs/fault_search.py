@@ -49,6 +49,8 @@ TrialRunner: TypeAlias = Callable[[Trial], Attempt]
 
 @attrs.frozen
 class Failure:
+    """A trial that failed, with the result of running it."""
+
     trial: Trial  # after shrinking
     original: Trial  # before shrinking
     attempt: Attempt
@@ -56,6 +58,8 @@ class Failure:
 
 @attrs.frozen
 class SearchPassed:
+    """The result of a search in which no trial failed."""
+
     runs: int
     skipped: int  # faults that were not tried because too few runs were allowed
 
@@ -65,26 +69,28 @@ def search_for_failure(
 ) -> Failure | SearchPassed:
     """Run trials until one fails, and return the shrunk failure or the number that passed.
 
-    `numbers` selects the trials to run. If it is None, run all trials of the first seed.
+    `victims` are the kinds of process to kill. `numbers` selects the trials to run; if it is None,
+    run all trials of the first seed. A seed's trial without faults runs even before that range,
+    because the others are derived from its calls.
     """
-    passed = skipped = 0
-    first = 0 if numbers is None else numbers.start
+    passed_count = skipped_count = 0
+    first_number = 0 if numbers is None else numbers.start
     for trial, record_calls in _generate_trials(victims):
         if numbers is None and trial.seed > 0:
             break
         if numbers is not None and trial.number >= numbers.stop:
             if trial.seed > 0 or not trial.faults:
                 break
-            skipped += 1
+            skipped_count += 1
             continue
-        if trial.number < first and trial.faults:
+        if trial.number < first_number and trial.faults:
             continue
         attempt = run_trial(trial)
         record_calls(attempt.program_calls)
         if attempt.error is not None:
             return _shrink_failure(trial, attempt, run_trial)
-        passed += trial.number >= first
-    return SearchPassed(passed, skipped)
+        passed_count += trial.number >= first_number
+    return SearchPassed(passed_count, skipped_count)
 
 
 def _generate_trials(

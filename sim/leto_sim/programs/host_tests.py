@@ -1,4 +1,4 @@
-"""The runs of a test with `hosts=`: one for each seed, then the shrinking of a failure."""
+"""The runner of a test on simulated machines: it runs each seed, and shrinks the first failure."""
 
 import shlex
 from collections.abc import Callable
@@ -53,7 +53,7 @@ class HostTest:
             self.request.node.add_report_section("call", "leto", str(totals))
 
     def _attempt(self, seed: int, selection: Selection, *, recorded: bool = False) -> Outcome:
-        """Run the test once. Only a recorded run shows the programs' output."""
+        """Run the test once with the selected faults. Only a recorded run shows its output."""
         world = self.new_world(seed=seed, selection=selection, recorded=recorded)
         shows_output = recorded or self._option("--capture", "") == "no"
         try:
@@ -108,5 +108,6 @@ class HostTest:
         return f"{command} --leto-faults {','.join(map(str, world.storms.injected)) or 'none'}"
 
     def _option(self, flag: str, default: Any) -> Any:  # noqa: ANN401 - as pytest has parsed it
+        """Return the value of a pytest command-line option, or `default` if it is not set."""
         value = None if self.request is None else self.request.config.getoption(flag, None)
         return default if value is None else value

@@ -37,6 +37,7 @@ class RandomFaultTracker(CallTracker):
         self._every = every
 
     def _start_call(self, connection: ConnectionState, requests: Sequence[Request]) -> Call:
+        """Record a call, and with probability 1/`every` plan a server crash during it."""
         call = super()._start_call(connection, requests)
         if self._rng.randrange(self._every) == 0:
             phase = self._rng.choice(list(CallPhase))
@@ -51,6 +52,8 @@ class RandomFaultTracker(CallTracker):
 
 
 class Proxy:
+    """A proxy from `listen` to `server`, which injects the faults that `calls` plans."""
+
     def __init__(self, listen: Address, server: Address, calls: CallTracker) -> None:
         self.address = listen
         self._server = server

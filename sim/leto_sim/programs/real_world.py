@@ -36,7 +36,8 @@ class RealWorld:
     """
 
     def __init__(self, server: str, faults: Sequence[CallFault] = ()) -> None:
-        parts = urlsplit(server)
+        """Check that the database is empty, and start the proxy in a background thread."""
+        url_parts = urlsplit(server)
         began_us = real_now_us()
         self.calls = CallTracker(
             lambda: real_now_us() - began_us, lambda _source, _text: None, [*faults]
@@ -46,15 +47,15 @@ class RealWorld:
             raise NotEmpty(
                 f"{server} holds {count} keys: a test needs a database of its own, which it empties"
             )
-        server_address = parts.hostname or "localhost", parts.port or 6379
+        server_address = url_parts.hostname or "localhost", url_parts.port or 6379
         self._proxy = Proxy(("127.0.0.1", 0), server_address, self.calls)
         self._stop: Callable[[], object] = lambda: None  # replaced by the proxy's thread
         is_listening = Event()
         self._thread = Thread(target=asyncio.run, args=[self._serve(is_listening)], daemon=True)
         self._thread.start()
         is_listening.wait()
-        user = f"{parts.netloc.rpartition('@')[0]}@" if "@" in parts.netloc else ""
-        self.url = f"redis://{user}127.0.0.1:{self._proxy.address[1]}{parts.path}"
+        credentials = f"{url_parts.netloc.rpartition('@')[0]}@" if "@" in url_parts.netloc else ""
+        self.url = f"redis://{credentials}127.0.0.1:{self._proxy.address[1]}{url_parts.path}"
         """The URL for the programs, which reaches the server through the proxy."""
 
     def redis(self) -> "redis.Redis":

@@ -30,13 +30,13 @@ NOT_REPEATABLE: Final = (
 @contextmanager
 def suppress_output() -> Generator[None]:
     """Discard the programs' output and logging, which only repeated runs display."""
-    before = logging.root.manager.disable
+    previous_disable_level = logging.root.manager.disable
     logging.disable()
     try:
         with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
             yield
     finally:
-        logging.disable(before)
+        logging.disable(previous_disable_level)
 
 
 def add_failure_note(
@@ -78,7 +78,8 @@ def _has_waited(call: Call, calls: CallTracker) -> bool:
 def format_call_table(calls: CallTracker) -> Iterator[str]:
     """Yield at most one screen of calls and events in time order, around the first fault.
 
-    A repeated call with an unchanged outcome is omitted.
+    A repeated call with an unchanged outcome is omitted. Rows are `(time, rank, source, text)`; at
+    equal times, the rank puts starts (0) before calls (1) and other events (2).
     """
     rows: list[tuple[Micros, int, str, str]] = []
     last_outcomes: dict[tuple[str, str], str] = {}
@@ -102,13 +103,13 @@ def format_call_table(calls: CallTracker) -> Iterator[str]:
     first_fault_row = sum(
         calls.first_fault_us is None or row[0] < calls.first_fault_us for row in rows
     )
-    first = max(0, min(first_fault_row - _ROWS_BEFORE, len(rows) - _ROWS_MAX))
-    visible_rows = rows[first : first + _ROWS_MAX]
+    first_visible_row = max(0, min(first_fault_row - _ROWS_BEFORE, len(rows) - _ROWS_MAX))
+    visible_rows = rows[first_visible_row : first_visible_row + _ROWS_MAX]
     width = max((len(source) for _, _, source, _ in visible_rows), default=0)
-    if first:
-        yield f"{'…':>10}  ({first} lines before)"
+    if first_visible_row:
+        yield f"{'…':>10}  ({first_visible_row} lines before)"
     for time_us, _, source, description in visible_rows:
         line = f"{time_us / 1e6:>10.4f}  {source:<{width}}  {description}"
         yield line if len(line) <= _COLUMNS else f"{line[: _COLUMNS - 1]}…"
-    if remaining := len(rows) - first - len(visible_rows):
+    if remaining := len(rows) - first_visible_row - len(visible_rows):
         yield f"{'…':>10}  ({remaining} lines behind)"

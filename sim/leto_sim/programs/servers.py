@@ -46,11 +46,12 @@ if TYPE_CHECKING:
 
 
 class _Run(KeyValueRun):
-    """A server-level run whose only clients are the programs."""
+    """A simulated run of Leto servers whose only clients are the programs under test."""
 
     calls: Sequence[Call] = ()  # the programs' calls, for the HTML page
 
     def operations(self) -> Iterator[ClientOperation]:
+        """Yield the programs' calls as the client operations that the HTML page shows."""
         for position, call in enumerate(self.calls):
             has_reply = call.ended_us is not None and not call.failure
             yield ClientOperation(
@@ -71,6 +72,11 @@ class Servers(ClusterView):
     """The servers of a simulated world. The constructor runs until there is a leader."""
 
     def __init__(self, nodes: int, seed: int, keeps: str, *, recorded: bool = False) -> None:
+        """Start `nodes` servers, and run the simulation until they have a leader.
+
+        `keeps` is a key of `KEEPS`: how much data a single server keeps in a crash. With
+        `recorded`, the run can be rendered as an HTML page.
+        """
         scenario = ServerScenario(
             seed=seed,
             nodes=nodes,
@@ -110,7 +116,7 @@ class Servers(ClusterView):
         else:  # a client may combine a resolved address with the port of its URL, so any port works
             machines = [machine for machine in machines if name == machine.host and port]
         addresses = (machine.client_address.rpartition(":") for machine in machines)
-        return [(host, int(number)) for host, _, number in addresses]
+        return [(host, int(client_port)) for host, _, client_port in addresses]
 
     @property
     def hosts(self) -> Sequence[str]:

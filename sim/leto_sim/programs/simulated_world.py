@@ -50,6 +50,7 @@ class Program:
     def __init__(
         self, name: str, host: str, world: "World", main: Main, arguments: Sequence[object]
     ) -> None:
+        """Prepare `main(*arguments)` to run at the IP address `host`, without starting it."""
         self.name = name
         self.restarts = True
         self.error: BaseException | None = None
@@ -121,6 +122,7 @@ class Program:
 
     @property
     def _links(self) -> Sequence[tuple[str, str]]:
+        """The network links between the program and each server, in both directions."""
         hosts = self._world.servers.hosts
         return [link for host in hosts for link in ((self.address, host), (host, self.address))]
 
@@ -173,7 +175,10 @@ class _FaultInjector(TrafficObserver):
                 self._inject(fault, state.node)
 
     def on_fact(self, process: Process, fact: Fact) -> bool:
-        """Track a reply and inject its faults; return whether the program receives the fact."""
+        """Track a network event (`fact`), and inject the faults that are planned for its replies.
+
+        Return whether the event is delivered to the program.
+        """
         state = self._connections.get((process, getattr(fact, "connection", ConnectionId(0))))
         if state is not None and isinstance(fact, ConnectionClosed):
             self._world.calls.on_closed(state, fact.reason)
@@ -187,6 +192,8 @@ class _FaultInjector(TrafficObserver):
         return True
 
     def _inject_after_delivery(self, fault: CallFault, node: str) -> None:
+        """Schedule a fault for the current instant, after the reply has been delivered."""
+
         def inject() -> None:
             self._inject(fault, node)
 

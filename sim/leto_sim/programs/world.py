@@ -95,7 +95,10 @@ vars(test)["__test__"] = False  # keep pytest from collecting the decorator as a
 
 
 def _wrap(runner: _Runner, main: Callable[..., object]) -> Callable[..., None]:
-    """Return a test function that takes the fixtures of `main`, and passes it to `runner`."""
+    """Turn `main(world, ...)` into a pytest test that passes it to `runner`.
+
+    The test's signature has pytest's `request` and the fixtures of `main`, but no `world`.
+    """
     names = list(inspect.signature(main).parameters)
     self_count = 1 if names[:1] == ["self"] else 0
 
@@ -176,6 +179,7 @@ class _ClientTest:
             request.node.add_report_section("call", "leto", f"{result.runs} runs, and no harm done")
 
     def _new_world(self, trial: Trial, *, recorded: bool) -> World | RealWorld:
+        """Return a trial's environment: a real server if one is set, or else a simulation."""
         if self.server is not None:
             return RealWorld(self.server, trial.faults)
         return World(
@@ -189,6 +193,8 @@ class _ClientTest:
 
 @attrs.frozen
 class _Attempt:
+    """The result of one run of a test: the environment in which it ran, and its error, if any."""
+
     world: World | RealWorld
     error: BaseException | None
 

@@ -24,6 +24,7 @@ def _sleep(_process: "Process", seconds: float) -> None:
 
 
 def _clock_us(process: "Process", clock: int) -> int:
+    """Return the process's simulated wall clock for `CLOCK_REALTIME`, else its monotonic clock."""
     return process.unix_us if clock == time.CLOCK_REALTIME else process.now_us
 
 
@@ -35,12 +36,14 @@ def _gmtime(process: "Process", seconds: float | None = None) -> Any:
     return call_real(time.gmtime, process.unix_us / 1e6 if seconds is None else seconds)
 
 
-def _asctime(process: "Process", moment: time.struct_time | None = None) -> Any:
-    return call_real(time.asctime, moment or _localtime(process))
+def _asctime(process: "Process", time_tuple: time.struct_time | None = None) -> Any:
+    return call_real(time.asctime, time_tuple or _localtime(process))
 
 
-def _strftime(process: "Process", form: str, moment: time.struct_time | None = None) -> Any:
-    return call_real(time.strftime, form, moment or _localtime(process))
+def _strftime(
+    process: "Process", time_format: str, time_tuple: time.struct_time | None = None
+) -> Any:
+    return call_real(time.strftime, time_format, time_tuple or _localtime(process))
 
 
 def _patch_datetime(name: str) -> MethodPatch:

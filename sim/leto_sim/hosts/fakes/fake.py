@@ -60,15 +60,18 @@ class FakeClass(Fake):
         return isinstance(instance, self._classes)
 
     def __mro_entries__(self, _bases: object) -> tuple[type]:
+        """Make a class that inherits from this fake inherit from the simulated class."""
         return (self._classes[1],)
 
     def __getitem__(self, parameters: object) -> Any:
         return GenericAlias(self, parameters)  # type: ignore[arg-type]  # calling it calls the fake
 
     def __or__(self, other: object) -> Any:
+        """Support the annotation `ThisClass | other`, using the real class."""
         return self._classes[0] | other
 
     def __ror__(self, other: object) -> Any:
+        """Support the annotation `other | ThisClass`, using the real class."""
         return other | self._classes[0]
 
 

@@ -31,10 +31,12 @@ def _disk(process: "Process") -> Disk:
 
 
 def _sync(process: "Process", file: Any) -> None:
+    """Implement `os.fsync` for a descriptor or a file object, on the simulated disk."""
     _disk(process).sync(file if isinstance(file, int) else file.fileno())
 
 
 def _fcntl(process: "Process", file: Any, command: int, *arguments: Any) -> Any:
+    """Implement `fcntl.fcntl`: simulate macOS's `F_FULLFSYNC`, and pass other commands through."""
     if command == getattr(fcntl, "F_FULLFSYNC", None):
         _sync(process, file)
         return 0
@@ -54,6 +56,7 @@ def _check_write(process: "Process", descriptor: int, data: Any) -> None:
 
 
 def _write_file(process: "Process", real: Function, file: io.FileIO, data: Any) -> Any:
+    """Implement `FileIO.write`: raise any injected disk error, or else call the `real` method."""
     _check_write(process, file.fileno(), data)
     return real(file, data)
 
@@ -72,6 +75,7 @@ def _pwrite(process: "Process", descriptor: int, data: Any, offset: int) -> int:
 def _pwritev(
     process: "Process", descriptor: int, buffers: Sequence[bytes], offset: int, flags: int = 0
 ) -> int:
+    """Implement `os.pwritev`, and sync the written range if `flags` request that."""
     written = _pwrite(process, descriptor, b"".join(buffers), offset)
     if flags & _SYNCING_WRITES:
         _disk(process).sync(descriptor, range(offset, offset + written))
@@ -98,8 +102,9 @@ def _close(process: "Process", descriptor: int) -> None:
 
 
 def _statvfs(process: "Process", _file: object) -> "os.statvfs_result":
-    free = 0 if _disk(process).state is DiskState.FULL else _BLOCKS // 2
-    sizes = _BLOCK_BYTES, _BLOCK_BYTES, _BLOCKS, free, free
+    """Implement `os.statvfs` with fixed sizes: the disk is half free, or full if so injected."""
+    free_blocks = 0 if _disk(process).state is DiskState.FULL else _BLOCKS // 2
+    sizes = _BLOCK_BYTES, _BLOCK_BYTES, _BLOCKS, free_blocks, free_blocks
     return os.statvfs_result((*sizes, _INODES, _INODES, _INODES, 0, _NAME_BYTES_MAX))
 
 

@@ -59,13 +59,13 @@ class _BindingCache:
 @contextmanager
 def patch_everywhere(find: Callable[[], Sequence[Replacement]]) -> Generator[None]:
     """Install the replacements that `find` returns in all loaded code, within the block."""
-    modules = len(sys.modules), next(reversed(sys.modules.values()))
-    if _BindingCache.modules != modules:
+    modules_fingerprint = len(sys.modules), next(reversed(sys.modules.values()))
+    if _BindingCache.modules != modules_fingerprint:
         gc.unfreeze()  # objects frozen by a Leto node in this process would be invisible
         _BindingCache.replacements = {id(replacement.real): replacement for replacement in find()}
         _BindingCache.bindings = list(_find_bindings(_BindingCache.replacements))
-        _BindingCache.modules = modules
-    replacements, bindings, loaded = (
+        _BindingCache.modules = modules_fingerprint
+    replacements, bindings, loaded_before = (
         _BindingCache.replacements,
         _BindingCache.bindings,
         set(sys.modules),
@@ -77,45 +77,53 @@ def patch_everywhere(find: Callable[[], Sequence[Replacement]]) -> Generator[Non
     finally:
         for binding in bindings:
             binding.swap(binding.real, binding.replacement)
-        reals = {id(replacement): replacement.real for replacement in replacements.values()}
+        real_by_replacement_id = {
+            id(replacement): replacement.real for replacement in replacements.values()
+        }
         # Modules imported in the block got the replacements.
-        for name in sys.modules.keys() - loaded:
-            names = vars(sys.modules[name])
-            names.update(
-                {key: reals[id(value)] for key, value in names.items() if id(value) in reals}
+        for name in sys.modules.keys() - loaded_before:
+            module_globals = vars(sys.modules[name])
+            module_globals.update(
+                {
+                    key: real_by_replacement_id[id(value)]
+                    for key, value in module_globals.items()
+                    if id(value) in real_by_replacement_id
+                }
             )
 
 
 def _find_bindings(replacements: Mapping[int, Replacement]) -> Iterator[_Binding]:
     """Yield each reference to a real function. `replacements` is keyed by that function's id."""
-    reals = [replacement.real for replacement in replacements.values()]
-    holders = gc.get_referrers(*reals)
-    holder_ids = set(map(id, holders))
-    classes = {}
+    real_functions = [replacement.real for replacement in replacements.values()]
+    referrers = gc.get_referrers(*real_functions)
+    referrer_ids = set(map(id, referrers))
+    class_by_dict_id = {}
     for owner in gc.get_objects():
-        if type(owner) is FunctionType and id(owner.__defaults__) in holder_ids:
+        if type(owner) is FunctionType and id(owner.__defaults__) in referrer_ids:
             defaults = owner.__defaults__ or ()
-            changed = tuple(replacements.get(id(value), value) for value in defaults)
-            yield _Binding(owner, "__defaults__", defaults, changed)
+            new_defaults = tuple(replacements.get(id(value), value) for value in defaults)
+            yield _Binding(owner, "__defaults__", defaults, new_defaults)
         elif issubclass(type(owner), type):
-            classes[id(_type_dict(owner))] = owner
-    ignored_ids = {id(reals)}
+            class_by_dict_id[id(_type_dict(owner))] = owner
+    ignored_ids = {id(real_functions)}
     for fake in replacements.values():
         ignored_ids |= {id(fake), id(vars(fake))}
-    for holder in holders:
-        if id(holder) in ignored_ids or isinstance(holder, tuple):
+    for referrer in referrers:
+        if id(referrer) in ignored_ids or isinstance(referrer, tuple):
             continue
-        if isinstance(holder, CellType):
-            items: Any = [("cell_contents", holder.cell_contents)]
-        elif isinstance(holder, list):
-            items = enumerate(holder)
+        if isinstance(referrer, CellType):
+            items: Any = [("cell_contents", referrer.cell_contents)]
+        elif isinstance(referrer, list):
+            items = enumerate(referrer)
         else:  # since Python 3.13, the referrer may be the object and not its dict
             items = (
-                holder if isinstance(holder, dict) else getattr(holder, "__dict__", {})
+                referrer if isinstance(referrer, dict) else getattr(referrer, "__dict__", {})
             ).items()
         for key, value in list(items):
             if replacement := replacements.get(id(value)):
-                yield _Binding(classes.get(id(holder), holder), key, value, replacement)
+                yield _Binding(
+                    class_by_dict_id.get(id(referrer), referrer), key, value, replacement
+                )
 
 
 def _type_dict(cls: type) -> dict[str, Any]:
@@ -139,6 +147,7 @@ def patch_method(cls: type, name: str, method: object) -> Generator[None]:
 
 
 def _set_method(cls: type, name: str, method: object) -> None:
+    """Set a method on a class, writing to the type's dictionary directly if it is a C type."""
     try:
         setattr(cls, name, method)
     except TypeError:  # a C type is immutable

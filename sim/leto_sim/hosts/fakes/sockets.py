@@ -21,6 +21,7 @@ _SELECTORS: Final = ("DevpollSelector", "EpollSelector", "KqueueSelector", "Poll
 def _new_socket(
     process: "Process", _real: Function, cls: type, *arguments: Any, **options: Any
 ) -> object:
+    """Implement `socket.socket.__new__`. Fail the run for a subclass, which cannot be simulated."""
     if cls.__name__ == "SSLSocket":
         process.reject("TLS on a blocking socket; use asyncio's TLS, or no TLS")
     if cls is not socket.socket:
@@ -29,6 +30,7 @@ def _new_socket(
 
 
 def _text(name: str | bytes | None, default: str) -> str:
+    """Return a host name as a string, or `default` if it is None or empty."""
     return (name.decode() if isinstance(name, bytes) else name) or default
 
 
@@ -41,6 +43,7 @@ def _getaddrinfo(
     proto: int = 0,
     flags: int = 0,
 ) -> Sequence[object]:
+    """Implement `socket.getaddrinfo` for simulated hosts, which have only IPv4 addresses."""
     name = _text(host, ANY if flags & socket.AI_PASSIVE else LOOPBACK)
     return [
         (socket.AF_INET, kind or socket.SOCK_STREAM, proto, "", address)
@@ -49,10 +52,12 @@ def _getaddrinfo(
 
 
 def _gethostbyname(process: "Process", name: str) -> str:
+    """Return the first IP address of a simulated host. The port passed to `resolve` is a dummy."""
     return process.sockets.resolve(name, 1)[0][0]
 
 
 def _gethostbyaddr(process: "Process", name: str) -> tuple[str, list[str], list[str]]:
+    """Implement `socket.gethostbyaddr`: return the host's name, no aliases, and its address."""
     address = _gethostbyname(process, name)
     names = (other.name for other in process.kernel.processes if other.sockets.host == address)
     return next(names, "localhost" if address == LOOPBACK else name), [], [address]
@@ -72,6 +77,7 @@ async def _leave_unresolved(
 
 
 def _new_selector(_process: "Process", _real: Function, _cls: type) -> selectors.BaseSelector:
+    """Return a `SelectSelector` in place of any other selector, because `select` is simulated."""
     return selectors.SelectSelector()
 
 

@@ -83,6 +83,7 @@ class _SimulatedVfs:
     """The modified VFS. There is one for the life of the process, as open files refer to it."""
 
     def __init__(self, library: ctypes.CDLL) -> None:
+        """Copy the default VFS of the SQLite `library`, and replace the simulated methods."""
         library.sqlite3_vfs_find.restype = POINTER(_Vfs)
         self._library = library
         self._real = library.sqlite3_vfs_find(None).contents
@@ -110,11 +111,17 @@ class _SimulatedVfs:
             self._library.sqlite3_vfs_register(ctypes.byref(self._real), 1)
             self._library.sqlite3_randomness(0, None)
 
-    def _open(self, _vfs: int, name: int | None, file: int, flags: int, out: int | None) -> int:
-        code: int = self._real.xOpen(ctypes.addressof(self._real), name, file, flags, out)
-        process, table = current_process(), c_void_p.from_address(file)
-        if code == _OK and name and table.value and process is not None and process.disk:
-            real_methods = _IoMethods.from_address(table.value)
+    def _open(
+        self, _vfs: int, name: int | None, file: int, flags: int, out_flags: int | None
+    ) -> int:
+        """Implement `xOpen`: open the real file, then redirect its write and sync methods here.
+
+        `file` is the address of a `sqlite3_file`, whose first field points to its table of methods.
+        """
+        code: int = self._real.xOpen(ctypes.addressof(self._real), name, file, flags, out_flags)
+        process, methods_pointer = current_process(), c_void_p.from_address(file)
+        if code == _OK and name and methods_pointer.value and process is not None and process.disk:
+            real_methods = _IoMethods.from_address(methods_pointer.value)
             path = os.fsdecode(ctypes.string_at(name))
             process.disk.openers[path] = "by SQLite (see pragma synchronous)"
             self._files[file] = _File(
@@ -122,19 +129,23 @@ class _SimulatedVfs:
                 bool(flags & _OPEN_JOURNALS and flags & _OPEN_CREATE),
                 _Write(real_methods[_WRITE_SLOT] or 0),
             )
-            if table.value not in self._io_methods:
-                methods = self._io_methods[table.value] = _IoMethods.from_buffer_copy(real_methods)
+            if methods_pointer.value not in self._io_methods:
+                methods = self._io_methods[methods_pointer.value] = _IoMethods.from_buffer_copy(
+                    real_methods
+                )
                 for slot, callback in self._callbacks.items():
                     methods[slot] = ctypes.cast(callback, c_void_p)
-            table.value = ctypes.addressof(self._io_methods[table.value])
+            methods_pointer.value = ctypes.addressof(self._io_methods[methods_pointer.value])
         return code
 
     def _write(self, address: int, data: int, size: int, offset: int) -> int:
+        """Implement `xWrite`: return the code of an injected disk error, or do the real write."""
         file = self._files[address]
         code = _on_disk(lambda disk: disk.check_write(file.path, offset + size))
         return code or int(file.real_write(address, data, size, offset))
 
     def _sync(self, address: int, _flags: int) -> int:
+        """Implement `xSync` on the simulated disk. For a new journal, also sync its directory."""
         file = self._files[address]
         code = _on_disk(lambda disk: disk.sync(file.path))
         if code == _OK and file.needs_directory_sync:
@@ -143,6 +154,7 @@ class _SimulatedVfs:
         return code
 
     def _delete(self, _vfs: int, name: bytes, syncs_directory: int) -> int:
+        """Implement `xDelete`: delete the real file, and sync the directory if requested."""
         process = current_process()
         if process is not None and process.disk is not None and process.has_ended:
             return _IOERR  # the name now belongs to the next process
@@ -158,11 +170,13 @@ def _sync_parent(path: str) -> int:
 
 
 def _fill_randomly(_vfs: int, size: int, out: int) -> int:
+    """Implement `xRandomness`: write `size` seeded random bytes to the address `out`."""
     ctypes.memmove(out, os.urandom(size), size)
     return size
 
 
 def _sleep(_vfs: int, duration_us: int) -> int:
+    """Implement `xSleep` in simulated time; return the microseconds slept, or 0 if interrupted."""
     try:
         time.sleep(duration_us / 1e6)
     except BaseException:  # noqa: BLE001 - no exception can pass through C
@@ -171,6 +185,7 @@ def _sleep(_vfs: int, duration_us: int) -> int:
 
 
 def _read_clock(_vfs: int, out: Any) -> int:
+    """Implement `xCurrentTimeInt64`: store the simulated time, in Julian milliseconds, in `out`."""
     out[0] = _UNIX_EPOCH_JULIAN_MS + time.time_ns() // 1_000_000
     return _OK
 

@@ -29,21 +29,22 @@ def _seed(
     real(rng, process.rng.getrandbits(64) if a is None else a, version)
 
 
-def _kill(process: "Process", pid: int, number: int) -> None:
+def _kill(process: "Process", pid: int, signal_number: int) -> None:
+    """Implement `os.kill`. A process may only signal itself; signal 0 just tests for existence."""
     if pid != os.getpid():
-        if number == 0 and process.disk is not None:
+        if signal_number == 0 and process.disk is not None:
             raise ProcessLookupError(f"no process {pid}")  # as when checking a stale PID file
         process.reject("a signal for another process")
-    if number:
-        process.raise_signal(number)
+    if signal_number:
+        process.raise_signal(signal_number)
 
 
-def _get_handler(process: "Process", number: int) -> "Handler":
-    return process.signal_handlers.get(number, signal.SIG_DFL)
+def _get_handler(process: "Process", signal_number: int) -> "Handler":
+    return process.signal_handlers.get(signal_number, signal.SIG_DFL)
 
 
-def _set_handler(process: "Process", number: int, handler: "Handler") -> "Handler":
-    previous, process.signal_handlers[number] = _get_handler(process, number), handler
+def _set_handler(process: "Process", signal_number: int, handler: "Handler") -> "Handler":
+    previous, process.signal_handlers[signal_number] = _get_handler(process, signal_number), handler
     return previous
 
 
@@ -55,7 +56,11 @@ def _set_wakeup_descriptor(process: "Process", descriptor: int, **_options: Any)
 def _register_at_exit(
     process: "Process", function: Function, /, *arguments: Any, **options: Any
 ) -> Function:
-    """Run a handler when the simulated process exits, unless a shared package registers it."""
+    """Implement `atexit.register`: run the handler when the simulated process exits.
+
+    A handler from an installed package, which all simulated processes share, goes to the real
+    `atexit`.
+    """
     caller = sys._getframe(2).f_globals.get("__name__", "")  # noqa: SLF001 - above `Fake.__call__`
     if is_user_module(caller) or caller.startswith("leto_adapters."):
         process.exit_handlers.append(partial(function, *arguments, **options))
@@ -72,13 +77,13 @@ def _unregister_at_exit(process: "Process", function: Function) -> None:
 @contextmanager
 def simulated_uuids() -> Generator[None]:
     """Make `uuid.uuid1` use Python's clock and a fixed address, for the duration of the block."""
-    names = vars(uuid)
-    before = {name: names[name] for name in ("_node", "_generate_time_safe")}
-    names.update(_node=_UUID_NODE, _generate_time_safe=None)
+    uuid_globals = vars(uuid)
+    originals = {name: uuid_globals[name] for name in ("_node", "_generate_time_safe")}
+    uuid_globals.update(_node=_UUID_NODE, _generate_time_safe=None)
     try:
         yield
     finally:
-        names.update(before)
+        uuid_globals.update(originals)
 
 
 FAKES: Final = [

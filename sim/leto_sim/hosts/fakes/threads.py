@@ -20,16 +20,19 @@ _HASH: Final = "_leto_hash"  # the attribute that holds the hash of a program's 
 def _init_thread(
     process: "Process", real: Function, thread: threading.Thread, *arguments: Any, **options: Any
 ) -> None:
+    """Initialize a `Thread` with a deterministic hash: the process's current thread count."""
     vars(thread)[_HASH] = len(process.threads)
     real(thread, *arguments, **options)
 
 
 def _hash_thread(thread: threading.Thread) -> int:
+    """Return the deterministic hash of a simulated thread, or the default hash of a real one."""
     number: int = vars(thread).get(_HASH, object.__hash__(thread))
     return number
 
 
 def _start_thread(process: "Process", _real: Function, thread: threading.Thread) -> None:
+    """Implement `Thread.start`. Creating the `SimulatedThread` registers and schedules it."""
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
     SimulatedThread(process, thread)
@@ -38,12 +41,13 @@ def _start_thread(process: "Process", _real: Function, thread: threading.Thread)
 def _join_thread(
     process: "Process", real: Function, thread: threading.Thread, timeout: float | None = None
 ) -> None:
-    joined = next((other for other in reversed(process.threads) if other.carrier is thread), None)
-    joiner = current_thread()
-    if joined is None or joiner is None or joiner is joined:
+    """Implement `Thread.join` in simulated time, or call `real` for an unsimulated thread."""
+    target = next((other for other in reversed(process.threads) if other.carrier is thread), None)
+    caller = current_thread()
+    if target is None or caller is None or caller is target:
         real(thread, timeout)
     else:
-        joiner.wait(lambda: joined.is_done, [joined.joiners], timeout)
+        caller.wait(lambda: target.is_done, [target.joiners], timeout)
 
 
 def _live_threads(process: "Process") -> list[threading.Thread]:
@@ -62,7 +66,7 @@ class _Task(asyncio.Task[Any]):
 
 
 def _init_loop(process: "Process", real: Function, loop: asyncio.BaseEventLoop) -> None:
-    """Set up one of asyncio's own loops, which only gets numbered tasks."""
+    """Initialize an asyncio event loop, register it with the process, and number its tasks."""
     real(loop)
     numbers = count(1)
 

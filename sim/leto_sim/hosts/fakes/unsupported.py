@@ -72,7 +72,11 @@ def audit(event: str, arguments: Sequence[Any]) -> None:
 
 
 def _audit_file(process: "Process", event: str, arguments: Sequence[Any]) -> None:
-    """Keep a host's changes within its directory, and note which line opens each file."""
+    """Handle the audit event of a file operation by a program on a simulated disk.
+
+    Fail the run if the operation cannot be simulated, or changes a file outside the host's
+    directory. For failure reports, record the source line that opens each file for writing.
+    """
     assert process.disk is not None, "the caller has checked"
     if event == "open" and not arguments[2] & _WRITING_FLAGS:
         return
@@ -95,6 +99,7 @@ def _audit_file(process: "Process", event: str, arguments: Sequence[Any]) -> Non
 
 
 def _check_path(process: "Process", path: Path, *, is_mkdir: bool) -> None:
+    """Fail the run if a program changes `path` outside its disk and the temporary directory."""
     assert process.disk is not None, "the caller has checked"
     allowed = (process.disk.path, process.kernel.scratch)
     is_device = path.parent == Path("/dev")
@@ -119,6 +124,7 @@ def _set_timer(process: "Process", timer: int, *_seconds: float) -> tuple[float,
 
 
 def _flush_map(process: "Process", real: Function, *arguments: object) -> object:
+    """Implement `mmap.flush`, which fails the run on a simulated disk."""
     if process.disk is not None:
         process.reject("mmap.flush; call os.fsync on the mapped file")
     return real(*arguments)
@@ -139,6 +145,8 @@ class UnsupportedPackage(OutsideTheWorld, ImportError):
 
 
 class _PackageBlocker(MetaPathFinder):
+    """An import hook that raises `UnsupportedPackage` when a simulated program imports one."""
+
     def find_spec(self, fullname: str, *_arguments: object, **_options: object) -> None:
         if fullname in _PACKAGES and current_process() is not None:
             reason = f"its C code does its own I/O; {_PACKAGES[fullname]}"

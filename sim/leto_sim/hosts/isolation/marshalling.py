@@ -109,6 +109,7 @@ def pack_each(values: Sequence[object]) -> Packed:
 
 
 def unpack_each(values: Packed) -> Sequence[Any]:
+    """Return new copies of the values that `pack_each` has packed."""
     cells, contents = unpack(values)
     _fill_cells(cells, contents)
     return [cell.cell_contents for cell in cells]
@@ -135,11 +136,14 @@ def rebind_error_class(error: BaseException) -> BaseException:
 
 
 class _Pickler(pickle.Pickler):
+    """A pickler that passes `_Shared` objects by reference, through the list `shared`."""
+
     def __init__(self, file: BytesIO, shared: list[object]) -> None:
         super().__init__(file, pickle.HIGHEST_PROTOCOL)
         self._shared = shared
 
     def persistent_id(self, value: object) -> int | None:
+        """Add a `_Shared` value to the list and return its index; None pickles any other."""
         if type(value) is not _Shared:
             return None
         self._shared.append(value.value)
@@ -185,6 +189,8 @@ class _Pickler(pickle.Pickler):
 
 
 class _Unpickler(pickle.Unpickler):
+    """An unpickler that looks up the objects which `_Pickler` passed by reference in `shared`."""
+
     def __init__(self, file: BytesIO, shared: Sequence[object]) -> None:
         super().__init__(file)
         self._shared = shared
@@ -210,6 +216,7 @@ _cells_being_packed: Final[set[int]] = set()  # IDs of cells, to stop infinite r
 
 
 def _rebuild_cell(original: CellType) -> CellType:
+    """Return an empty copy of a closure cell, and record the pair in `unpacked_cells`."""
     cell = CellType()
     unpacked_cells.append((original, cell))
     return cell
@@ -224,11 +231,13 @@ def _rebuild_function(original: FunctionType, cells: tuple[CellType, ...]) -> Fu
 
 
 def _set_function_state(function: FunctionType, state: tuple[Any, ...]) -> None:
+    """Restore the closure contents and default arguments of a nested function being unpickled."""
     contents, function.__defaults__, function.__kwdefaults__ = state
     _fill_cells(function.__closure__ or (), contents)
 
 
 def _fill_cells(cells: Sequence[CellType], contents: Sequence[Sequence[object]]) -> None:
+    """Store each content, a 1-tuple, in its closure cell. An empty tuple leaves the cell empty."""
     for cell, content in zip(cells, contents, strict=True):
         if content:
             (cell.cell_contents,) = content

@@ -42,6 +42,7 @@ class IsolatedModules:
     """A context manager that swaps in one program's own copies of the user's modules."""
 
     def __init__(self) -> None:
+        """Start without modules: the program imports its own copies within this context."""
         self._modules: Mapping[str, ModuleType] = {}
         self._test_modules: Mapping[str, ModuleType] = {}
         self._settings: Settings | None = None
@@ -51,6 +52,7 @@ class IsolatedModules:
         self._finder = _Finder(self)
 
     def __enter__(self) -> Self:
+        """Set the test's modules and settings aside, and put the program's into effect."""
         self._test_modules = _remove_user_modules()
         _install_modules(self._modules)
         sys.meta_path.insert(0, self._finder)
@@ -86,7 +88,7 @@ class IsolatedModules:
         return main(*arguments)
 
     def stop_mirroring(self) -> None:
-        """Keep all further changes of the program's variables from the test."""
+        """Stop applying changes of the program's variables to the test's copies of them."""
         self._variables.clear()
 
     def clear_modules(self) -> None:
@@ -107,10 +109,14 @@ class IsolatedModules:
         return bool(unloaded)
 
     def test_module(self, name: str) -> ModuleType | None:
+        """Return the test's own copy of the module `name`, if it has imported it."""
         return self._test_modules.get(name)
 
     def on_imported(self, module: ModuleType) -> None:
-        """Copy the test's patches into a newly imported module, and mirror its variables."""
+        """Copy the test's monkeypatches into a module that the program has just imported.
+
+        From now on, changes to the module's variables are also applied to the test's copy.
+        """
         for test_owner, program_owner in _paired_namespaces(
             self._test_modules[module.__name__], module
         ):
@@ -119,7 +125,11 @@ class IsolatedModules:
             self._watch(test_owner, program_owner, list(vars(program_owner)))
 
     def _watch(self, test_owner: Owner, program_owner: Owner, names: Sequence[str]) -> None:
-        """Mirror the program's variables with these names to the test, if their type is tracked."""
+        """Start to copy changes of these attributes from `program_owner` to `test_owner`.
+
+        The owners are the two copies of a module, class, instance or closure cell. Only scalars and
+        built-in collections are tracked.
+        """
         for name in names:
             value = getattr(program_owner, name, _MISSING)
             if (
@@ -142,6 +152,7 @@ class _LoadedModules:
 
 
 def _install_modules(modules: Mapping[str, ModuleType]) -> None:
+    """Add the user's modules to `sys.modules`, and cache them for `_remove_user_modules`."""
     sys.modules.update(modules)
     _LoadedModules.modules, _LoadedModules.count = modules, len(sys.modules)
     _LoadedModules.last = next(reversed(sys.modules.values()))
@@ -174,6 +185,7 @@ class _Finder(MetaPathFinder):
         path: Sequence[str] | None,  # noqa: ARG002 - the signature is importlib's
         target: ModuleType | None = None,  # noqa: ARG002
     ) -> ModuleSpec | None:
+        """Return the spec of the test's copy of the module with a wrapped loader, or None."""
         test_spec = getattr(self._isolated.test_module(fullname), "__spec__", None)
         if test_spec is None or test_spec.loader is None:
             return None
@@ -194,6 +206,7 @@ class _Loader(Loader):
         return module
 
     def exec_module(self, module: ModuleType) -> None:
+        """Execute the module with the original loader, then report the import."""
         assert module.__spec__ is not None, "importlib has set it"
         module.__spec__.loader = module.__loader__ = self._loader
         # The module may wait while it loads, and another program then imports its own copy.
@@ -212,11 +225,13 @@ class _Loader(Loader):
 
 def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
     """Return the installed package that `module` was calling when `error` was raised, if any."""
-    frames = [frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__)]
-    if module.__name__ not in frames:
+    frame_modules = [
+        frame.f_globals.get("__name__", "") for frame, _ in walk_tb(error.__traceback__)
+    ]
+    if module.__name__ not in frame_modules:
         return None
-    called = frames[frames.index(module.__name__) :]
-    packages = [name.partition(".")[0] for name in called if not is_user_module(name)]
+    called_modules = frame_modules[frame_modules.index(module.__name__) :]
+    packages = [name.partition(".")[0] for name in called_modules if not is_user_module(name)]
     is_importlib = not packages or packages[0] in sys.stdlib_module_names
     return None if is_importlib else packages[0]
 
@@ -238,11 +253,11 @@ def record_original_variables() -> None:
 
 def _patched_variables(test_owner: Owner) -> Iterator[tuple[str, object]]:
     """Yield the name and value of each mock, and each patched function, class or constant."""
-    before = _original_variables.get(id(test_owner))
+    originals = _original_variables.get(id(test_owner))
     for name, value in list(vars(test_owner).items()):
         if type(value).__module__ == _MOCK_MODULE:
             yield name, value
-        elif before is None or before.get(name, _MISSING) is value:
+        elif originals is None or originals.get(name, _MISSING) is value:
             continue
         elif issubclass(type(value), _CODE_TYPES) or (
             name.isupper() and type(value) in SCALAR_TYPES

@@ -11,6 +11,7 @@ class Settings:
     """A snapshot of the environment, `sys.path`, `sys.argv` and the logging configuration."""
 
     def __init__(self) -> None:
+        """Capture the current settings. Loggers with the default configuration are left out."""
         self.environment = dict(_raw_environment())
         self.path = sys.path[:]
         self.arguments = sys.argv[:]
