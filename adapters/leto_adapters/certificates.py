@@ -153,12 +153,14 @@ def _check_pem_file(flag: str, path: Path, pem_marker: bytes, description: str) 
         raise TlsUnusable(f"{flag} {path} holds no {description} in PEM (-----BEGIN ...)")
 
 
-def _create_context(files: TlsFiles, protocol: int, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
+def _create_context(
+    tls_files: TlsFiles, protocol: int, verify_mode: ssl.VerifyMode
+) -> ssl.SSLContext:
     """Build an SSL context from the files, or raise `TlsUnusable` with the file that is wrong."""
 
     def reject_encrypted_key() -> NoReturn:  # otherwise OpenSSL prompts at the terminal
         raise TlsUnusable(
-            f"-tls-key {files.key} is encrypted, and a node starts without being asked: decrypt it"
+            f"-tls-key {tls_files.key} is encrypted, and a node starts without being asked: decrypt it"
             " with openssl pkey -in OLD -out NEW"
         )
 
@@ -167,19 +169,17 @@ def _create_context(files: TlsFiles, protocol: int, verify_mode: ssl.VerifyMode)
     context.verify_mode = verify_mode
     context.options |= ssl.OP_NO_RENEGOTIATION
     try:
-        context.load_cert_chain(files.certificate, files.key, reject_encrypted_key)
+        context.load_cert_chain(tls_files.certificate, tls_files.key, reject_encrypted_key)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            reason = f"-tls-key {files.key} is not the key of -tls-cert {files.certificate}"
+            reason = f"-tls-key {tls_files.key} is not the key of -tls-cert {tls_files.certificate}"
         else:
-            reason = (
-                f"-tls-cert {files.certificate}, -tls-key {files.key}: {describe_ssl_error(error)}"
-            )
+            reason = f"-tls-cert {tls_files.certificate}, -tls-key {tls_files.key}: {describe_ssl_error(error)}"
         raise TlsUnusable(reason) from error
     try:
-        context.load_verify_locations(files.authority)
+        context.load_verify_locations(tls_files.authority)
     except ssl.SSLError as error:
-        raise TlsUnusable(f"-tls-ca {files.authority}: {describe_ssl_error(error)}") from error
+        raise TlsUnusable(f"-tls-ca {tls_files.authority}: {describe_ssl_error(error)}") from error
     return context
 
 

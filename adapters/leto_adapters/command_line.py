@@ -191,7 +191,7 @@ class SignalHandler:
         self._stopping = False
 
     def on_signal(self, signal_number: signal.Signals) -> None:
-        """Handle SIGTERM or SIGINT."""
+        """Request a graceful stop on the first signal; exit at once on a SIGINT after that."""
         if self._stopping and signal_number == signal.SIGINT:
             os._exit(EXIT_INTERRUPTED_TWICE)
         if not self._stopping:
@@ -297,7 +297,7 @@ def main() -> int:
     arguments = sys.argv[1:]
     if arguments and not arguments[0].startswith("-"):
         return _run_command(*arguments)
-    log = ("text", "info")
+    log_format_and_level = ("text", "info")
     try:
         options = read_options(arguments, os.environ)
         if not HELP.isdisjoint(options.values):
@@ -306,7 +306,7 @@ def main() -> int:
             return _print_output(f"leto {running_version()}")
         if "show-settings" in options.values:
             return _print_settings(options)
-        log = log_style(options.values)
+        log_format_and_level = log_style(options.values)
         settings = options.settings()
         tls_files = options.tls_files()
         _prepare_process()
@@ -314,22 +314,28 @@ def main() -> int:
         http = http_address(options.values)
         tls = Tls(tls_files) if tls_files is not None else None
         stop = run_node(
-            *(settings, Path(options.values["raftdir"]), http, tls, log),
+            *(settings, Path(options.values["raftdir"]), http, tls, log_format_and_level),
             read_secrets=lambda: read_cluster_secrets(options.values),
             watchdog_s=watchdog_s(options.values),
         )
-    except (WrongOption, TlsUnusable, CannotStart) as refusal:
-        print(format_exit_message(log[0], str(refusal)), end="", file=sys.stderr)
-        if isinstance(refusal, TlsUnusable | FileMissing):
+    except (WrongOption, TlsUnusable, CannotStart) as startup_error:
+        print(
+            format_exit_message(log_format_and_level[0], str(startup_error)),
+            end="",
+            file=sys.stderr,
+        )
+        if isinstance(startup_error, TlsUnusable | FileMissing):
             return EXIT_TEMPORARY_FAILURE  # the files may be renewed or mounted later
-        return refusal.exit_code if isinstance(refusal, CannotStart) else EXIT_WRONG_FLAGS
+        return (
+            startup_error.exit_code if isinstance(startup_error, CannotStart) else EXIT_WRONG_FLAGS
+        )
     except Exception as error:  # noqa: BLE001 - top-level handler; the process exits
         message = (
             f"ended by a bug of its own ({type(error).__name__}): what was acknowledged is on the"
             " disk; please report the lines above, then start it again"
         )
-        return _report_exit(EXIT_BUG, message, log[0], traceback.format_exc())
-    return _report_exit(stop.exit_code, stop.message, log[0])
+        return _report_exit(EXIT_BUG, message, log_format_and_level[0], traceback.format_exc())
+    return _report_exit(stop.exit_code, stop.message, log_format_and_level[0])
 
 
 def _report_exit(exit_code: int, message: str, log_format: str, trace: str = "") -> int:

@@ -1,12 +1,12 @@
-"""One TCP connection: an asyncio protocol that reports its events to the server as facts.
+"""One TCP connection, which reports its events (`Fact` objects) to the sans-IO server.
 
-The runtime decides when facts are handled, and `leto.server` interprets the bytes.
+The runtime decides when the events are handled, and `leto.server` interprets the bytes.
 
 asyncio and uvloop set TCP_NODELAY themselves. uvloop starts reading after `connection_made` even if
 the transport was paused there, so pausing works only from the first received bytes on.
 
-A transport raises if it is used after closing, which can happen before `connection_lost`. So orders
-for a connection that is not open are ignored, and a write error aborts the connection.
+A transport raises if it is used after closing, which can happen before `connection_lost`. So
+actions on a connection that is not open are ignored, and a write error aborts the connection.
 """
 
 import asyncio
@@ -85,6 +85,11 @@ class Connection(asyncio.Protocol):
         keepalive_s: int,
         is_client: bool = False,
     ) -> None:
+        """Create the protocol object for a connection that asyncio has yet to open.
+
+        `on_opened` is called once it is open, and `on_fact` with each later event. `keepalive_s` is
+        the idle time before TCP keepalive probes start.
+        """
         self.id = connection_id
         self._on_opened = on_opened
         self._on_fact = on_fact
@@ -166,9 +171,9 @@ class Connection(asyncio.Protocol):
         if unsent_bytes:
             self._on_fact(OutputBacklog(self.id, unsent_bytes))
 
-    def perform(self, order: ConnectionOrder) -> None:
-        """Pause reading, resume reading, or close the connection, as the server ordered."""
-        match order:
+    def perform(self, action: ConnectionOrder) -> None:
+        """Perform the server's action: pause reading, resume reading, or close the connection."""
+        match action:
             case PauseReading() if self._is_open:
                 self._is_paused = True
                 self.transport.pause_reading()
@@ -221,6 +226,7 @@ class Connection(asyncio.Protocol):
         self._pending_output.clear()
 
     def _write(self, data: bytes | memoryview) -> None:
+        """Write to the transport, and abort the connection if that fails."""
         try:
             self.transport.write(data)
         except OSError:

@@ -56,9 +56,9 @@ class LogTail:
             return
         with self.node.log.open("rb") as log:
             log.seek(self.printed_bytes)
-            new, newline, _ = log.read().rpartition(b"\n")
-        self.printed_bytes += len(new + newline)
-        for line in new.splitlines():
+            complete_lines, newline, _ = log.read().rpartition(b"\n")
+        self.printed_bytes += len(complete_lines + newline)
+        for line in complete_lines.splitlines():
             if _LOG_LINE_PATTERN.match(line):
                 print(f"{self.node.name} | {line.decode(errors='replace')}", flush=True)
 
@@ -67,6 +67,7 @@ class Demo:
     """A local cluster of `leto` processes that are started and stopped together."""
 
     def __init__(self, directory: Path, ports: Sequence[int]) -> None:
+        """Configure one node for each client port, replacing ports that are in use by free ones."""
         self._directory = directory
         self._wanted_ports, self._ports = ports, [*_free_ports(ports)]
         self._nodes = [self._create_node(number) for number in range(1, len(ports) + 1)]
@@ -156,6 +157,7 @@ class Demo:
         return NodeProcess(name, tuple(flags), port, log=self._directory / f"{name}.log")
 
     def _format_introduction(self) -> str:
+        """Return the instructions for a ready cluster: how to connect, and where the data is."""
         lines = ["", "The cluster is ready. Talk to any node with redis-cli:", ""]
         for node in self._nodes:
             role = "leader" if node.is_leading() else "follower"
@@ -199,6 +201,7 @@ def _describe_process(node: NodeProcess) -> str:
 
 
 def _data_directory(node: NodeProcess) -> Path:
+    """Return the node's data directory, whose path is that of its log without the suffix."""
     return node.log.with_suffix("")
 
 

@@ -1,4 +1,4 @@
-"""A node's disk thread, which performs disk jobs in order.
+"""A node's disk thread, which runs jobs (lists of file operations, called steps) in order.
 
 This implements clause 4 of the contract in `leto.server.world`: jobs and their steps run in order,
 each job gets one outcome, and no job runs after a failure. File formats are not known here. The
@@ -138,6 +138,7 @@ class Files:
             os.close(descriptor)
 
     def _write(self, file: str, offset: int, data: bytes) -> None:
+        """Write all of `data` at `offset` without syncing, creating the file if necessary."""
         self._synced_files.discard(file)
         descriptor = self._descriptor(file, create=True)
         self.written_bytes += len(data)
@@ -304,8 +305,8 @@ class Disk:
     def _perform_with_retry(self, step: Step, next_step: Step | None) -> bytes | None:
         """Perform a step, retrying while the process lacks file descriptors or disk space.
 
-        A failed sync is never retried (invariant 2). Raise `_Closing` if the disk is closed
-        meanwhile.
+        A failed sync is never retried, because the kernel may have dropped the unwritten pages.
+        Raise `_Closing` if the disk is closed meanwhile.
         """
         has_warned = False
         while True:

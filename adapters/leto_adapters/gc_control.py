@@ -28,7 +28,10 @@ _THRESHOLD_MAX: Final = 2**31 - 1  # effectively disables automatic full collect
 
 @contextmanager
 def collect_garbage_between_turns(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
-    """Run full collections only from `loop`, and freeze their survivors, during a block."""
+    """Within the block, run full garbage collections only between the callbacks of `loop`.
+
+    Their survivors are frozen (`gc.freeze`), so that later collections do not scan them again.
+    """
     previous_thresholds = gc.get_threshold()
     is_scheduled = False
 

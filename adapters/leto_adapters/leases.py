@@ -125,7 +125,10 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
                 await self._release(has_failed=has_failed)
 
     async def _renew_periodically(self, held: ResultT) -> None:
-        """Keep renewing the lease and postponing the block's timeout; cancel it on a loss."""
+        """Keep renewing the lease and postponing the block's timeout; cancel the block on a loss.
+
+        `held` is the value that acquiring the lease returned, such as a fencing token.
+        """
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._ttl_s / _RENEWALS_PER_TTL)

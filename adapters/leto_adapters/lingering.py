@@ -22,6 +22,7 @@ class Lingering(asyncio.Protocol):
     def __init__(
         self, transport: asyncio.Transport, on_closed: Callable[[Exception | None], None]
     ) -> None:
+        """Take over `transport`, shut down its sending side, and start to discard its input."""
         self._transport = transport
         self._on_closed = on_closed
         self._has_received_data = False

@@ -140,6 +140,7 @@ class LogThread:
             self._thread.join(FLUSH_TIMEOUT_S)
 
     def _write_lines(self) -> None:
+        """Write queued records to standard error, until `close` queues None."""
         # Avoid `StreamHandler`: at exit, `logging` would wait for a blocked handler's lock.
         while (line := self._lines.get()) is not None:
             _write_stderr(f"{self._formatter.format(line)}\n")

@@ -83,6 +83,7 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
 
 
 def _parse_choice(flags: Mapping[str, str], name: str, choices: type[ChoiceT]) -> ChoiceT:
+    """Return the member of the enum `choices` that the flag `name` selects."""
     allowed_values = [choice.value for choice in choices]
     if flags[name] not in allowed_values:
         raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(allowed_values)}")
@@ -96,6 +97,7 @@ def _parse_yes_no(flags: Mapping[str, str], name: str) -> bool:
 
 
 def _parse_size_flag(flags: Mapping[str, str], name: str, examples: str) -> int:
+    """Return the flag `name` as a size in bytes. `examples` is for the error message."""
     size_bytes = parse_size(flags[name])
     if size_bytes is None:
         raise WrongOption(f"-{name} {flags[name]!r} is not a size: write it as {examples}")

@@ -298,6 +298,7 @@ def read_file(path: Path) -> dict[str, str]:
 
 
 def _flag_values_from_toml(entries: Mapping[str, object], path: Path) -> dict[str, str]:
+    """Convert the entries of the config file at `path` to text values by flag name."""
     values: dict[str, str] = {}
     for key, value in entries.items():
         name = _resolve_flag_name(key, path)

@@ -1,6 +1,6 @@
-"""The interface of the sans-IO program that the runtime drives.
+"""The interface of a sans-IO program: it consumes events (`Fact`) and returns actions (`Order`).
 
-The program consumes facts (events) and returns orders (actions), as `leto.server.world` defines.
+`leto.server.world` defines both types.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,14 +19,14 @@ class DrivenProgram(Protocol):
         ...
 
     def handle(self, fact: Fact, now: Micros, unix_ms: int, /) -> Sequence[Order]:
-        """Process one fact, and return the orders that the driver must perform in sequence."""
+        """Process one event, and return the actions that the driver must perform in sequence."""
         ...
 
 
 @runtime_checkable
 class RoundProgram(Protocol):
-    """A program that can process all facts of one event loop iteration as a batch."""
+    """A program that can process all events of one event loop iteration as a batch."""
 
     def handle_all(self, facts: Iterable[Fact], now: Micros, unix_ms: int, /) -> Sequence[Order]:
-        """Process several facts, and return the orders that the driver must perform in sequence."""
+        """Process several events, and return the actions for the driver to perform in order."""
         ...

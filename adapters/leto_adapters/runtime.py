@@ -1,8 +1,8 @@
-"""The asyncio driver, which performs a sans-IO program's orders and reports events as facts.
+"""The asyncio driver that feeds a sans-IO program events (`Fact`) and runs its actions (`Order`).
 
 It implements the contract in the docstring of `leto.server.world`. The hot path, which delivers
-facts, sends data and sets the timer, is in `turns`. This module handles the rarer work: opening and
-closing connections, and shutdown. `connection` wraps sockets, and `disk` performs file I/O.
+events, sends data and sets the timer, is in `turns`. This module handles the rarer work: opening
+and closing connections, and shutdown. `connection` wraps sockets, and `disk` performs file I/O.
 """
 
 import asyncio
@@ -57,7 +57,7 @@ Listeners: TypeAlias = Mapping[Port, Sequence[socket.socket]]
 
 
 class Runtime:
-    """A driver that runs one program on the current event loop, until it orders `Stop`.
+    """A driver that runs one program on the current event loop, until it returns the action `Stop`.
 
     Args:
         program: The program to run.
@@ -96,7 +96,7 @@ class Runtime:
         )
 
     async def run(self) -> Stop:
-        """Serve until the program stops, and return its `Stop` order.
+        """Serve until the program stops, and return its `Stop` action.
 
         Raises:
             Exception: The program or the driver raised an unexpected error.
@@ -121,14 +121,14 @@ class Runtime:
         self.post_fact(StopRequested(reason))
 
     def post_fact(self, fact: Fact) -> None:
-        """Queue a fact for the program's next turn."""
+        """Queue an event, which the program gets in the next iteration of the event loop."""
         self._turns.post_fact(fact)
 
-    # --- orders --------------------------------------------------------------------------
+    # --- actions -------------------------------------------------------------------------
 
-    def _perform(self, order: RareOrder) -> None:
-        """Perform an order that `TurnRunner` does not handle itself."""
-        match order:
+    def _perform(self, action: RareOrder) -> None:
+        """Perform one of the program's infrequent actions: all except sends and disk jobs."""
+        match action:
             case Close(connection=connection_id, abort=False) if (
                 len(self._lingering) < LINGERING_MAX
             ):
@@ -136,20 +136,20 @@ class Runtime:
                     self._lingering.add(connection_id)
                     self._connections[connection_id].linger()
             case PauseReading() | ResumeReading() | Close():
-                connection = self._connections.get(order.connection)
+                connection = self._connections.get(action.connection)
                 if connection is not None:
-                    connection.perform(order)
+                    connection.perform(action)
             case Dial(dial=dial_id, address=address):
                 self._dials[dial_id] = self._loop.create_task(self._dial(dial_id, address))
             case KeepAlive(after_s=after_s):
                 self._keepalive_s = after_s
             case LogLine():
-                logs.write(order)
+                logs.write(action)
             case Stop():
                 self._turns.stop()
-                self._stop_future.set_result(order)
+                self._stop_future.set_result(action)
             case _:
-                assert_never(order)
+                assert_never(action)
 
     # --- connections ---------------------------------------------------------------------
 
@@ -157,6 +157,7 @@ class Runtime:
         """Return the factory of asyncio protocols for connections accepted on `port`."""
 
         def on_opened(connection: Connection, local: str, remote: str) -> None:
+            """Register an accepted connection, and report it to the program."""
             self._connections[connection.id] = connection
             is_encrypted = self._tls is not None
             self.post_fact(ConnectionAccepted(connection.id, port, local, remote, is_encrypted))
@@ -181,9 +182,10 @@ class Runtime:
         )
 
     async def _dial(self, dial_id: DialId, address: str) -> None:
-        """Connect to a peer, and post exactly one `ConnectionDialled` or `DialFailed` fact."""
+        """Connect to a peer, and post exactly one `ConnectionDialled` or `DialFailed` event."""
 
         def on_opened(connection: Connection, local: str, remote: str) -> None:
+            """Register the established connection, and report it to the program."""
             del self._dials[dial_id]
             self._connections[connection.id] = connection
             self.post_fact(ConnectionDialled(dial_id, connection.id, local, remote))
@@ -199,14 +201,14 @@ class Runtime:
                 connection.close(abort=True)
                 connection.connection_lost(failure)
 
-    def _on_connection_fact(self, fact: Fact) -> None:
-        """Post a connection's fact to the program, and unregister the connection when it closes."""
-        if isinstance(fact, ConnectionClosed):
-            if self._connections.pop(fact.connection, None) is None:
+    def _on_connection_fact(self, event: Fact) -> None:
+        """Post a connection's event to the program, and unregister the connection if it closed."""
+        if isinstance(event, ConnectionClosed):
+            if self._connections.pop(event.connection, None) is None:
                 return  # the close was already reported
-            self._lingering.discard(fact.connection)
+            self._lingering.discard(event.connection)
             self._connection_ended.set()
-        self.post_fact(fact)
+        self.post_fact(event)
 
     # --- shutdown ------------------------------------------------------------------------
 

@@ -64,12 +64,14 @@ class BlockingProxy(Generic[ResultT]):
         self._loop = loop
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - the target's type, but blocking
+        """Return the target's attribute, in a blocking proxy if it is callable or asynchronous."""
         attribute = getattr(self._target, name)
         return (
             BlockingProxy(attribute, self._loop) if callable(attribute) else self._wrap(attribute)
         )
 
     def __setattr__(self, name: str, value: object) -> None:
+        """Set a private attribute on the proxy itself, and any other on the target."""
         if name.startswith("_"):
             super().__setattr__(name, value)
         else:  # forward it so that a machine can reject it; on the proxy it would be lost
@@ -86,6 +88,7 @@ class BlockingProxy(Generic[ResultT]):
         return self._wrap(result)
 
     def _wrap(self, value: Any) -> Any:  # noqa: ANN401 - any value
+        """Return `value` in a blocking proxy if it has async methods, otherwise unchanged."""
         return BlockingProxy(value, self._loop) if isinstance(value, Asynchronous) else value
 
     def __bool__(self) -> bool:

@@ -42,6 +42,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     def __init__(
         self, protocol: asyncio.Protocol, context: ssl.SSLContext, *, server_side: bool
     ) -> None:
+        """Set up TLS in memory buffers for `protocol`, which sends and receives the plaintext."""
         super().__init__()
         self._protocol = protocol
         self._incoming = ssl.MemoryBIO()
@@ -249,6 +250,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._fail(describe_ssl_error(error))
 
     def _send_close_notify(self) -> None:
+        """Send TLS's close_notify alert, at most once, and allow no further writes."""
         if self._can_send:
             self._can_send = False
             if not self._socket.is_closing():
@@ -301,6 +303,7 @@ class HandshakeQueue:
             asyncio.get_running_loop().call_soon(self._run_next)
 
     def _run_next(self) -> None:
+        """Run the oldest queued handshake step, and leave the next for a later iteration."""
         step = self._waiting.popleft()
         if self._waiting:
             asyncio.get_running_loop().call_soon(self._run_next)
@@ -324,6 +327,7 @@ class AcceptedStream(TlsStream):
     def __init__(
         self, protocol: asyncio.Protocol, tls: Tls, port: Port, handshakes: HandshakeQueue
     ) -> None:
+        """Wrap `protocol` for a connection on `port`. `handshakes` schedules its handshake."""
         super().__init__(protocol, tls.accept_context(port), server_side=True)
         self._port = port
         self._is_optional = tls.is_optional
@@ -370,6 +374,7 @@ class AcceptedStream(TlsStream):
             self._handshakes.add(self._run_queued_handshake)
 
     def _run_queued_handshake(self) -> None:
+        """Run the queued handshake step, unless it has run or the socket is closing."""
         if self._is_handshake_queued and not self._socket.is_closing():
             self._is_handshake_queued = False
             self._advance_handshake()
@@ -432,6 +437,7 @@ class DialledStream(TlsStream):
             )
 
     def _on_unencrypted(self) -> None:
+        """Fail the handshake, because the dialled peer does not speak TLS."""
         self._end_handshake(HandshakeFailed("it speaks none", is_unencrypted=True))
         self._fail("it speaks none")
 

@@ -1,13 +1,14 @@
 """The driver's hot path, which runs the program once per event loop iteration (a *turn*).
 
-A turn delivers the queued facts, performs the resulting orders, and sets the timer for the
-program's deadline. Network writes and disk jobs are handled here, and other orders by the runtime.
+A turn delivers the queued events (`Fact`), performs the resulting actions (`Order`), and sets the
+timer for the program's deadline. Network writes and disk jobs are handled here, and other actions
+by the runtime.
 
 Invariants:
-    1. Facts are handled in the order in which they occurred, except that disk outcomes come last in
-       a turn. A fact that arises while orders are performed waits for the next turn.
-    2. An exception from the program stops everything immediately: no later fact is handled and no
-       later order performed. The disk is left as it would be after a power failure.
+    1. Events are handled in the order in which they occurred, except that disk outcomes come last
+       in a turn. An event that arises while actions are performed waits for the next turn.
+    2. An exception from the program stops everything immediately: no later event is handled and no
+       later action performed. The disk is left as it would be after a power failure.
 """
 
 import asyncio
@@ -41,11 +42,11 @@ LONG_TURN_US: Final = 500_000  # log a warning for longer turns, which risk an e
 _TIMER_MAX_MS: Final = 1_000
 
 RareOrder: TypeAlias = Close | PauseReading | ResumeReading | Dial | KeepAlive | LogLine | Stop
-"""The orders that `TurnRunner` delegates to its owner."""
+"""The actions that `TurnRunner` delegates to its owner."""
 
 
 class TurnRunner:
-    """The scheduler of one program's turns on one event loop.
+    """The loop that passes events (`Fact`) to a program, and performs its actions (`Order`).
 
     Args:
         program: The program to run.
@@ -82,7 +83,7 @@ class TurnRunner:
         self._disk = Disk(directory, self._wake)
 
     def post_fact(self, fact: Fact) -> None:
-        """Queue a fact, and schedule a turn if none is scheduled."""
+        """Queue an event, and schedule a turn if none is scheduled."""
         self._facts.append(fact)
         if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
@@ -103,42 +104,42 @@ class TurnRunner:
         self._loop.call_soon_threadsafe(self._run_turn)
 
     def _run_turn(self) -> None:
-        """Deliver the queued facts and disk outcomes to the program, and perform its orders."""
+        """Deliver the queued events and disk outcomes to the program, and perform its actions."""
         self._is_turn_scheduled = False
         try:
             while (outcome := self._disk.pop_outcome()) is not None:
                 self._facts.append(outcome)
             if not self._facts or self._is_stopped:
                 return
-            facts, self._facts = self._facts, []
+            events, self._facts = self._facts, []
             started_at = clock.monotonic_us()
-            for order in self._handle_all(facts, started_at, clock.unix_ms()):
-                if isinstance(order, Transmit):
-                    connection = self._connections.get(order.connection)
+            for action in self._handle_all(events, started_at, clock.unix_ms()):
+                if isinstance(action, Transmit):
+                    connection = self._connections.get(action.connection)
                     if connection is not None:  # it may have closed; ids are never reused
-                        if order.is_last:
+                        if action.is_last:
                             connection.cork()
-                        connection.transmit(order.data)
-                elif isinstance(order, DiskJob):
-                    self._disk.submit(order)
+                        connection.transmit(action.data)
+                elif isinstance(action, DiskJob):
+                    self._disk.submit(action)
                 else:
-                    self._perform(order)
+                    self._perform(action)
             if (elapsed_us := clock.monotonic_us() - started_at) > LONG_TURN_US:
                 logs.log(LogLevel.WARNING, "event loop blocked", ms=elapsed_us // 1000)
             self._schedule_timer()
         except Exception as error:  # noqa: BLE001 - `fail` stops the node
             self._fail(error)
 
-    def _handle_each(self, facts: Iterable[Fact], now: Micros, unix_ms: int) -> Iterator[Order]:
-        """Deliver facts one at a time, yielding each fact's orders before delivering the next."""
-        for fact in facts:
+    def _handle_each(self, events: Iterable[Fact], now: Micros, unix_ms: int) -> Iterator[Order]:
+        """Deliver events one at a time, yielding each one's actions before delivering the next."""
+        for event in events:
             if self._is_stopped:
                 return
             try:
-                orders = self._program.handle(fact, now, unix_ms)
+                actions = self._program.handle(event, now, unix_ms)
             except StopIteration as error:  # it would silently end a compiled generator
                 raise RuntimeError("the program raised StopIteration") from error
-            yield from orders
+            yield from actions
 
     # --- timer ---------------------------------------------------------------------------
 

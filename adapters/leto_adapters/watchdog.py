@@ -43,6 +43,7 @@ class Watchdog:
         log_format: str = "text",
         running_entry: Callable[[], int | None] = lambda: None,
     ) -> None:
+        """Start the event loop's heartbeat, and the thread that watches it."""
         self._running_entry = running_entry
         self._timeout_s = timeout_s
         self._log_format = log_format

@@ -83,6 +83,7 @@ class LockContext(LeaseContext[int]):
     """A context manager that holds a lock in the cluster and yields its fencing token."""
 
     def __init__(self, session: Session, name: str, ttl_s: float, holder: str) -> None:
+        """Prepare to lock the key `name` for `ttl_s` at a time. `holder` is this program's name."""
         super().__init__(ttl_s, session, name, is_exclusive=True)
         self._session = session
         self._name = name
@@ -99,6 +100,7 @@ class LockContext(LeaseContext[int]):
         return token or None
 
     async def _try_renew(self, held: int) -> bool:
+        """Renew the lock, and return whether its fencing token is still `held`."""
         return await self._try_acquire() == held
 
     async def _wait_until_free(self) -> None:
@@ -106,6 +108,7 @@ class LockContext(LeaseContext[int]):
         await asyncio.sleep(min(max(self._remaining_ttl_ms, 1) / 1000, POLL_INTERVAL_S))
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
+        """Delete the lock in the cluster, if this context still holds it."""
         await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._lease_key)
 
 
@@ -163,6 +166,7 @@ class JobContext(LeaseContext[Job[T]]):
     """A context manager that claims the next job of a queue in the cluster."""
 
     def __init__(self, session: Session, name: str, codec: Codec, ttl_s: float) -> None:
+        """Name the queue's keys: its waiting jobs, its claim deadlines and its claimed jobs."""
         super().__init__(ttl_s, session, name, is_exclusive=False)
         self._session = session
         self._keys = name, f"{name}:until", f"{name}:taken"
@@ -184,10 +188,12 @@ class JobContext(LeaseContext[Job[T]]):
         return Job(int(number), cast("T", self._codec.decode(from_bytes(data))))
 
     async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_lease_key` identifies it
+        """Extend this worker's claim; return False if the job has returned to the queue."""
         return bool(await self._run_script(scripts.RENEW_JOB, self._ttl_ms))
 
     async def _wait_until_free(self) -> None:
         await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _release(self, *, has_failed: bool) -> None:
+        """End the claim: return the job to the queue if it has failed, else delete it."""
         await self._run_script(scripts.FINISH_JOB, "failed" if has_failed else "done")

@@ -57,6 +57,7 @@ class Session:
     """
 
     def __init__(self, nodes: Sequence[redis.asyncio.Redis], timeout_s: float) -> None:
+        """Use the connections `nodes` in rotation, and retry each command for up to `timeout_s`."""
         self._all_nodes = nodes
         self._node_cycle = itertools.cycle(nodes)
         self._node = next(self._node_cycle)
@@ -80,10 +81,10 @@ class Session:
             NoAnswer: No node replied in time.
             Unknown: The session expired after an attempt that may have been applied.
         """
-        key = str(command[3] if command[0] == "EVAL" else command[1]).encode()
+        redis_key = str(command[3] if command[0] == "EVAL" else command[1]).encode()
         async with self._in_flight_limit:
             while True:
-                session_id = await self._ensure_session(key)
+                session_id = await self._ensure_session(redis_key)
                 command_number = next(self._command_numbers)
                 self._pending_numbers[command_number] = None
                 session_args = (session_id, command_number, next(iter(self._pending_numbers)))
@@ -95,7 +96,7 @@ class Session:
                     del self._pending_numbers[command_number]
                 if not _is_error_with_prefix(reply, "NOSESSION"):
                     return reply
-                await self._replace_session(session_id, key)
+                await self._replace_session(session_id, redis_key)
                 if may_have_executed:
                     raise Unknown(str(reply))
 

@@ -54,6 +54,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def write_file(descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]) -> int:
+        """Write and verify the backup file, print a line for each shard, and return 0."""
         for backup in write_backup(options.file, descriptions, chunks):
             print(
                 f"{options.file}: {describe_backup(backup.description)}; {backup.size_bytes} bytes, read back and whole"

@@ -30,6 +30,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def check() -> int:
+        """Verify the file or directory, print its summary, and return exit code 0."""
         path: Path = options.path
         summary = _check_backup(path) if path.is_file() else check_directory(path)
         if options.json:

@@ -39,6 +39,7 @@ def main(arguments: Sequence[str]) -> int:
     def write_files(
         descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]
     ) -> int:
+        """Write each shard's chunks to its own RDB file, print a summary, and return 0."""
         paths = [options.file]
         if len(descriptions) > 1:  # one file per shard, as with the masters of Redis Cluster
             paths = [

@@ -78,6 +78,7 @@ def main(arguments: Sequence[str]) -> int:
         parser.error(f"--pause {options.pause} is not a time to wait")
 
     def run_import() -> int:
+        """Import from the files or the server, print a summary, and return the exit code."""
         credentials = subcommand.load_credentials(options)
         origin: Origin | Path = options.origin
         report = Report()

@@ -73,7 +73,10 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
 
 
 def _prepare_replacement(leader: Leader, old_name: str, new_name: str) -> None:
-    """Give the new node the old one's role and priority; raise `RetryLater` until it catches up."""
+    """Give the new node the old one's role and priority; raise `RetryLater` until it catches up.
+
+    A `joining` node becomes a voter by itself, so it needs a command only to stay a learner.
+    """
     old_member, new_member = leader.members[old_name], leader.members[new_name]
     role = "learner" if old_member["role"] == "learner" else "voter"
     if new_member["role"] not in {role, "joining"} or (new_member["role"], role) == (

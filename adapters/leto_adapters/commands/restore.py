@@ -59,6 +59,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def restore_and_report() -> int:
+        """Restore the chosen shard, print the next steps for the operator, and return 0."""
         backup = _select_backup(read_backup(options.file), options.slot)
         restore(backup, options.raftdir, options.id)
         print(
@@ -66,9 +67,15 @@ def main(arguments: Sequence[str]) -> int:
             f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
         )
         slots = _slots_of(backup)
-        missing = [part for part in (range(slots.start), range(slots.stop, SLOT_COUNT)) if part]
-        if missing:
-            missing_text = " and ".join([format_slot_range(part) for part in missing])
+        missing_ranges = [
+            slot_range
+            for slot_range in (range(slots.start), range(slots.stop, SLOT_COUNT))
+            if slot_range
+        ]
+        if missing_ranges:
+            missing_text = " and ".join(
+                [format_slot_range(slot_range) for slot_range in missing_ranges]
+            )
             print(
                 f"This shard has the slots {backup.description['slots']}. The slots {missing_text} are missing until"
                 " you send RAFT MEET to this node, with the address of a node of another shard"

@@ -69,7 +69,10 @@ def parse_slot_range(text: str) -> range:
 
 
 def parse_other_shards(info: InfoFields) -> Sequence[Shard]:
-    """Return the shards listed in a node's INFO, except its own, in the order of their slots."""
+    """Return the shards listed in a node's INFO, except its own, in the order of their slots.
+
+    INFO has one field for each shard, named `group0`, `group1` and so on.
+    """
     shards: list[Shard] = []
     for fields in map(parse_subfields, numbered_fields(info, "group")):
         name_address_pairs = [node.partition("@") for node in fields["nodes"].split(";")]
@@ -102,7 +105,7 @@ class LeaderFinder:
         subcommand.connect(addresses, credentials).close()  # fail at once on a wrong address
 
     def find_all(self) -> Sequence["Leader"]:
-        """Return the leader of each shard that currently has one.
+        """Return the leader of each shard that currently has one, and remember new addresses.
 
         Raises:
             RetryLater: No node responds.

@@ -82,6 +82,9 @@ class _Split:
     def run_next_step(self) -> None:
         """Perform the next step of the split, and return only if the split is complete.
 
+        The members become learners, and `RAFT DIVIDE` (the older name of `RAFT SPLIT`) then moves
+        them to the new shard. INFO shows their role as `dividing` meanwhile.
+
         Raises:
             RetryLater: More steps remain.
             Failed: The split is not possible.
@@ -159,8 +162,8 @@ class _Split:
     def _check_finished(self, new_leader: Leader) -> None:
         """Print both shards if the split is complete, otherwise raise `RetryLater`.
 
-        It is complete when the old shard has removed the nodes that moved, and both shards have
-        deleted each other's keys.
+        It is complete when both shards have deleted each other's keys (INFO's `swept_percent`), and
+        the old shard has removed the nodes that moved (INFO's `division_waits_for`).
         """
         leaders = self.leaders.find_all()
         old_leaders = [

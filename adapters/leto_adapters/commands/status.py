@@ -38,7 +38,7 @@ _ROLE_LABELS: Final = {"dividing": "splitting"}
 
 @attrs.define(kw_only=True)
 class Member:
-    """A cluster member: the seed node's view of it, and its own INFO."""
+    """A cluster member, as listed by the first node that was queried (the seed), with its INFO."""
 
     name: str
     node_id: str
@@ -93,6 +93,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def print_status() -> int:
+        """Print the status of all shards, and return a non-zero exit code if there are problems."""
         credentials = subcommand.load_credentials(options)
         report = collect_report(options.target or options.address, credentials)
         shard_reports = [
@@ -171,7 +172,7 @@ def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
 
 
 def _merge_reports(seed_report: Report, shard_reports: Sequence[Report]) -> Report:
-    """Return the seed shard's report, with the problems and warnings of all shards."""
+    """Return the report of the shard queried first, with the problems and warnings of all."""
     if len(shard_reports) == 1:
         return seed_report
     problems = [
@@ -320,6 +321,7 @@ def report_to_json(report: Report, shard_reports: Sequence[Report]) -> Mapping[s
 
 
 def _shard_to_json(report: Report) -> Mapping[str, object]:
+    """Convert one shard's report to JSON data, with null for unknown values."""
     return {
         "cluster": report.cluster or None,
         "slots": report.slots,

@@ -58,8 +58,8 @@ def read_log(directory: int) -> StoredLog:
     with os.scandir(directory) as listing:
         files = [(file.name, file.stat().st_size) for file in listing if file.is_file()]
     recovery = Recovery(files, chunk_bytes=DEFAULT_RAFT_CONFIG.snapshot_chunk_bytes)
-    while (step := recovery.step) is not None:
-        recovery.feed(_perform_read(directory, step))
+    while (read_op := recovery.step) is not None:
+        recovery.feed(_perform_read(directory, read_op))
     assert recovery.outcome is not None, "nothing is left to read"
     return StoredLog(outcome=recovery.outcome, entries=recovery.entries)
 
@@ -76,11 +76,11 @@ def read_snapshot(directory: int, snapshot: SnapshotMark) -> KeyValueMachine | C
     is_key_value = False
     machine.begin_restore()
     try:
-        while (step := reader.step) is not None:
-            chunk = _perform_read(directory, step)
-            damage = reader.feed(chunk)
-            if damage is not None:
-                return damage
+        while (read_op := reader.step) is not None:
+            chunk = _perform_read(directory, read_op)
+            corruption = reader.feed(chunk)
+            if corruption is not None:
+                return corruption
             is_key_value |= is_first_chunk and chunk.startswith(KV_SNAPSHOT_MAGIC)
             is_first_chunk = False
             if is_key_value:
@@ -102,6 +102,7 @@ def latest_configuration(recovered: Recovered) -> Configuration:
 
 
 def _perform_read(directory: int, step: ReadAt) -> bytes:
+    """Read the byte range that `step` describes from a file in the open `directory`."""
     descriptor = os.open(step.file, os.O_RDONLY, dir_fd=directory)
     try:
         return os.pread(descriptor, step.size_bytes, step.offset)

@@ -207,6 +207,7 @@ class Client:
     def __init__(
         self, address: Address, credentials: Credentials, timeout_s: float = REPLY_TIMEOUT_S
     ) -> None:
+        """Connect to `address`, and send AUTH if the credentials have a password."""
         self.address = address
         self._parser = ReplyParser()
         self.socket: socket.socket  # callers may use it directly while no replies are pending

@@ -68,7 +68,7 @@ class Applier:
         return request(request_id)
 
     def apply(self, order: Apply) -> Applied:
-        """Apply committed entries, and return the event that reports this to the node.
+        """Apply the committed entries of the action `order`; return the event that reports this.
 
         The results are kept until the next call, because the node answers their proposals at once.
         """
@@ -80,8 +80,10 @@ class Applier:
         return Applied(order.entries[-1].id.index)
 
     def settle(self, answer: Answer) -> None:
-        """Complete a request's future with the command's result, a snapshot for a read, or an
-        error.
+        """Complete the future of the request that the node has answered.
+
+        A committed command gets its result, and a read gets a snapshot of the state machine. Any
+        other outcome raises `NotDone` in the caller.
         """
         future = self._pending.pop(answer.request_id)
         if future.cancelled():
@@ -95,13 +97,21 @@ class Applier:
                 future.set_exception(NotDone(failure))
 
     def frozen(self, order: Order | TakeSnapshot) -> Order:
-        """Replace a `TakeSnapshot` with the machine's `Content`; return others unchanged."""
+        """Prepare a Raft action (`order`) for the disk, which cannot access the state machine.
+
+        For `TakeSnapshot`, serialize the machine now and return that as `Content`. Return any other
+        action unchanged.
+        """
         if isinstance(order, TakeSnapshot):
             return Content(order.last_included, self._machine.snapshot())
         return order
 
     def restored(self, event: Event | Done) -> Event:
-        """Restore the machine from a `Content` and report that; return other events unchanged."""
+        """Convert an event from the disk into one for the node, restoring a snapshot if it is one.
+
+        For `Content`, load it into the state machine and return `SnapshotRestored`. Return any
+        other event unchanged.
+        """
         if isinstance(event, Content):
             self._machine.restore(event.data)
             return SnapshotRestored(event.last_included)
@@ -128,7 +138,7 @@ async def try_each_node(
     ask: Callable[[NodeT], Awaitable[int]],
     sleep: Callable[[float], Awaitable[None]],
 ) -> int:
-    """Call `ask` with each node in turn until one succeeds, and return its result.
+    """Send a request to each node in turn, by calling `ask(node)`, and return the first result.
 
     Refused requests are retried indefinitely, with a `sleep` after each round.
 
@@ -146,7 +156,11 @@ async def try_each_node(
 
 
 def try_each_node_blocking(nodes: Iterable[NodeT], ask: Callable[[NodeT], int]) -> int:
-    """Call `ask` with each node in turn until one succeeds; the blocking `try_each_node`."""
+    """Send a request to each node in turn, by calling `ask(node)`, and return the first result.
+
+    This is the blocking version of `try_each_node`: it retries until the outcome is a success or
+    unknown.
+    """
     while True:
         for node in nodes:
             try:

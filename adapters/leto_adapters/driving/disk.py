@@ -1,7 +1,7 @@
-"""Log and snapshot storage for custom drivers. It performs the steps that `leto.wal` plans.
+"""Log and snapshot storage for custom Raft drivers, using the file operations of `leto.wal`.
 
 Each call blocks until its data is durable. A driver that must not block should run its `Disk` in a
-separate thread. One thread is enough, because orders must be performed in sequence.
+separate thread. One thread is enough, because storage actions must be performed in sequence.
 """
 
 import secrets
@@ -79,6 +79,7 @@ class Disk:
     """The log and snapshots of one node, in a directory that `bootstrap` created."""
 
     def __init__(self, path: Path) -> None:
+        """Lock the directory and recover the log. Start the node from `restored`."""
         self._directory = DataDirectory(path)
         self._files = Files(self._directory.descriptor)
         opened = open_log(_recover_log(self._directory, self._files))
@@ -91,9 +92,9 @@ class Disk:
         self.restored = opened.restored
 
     def perform(self, order: Order, tell: Callable[[Done], None]) -> None:
-        """Perform one storage order, and call `tell` with its completion event, if it has one.
+        """Perform a storage action (`order`), and pass any completion event to the callback `tell`.
 
-        An I/O error is reported as `WriteFailed`, and all later orders are ignored.
+        An I/O error is reported as `WriteFailed`, and all later actions are ignored.
         """
         if self._has_failed:
             return
@@ -110,11 +111,11 @@ class Disk:
         self._files.close()
         self._directory.close()
 
-    def _perform(self, order: Order) -> Done | None:
-        """Perform one storage order, and return its completion event or None."""
-        match order:
+    def _perform(self, action: Order) -> Done | None:
+        """Perform one storage action of the Raft node, and return its completion event or None."""
+        match action:
             case Write(seq=seq):
-                _perform_steps(self._files, self._log.steps_for(order))
+                _perform_steps(self._files, self._log.steps_for(action))
                 self._log.synced(self._log.end)
                 return Written(seq)
             case Content(last_included=last_included, data=data):
@@ -124,28 +125,28 @@ class Disk:
             case RestoreSnapshot(snapshot=snapshot):
                 return Content(snapshot.last_included, self._read_snapshot(snapshot))
             case ReadSnapshotChunk(transfer=transfer, offset=offset):
-                data = _perform_steps(self._files, (read_chunk(order),))
+                data = _perform_steps(self._files, (read_chunk(action),))
                 return SnapshotChunkRead(transfer=transfer, offset=offset, data=data)
             case ReadEntries(read=read_id):
-                step = self._log.step_for_entries(order)
-                entries = extract_entries(_perform_steps(self._files, (step,)), step, order)
+                read_op = self._log.step_for_entries(action)
+                entries = extract_entries(_perform_steps(self._files, (read_op,)), read_op, action)
                 if isinstance(entries, Corrupt):
                     raise OSError(str(entries))
                 return EntriesRead(read_id, entries)
             case Compact():
-                _perform_steps(self._files, self._log.steps_for_compaction(order))
+                _perform_steps(self._files, self._log.steps_for_compaction(action))
                 return None
             case _:
-                assert_never(order)
+                assert_never(action)
 
     def _read_snapshot(self, snapshot: SnapshotMark) -> bytes:
         """Read a complete snapshot file, and raise `OSError` if its checksum is wrong."""
         reader, chunks = SnapshotReader(snapshot), list[bytes]()
-        while (step := reader.step) is not None:
-            chunks.append(_perform_steps(self._files, (step,)))
-            damage = reader.feed(chunks[-1])
-            if damage is not None:
-                raise OSError(str(damage))
+        while (read_op := reader.step) is not None:
+            chunks.append(_perform_steps(self._files, (read_op,)))
+            corruption = reader.feed(chunks[-1])
+            if corruption is not None:
+                raise OSError(str(corruption))
         return b"".join(chunks)
 
 
@@ -153,15 +154,15 @@ def _recover_log(directory: DataDirectory, files: Files) -> Recovered:
     """Read the log from the directory's files, and raise `OSError` if it is corrupt."""
     listing = ((file.name, file.size_bytes) for file in directory.files())
     recovery = Recovery(listing, chunk_bytes=Config().snapshot_chunk_bytes)
-    while (step := recovery.step) is not None:
-        recovery.feed(_perform_steps(files, (step,)))
+    while (read_op := recovery.step) is not None:
+        recovery.feed(_perform_steps(files, (read_op,)))
     if recovery.outcome is None or isinstance(recovery.outcome, Corrupt):
         raise OSError(str(recovery.outcome))
     return recovery.outcome
 
 
 def _perform_steps(files: Files, steps: Iterable[Step]) -> bytes:
-    """Perform disk steps in order, and return the concatenated data that they read."""
+    """Perform file operations in order, and return the concatenated data that they read."""
     return b"".join([files.perform(step) or b"" for step in steps])
 
 

@@ -67,6 +67,7 @@ class Inbox:
     """A decoder that turns the bytes of one incoming connection into `MessageReceived` events."""
 
     def __init__(self, ours: Hello) -> None:
+        """Start without input. `ours` is this node's `Hello`, to check the peer's against."""
         self._our_hello = ours
         self._peer_hello: Hello | None = None
         self._frames = FrameReader()

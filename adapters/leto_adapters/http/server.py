@@ -59,6 +59,7 @@ class HttpPort:
     """
 
     def __init__(self, sockets: Sequence[socket.socket], server: ServerStatus) -> None:
+        """Start a server thread for each socket, and the periodic sampling of the node's status."""
         self._loop = asyncio.get_running_loop()
         self._node = server
         self._history = StatusHistory(server)
@@ -90,6 +91,7 @@ class HttpPort:
         )
 
     async def _build_response(self, path: str) -> "_Response":
+        """Return the response for an endpoint. It is async only to run in the node's loop."""
         node = self._node
         match path:
             case "/healthz":
@@ -124,6 +126,7 @@ class _HttpServer(ThreadingHTTPServer):
     def __init__(
         self, listening_socket: socket.socket, respond: Callable[[str], _Response]
     ) -> None:
+        """Serve on `listening_socket`. `respond` maps a path to a response."""
         super().__init__(listening_socket.getsockname()[:2], _Handler, bind_and_activate=False)
         self.socket.close()
         self.socket = listening_socket

@@ -30,6 +30,7 @@ class StatusHistory:
     """The request rate and commit latency of the last minutes, and the most recent elections."""
 
     def __init__(self, server: ServerStatus) -> None:
+        """Start with empty histories, and remember the current counters as the first baseline."""
         self._server = server
         self._requests = server.clients.statistics.request_count
         self._commits, self._commit_us = server.commit_latency.count, server.commit_latency.total_us

@@ -169,10 +169,11 @@ def _stream_commands(
     expires_at_ms: int,
     chunks: Iterator[Sequence[bytes]],
 ) -> Iterator[Request]:
-    """Yield the commands that recreate a stream.
+    """Yield the commands that recreate a stream from `chunks` of serialized parts.
 
-    A small stream takes one RESTORE. For a large one, RESTORE creates the first entries, XADD
-    appends the rest, and further commands set the metadata and the consumer groups.
+    Each part is one entry, or a piece of the stream's metadata. A small stream takes one RESTORE.
+    For a large one, RESTORE creates the first entries, XADD appends the rest, and further commands
+    set the metadata and the consumer groups.
     """
     parts: list[bytes] = []
     size_bytes = 0

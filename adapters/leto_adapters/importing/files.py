@@ -45,6 +45,7 @@ class _File:
         return os.pread(self.file.fileno(), max(map(len, prefixes)), offset).startswith(prefixes)
 
     def read_chunks(self) -> Iterator[bytes]:
+        """Yield the file's content in chunks, up to the size that it had when it was opened."""
         offset = 0
         while offset < self.size_bytes:
             chunk = os.pread(

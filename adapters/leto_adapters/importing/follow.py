@@ -116,8 +116,9 @@ class LiveImport:
                     return True
 
     def _has_layout_changed(self, layout: Layout, *, force: bool) -> bool:
-        """Return whether the source's hash slots have moved; unless forced, check only
-        periodically.
+        """Return whether the source's hash slots have moved.
+
+        Unless forced, check only periodically.
 
         After a slot migration, writes from two masters may have been applied in the wrong order.
         """
@@ -226,7 +227,11 @@ class LiveImport:
         return False
 
     def _take_over(self, masters: Sequence[Master]) -> None:
-        """Pause the masters, apply their last writes, have them reject writes, resume expiry."""
+        """Move the write traffic from the Redis masters to the cluster, without losing a write.
+
+        Pause the masters, apply their last writes, make them reject writes, and resume key expiry
+        in the cluster. Raise `_SwitchAborted` if that fails.
+        """
         with _abort_switch_on_failure():
             end_offsets = [master.pause(self._pause_s) for master in masters]
         self._copy_writes_until(end_offsets, masters)
@@ -240,12 +245,15 @@ class LiveImport:
 
     def _copy_writes_until(self, end_offsets: Sequence[int], masters: Sequence[Master]) -> None:
         """Apply writes until each source reaches its end offset, keeping the masters paused."""
-        offsets: list[int] = []
+        previous_offsets: list[int] = []
         progressed_at = time.monotonic()
         while any(
-            source.offset < end for source, end in zip(self._sources, end_offsets, strict=True)
+            source.offset < end_offset
+            for source, end_offset in zip(self._sources, end_offsets, strict=True)
         ):
-            if offsets != (offsets := [source.offset for source in self._sources]):
+            if previous_offsets != (
+                previous_offsets := [source.offset for source in self._sources]
+            ):
                 progressed_at = time.monotonic()
             elif time.monotonic() - progressed_at > LAST_WRITES_TIMEOUT_S:
                 raise _SwitchAborted("the last writes do not come: is the replica still connected?")

@@ -53,7 +53,10 @@ def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> boo
 def _find_unsupported(
     item: FileItem, stream: WriteStream
 ) -> Iterator[tuple[bytes, int | None, str]]:
-    """Yield (key, database, reason) for each part of `item` that Leto cannot import."""
+    """Yield (key, database, reason) for each part of `item` that Leto cannot import.
+
+    An item that is a tuple is an AOF command; `stream` tracks the database that it applies to.
+    """
     match item:
         case Unsupported():
             yield item.name, item.database, item.reason

@@ -1,6 +1,6 @@
-"""The replica's side of Redis replication (PSYNC).
+"""The replica's side of Redis replication (PSYNC), which writes to a buffer file (the spool).
 
-A background thread receives the RDB snapshot and the command stream, and writes both to a spool
+A background thread receives the RDB snapshot and the command stream, and writes both to the spool
 without parsing them. After a disconnect it requests a partial resynchronization, and the server may
 answer with a full one.
 """

@@ -23,7 +23,7 @@ _FLUSH_COMMANDS: Final = frozenset([b"FLUSHALL", b"FLUSHDB"])
 
 
 class SourceServer:
-    """A Redis server from which the import replicates.
+    """A Redis server from which the import replicates, through a buffer file (the spool).
 
     Args:
         server: Its address and credentials.
@@ -109,6 +109,7 @@ class SourceServer:
         self.link.applied_offset = self.offset
 
     def _feed(self, data: bytes) -> None:
+        """Pass bytes of the command stream to the parser, and count them for `offset`."""
         if data:
             self._parser.feed(data)
             self._read_bytes += len(data)

@@ -107,6 +107,7 @@ class Spool:
         return self.unread_bytes > 0 or self._was_reset or self._error is not None
 
     def _truncate(self) -> None:
+        """Discard the file's content and reset the offsets. The caller holds the lock."""
         if self._written_bytes:
             self._file.truncate(0)
         self._written_bytes = self._read_bytes = 0

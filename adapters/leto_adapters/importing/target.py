@@ -62,6 +62,10 @@ class Target:
     def __init__(
         self, addresses: Sequence[Address], credentials: Credentials, on_skipped: SkippedCallback
     ) -> None:
+        """Connect, reject a sharded cluster, and register a session that deduplicates retries.
+
+        `on_skipped` is called for each write that the cluster rejects.
+        """
         self._addresses = list(addresses)
         self._credentials = credentials
         self._on_skipped = on_skipped

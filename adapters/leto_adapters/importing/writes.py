@@ -108,6 +108,7 @@ def _rewrite_restore(request: Request, sent_ms: int) -> Request:
 
 
 def _absolute_expiry_ms(ttl: bytes, unit_ms: int, sent_ms: int) -> bytes:
+    """Return the Unix time in milliseconds at which a TTL, in units of `unit_ms`, ends."""
     return b"%d" % (sent_ms + (parse_integer(ttl) or 0) * unit_ms)
 
 

@@ -71,6 +71,7 @@ class Blocking(BlockingProxy[SharedT]):
     """
 
     def __init__(self, machine: SharedT, running: AbstractAsyncContextManager[SharedT]) -> None:
+        """Enter `running`, the context from `replicate`, on a new event loop in a thread."""
         super().__init__(machine, LoopThread(NodeStopped("it was closed")))
         self._running = BlockingContext(running, self._loop)
         try:

@@ -47,10 +47,10 @@ class Caller:
 
         Args:
             name: The command's name.
-            arguments: Its positional arguments, or None to look up the outcome of the earlier
-                `call`.
+            arguments: Its positional arguments, or None to look up the outcome of the earlier call
+                with the idempotency key `call`.
             named: Its keyword arguments.
-            call: An idempotency key for this call.
+            call: An idempotency key for this call, if any.
 
         Raises:
             TypeError: The arguments do not fit the command, or another command is being applied.
@@ -70,26 +70,33 @@ class Caller:
         self,
         name: str,
         arguments: tuple[object, ...] | None,
-        named: Mapping[str, object],
-        call: str | None,
+        keyword_arguments: Mapping[str, object],
+        idempotency_key: str | None,
     ) -> Callable[[ResultCallback], None]:
         """Return a function that sends this call to the node and passes the result to a callback.
 
-        `call` is the idempotency key, if any. If `arguments` is None, the function looks up the
-        outcome of that earlier call instead.
+        If `arguments` is None, the function instead looks up the outcome of the earlier call with
+        the same `idempotency_key`.
         """
-        if call is not None:
-            call = f"{name} {call}"  # idempotency keys are scoped to their command
+        if idempotency_key is not None:
+            idempotency_key = (
+                f"{name} {idempotency_key}"  # idempotency keys are scoped to their command
+            )
         if arguments is None:
-            assert call is not None, "who asks for an outcome says of what"
-            return lambda on_result: self._calls.settle(call, on_result)
-        encoded_call = self._commands.build_call(name, arguments, named)
-        if call is not None:
-            return lambda on_result: self._calls.call_by_name(call, encoded_call, on_result)
+            assert idempotency_key is not None, "who asks for an outcome says of what"
+            return lambda on_result: self._calls.settle(idempotency_key, on_result)
+        encoded_call = self._commands.build_call(name, arguments, keyword_arguments)
+        if idempotency_key is not None:
+            return lambda on_result: self._calls.call_by_name(
+                idempotency_key, encoded_call, on_result
+            )
         return lambda on_result: self._calls.call(encoded_call, on_result)
 
     async def _await_result(self, name: str, send_request: Callable[[ResultCallback], None]) -> Any:  # noqa: ANN401 - any result
-        """Submit a request and decode its result, retrying while a peer's version is unknown."""
+        """Submit a call of the command `name`, and decode its result.
+
+        Retry briefly while a peer's program version is unknown, as it is just after the start.
+        """
         deadline = asyncio.get_running_loop().time() + CONNECT_TIMEOUT_S
         while True:
             try:
@@ -100,7 +107,7 @@ class Caller:
             await asyncio.sleep(RETRY_S)
 
     async def upgrade(self) -> None:
-        """Try to raise the command level of a log that an earlier release started.
+        """Try to raise the command level (the version of the entries' behaviour) of an older log.
 
         This writes an entry to the log, before which the leader raises the level if all nodes
         support it. From then on, the machine uses this release's encoding of values.

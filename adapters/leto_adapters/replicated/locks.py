@@ -43,6 +43,7 @@ class LockContext(LeaseContext[int]):
         return None if self._other_lease else lease.token
 
     async def _try_renew(self, held: int) -> bool:
+        """Renew the lock, and return whether its fencing token is still `held`."""
         return await self._try_acquire() == held
 
     async def _wait_until_free(self) -> None:

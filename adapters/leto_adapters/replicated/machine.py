@@ -133,6 +133,7 @@ class Machine(core.Machine, Asynchronous):
 
     @property
     def _caller(self) -> Caller:
+        """The object that submits this machine's commands; `TypeError` if it is not replicated."""
         caller = context_of(self).caller
         if not isinstance(caller, Caller):
             raise TypeError(f"{type(self).__name__} is not replicated yet")

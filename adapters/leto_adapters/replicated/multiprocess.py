@@ -133,7 +133,7 @@ class WorkerConnection:
             self._writer.close()
 
     def on_applied(self, request: Request, stamp_ms: int) -> None:
-        """Send the worker a request that the node has applied."""
+        """Send the worker a request that the node has applied, with its log entry's timestamp."""
         self._send(encode_frame(b"A", _U64.pack(stamp_ms), encode_requests([request])))
 
     def on_restored(self) -> None:
@@ -145,12 +145,14 @@ class WorkerConnection:
         program: Program = self._node.program
 
         def send_reply(reply: Reply) -> None:
+            """Send a write's reply, marked `!` for an error, `-` for null and `=` for bytes."""
             data = reply.message.encode() if isinstance(reply, ErrorReply) else reply
             marker = b"!" if isinstance(reply, ErrorReply) else b"-" if reply is None else b"="
             assert data is None or isinstance(data, bytes), "the machine answers in bytes"
             self._send(encode_frame(b"R", request_id, marker, data or b""))
 
         def send_read_outcome(outcome: Readable | NotDone) -> None:
+            """Send a read barrier's result: why it was rejected, or nothing if it passed."""
             reason = str(outcome).encode() if isinstance(outcome, NotDone) else b""
             self._send(encode_frame(b"L", request_id, reason))
 
@@ -214,6 +216,10 @@ class RemoteNode(NodeHandle[Any]):
         run: asyncio.Task[Stop],
         timeout_s: float | None,
     ) -> None:
+        """Create a handle that is not connected yet; `follow` connects it.
+
+        `machine` is this worker's copy, and `run` is the task that keeps it connected.
+        """
         super().__init__(name, run, timeout_s, Watchers())
         self.is_leader = False
         self.leader_address: str | None = None
@@ -229,6 +235,7 @@ class RemoteNode(NodeHandle[Any]):
         machine.result_checksum.on_mismatch = self._on_result_mismatch
 
     def __getattr__(self, name: str) -> object:
+        """Reject the attributes of `ReplicatedNode` that a worker's handle does not offer."""
         raise AttributeError(
             f"{name}: with shared_by_workers=True a node has only name, is_running, is_leader,"
             " leader_address and members"
@@ -252,6 +259,7 @@ class RemoteNode(NodeHandle[Any]):
         result: asyncio.Future[ResultT] = self._loop.create_future()
 
         def on_barrier_response(rejection: str) -> None:
+            """Complete the read: fail it if there is a `rejection`, otherwise call `read`."""
             if result.done():
                 return
             if rejection:
@@ -292,14 +300,18 @@ class RemoteNode(NodeHandle[Any]):
                 await writer.wait_closed()
 
     async def _on_frame(self, frame_type: bytes, payload: bytes) -> None:
-        """Handle a frame from the node's process; the module docstring lists the frame types."""
+        """Handle a frame from the node's process.
+
+        S is a snapshot chunk, A a request that the node has applied, P the nodes' program versions,
+        and N the cluster's status. The other types are responses to this worker's requests.
+        """
         match frame_type:
             case b"S":
                 self._machine.restore_chunk(payload)
                 await asyncio.sleep(0)
             case b"A":
-                (stamp_ms,) = _U64.unpack_from(payload)
-                self._machine.begin(decode_request(payload[_U64.size :]), stamp_ms)
+                (entry_timestamp_ms,) = _U64.unpack_from(payload)
+                self._machine.begin(decode_request(payload[_U64.size :]), entry_timestamp_ms)
                 if (
                     self._machine.result_checksum.has_unresolved_mismatch
                     and self._loop.time() > self._verdict_deadline
@@ -321,7 +333,10 @@ class RemoteNode(NodeHandle[Any]):
             self._verdict_deadline = self._loop.time() + _VERDICT_TIMEOUT_S
 
     def _on_response(self, frame_type: bytes, payload: bytes) -> None:
-        """Complete the pending read (frame type L) or write (R) that this response belongs to."""
+        """Complete the pending read (frame type L) or write (R) that this response belongs to.
+
+        A write's reply starts with a marker: `!` for an error, `-` for null and `=` for bytes.
+        """
         (request_id,) = _U64.unpack_from(payload)
         body = payload[_U64.size :]
         if frame_type == b"L":
@@ -342,6 +357,7 @@ class RemoteNode(NodeHandle[Any]):
             on_read_response("another process has the node")
 
     def _send(self, frame_type: bytes, request_id: int, payload: bytes) -> None:
+        """Send a request frame to the node's process, or drop it while there is no connection."""
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(encode_frame(frame_type, _U64.pack(request_id), payload))
 
@@ -357,8 +373,8 @@ async def shared_node(
 ) -> AsyncGenerator[Machine, None]:
     """Attach `machine` to the node that this directory's processes share, during a block.
 
-    If no other process hosts the node, this one starts it with `start`. The block begins once the
-    machine has received its first snapshot.
+    `shared` is the server's wrapper around `machine`. If no other process hosts the node, this one
+    starts it with `start`. The block begins once the machine has received its first snapshot.
     """
     initial_machine = clone_machine(machine)
     follow_task = asyncio.create_task(
@@ -415,6 +431,7 @@ async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[No
     connections: dict[asyncio.StreamWriter, asyncio.Future[None]] = {}
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one worker, and keep a future in `connections` that completes when it is done."""
         closed = connections[writer] = asyncio.get_running_loop().create_future()
         try:
             await WorkerConnection(replicated_machine, local_node, writer).serve(reader)

@@ -116,7 +116,7 @@ class NodeHandle(ABC, Generic[MachineT]):
             else:
                 future.set_result(result)
 
-        ask(on_result)  # the result arrives in the node's next turn, or later
+        ask(on_result)  # the result arrives in a later event loop iteration
         self.next_turn()
         try:
             async with asyncio.timeout(self._timeout_s):
@@ -195,15 +195,17 @@ class NodeHandle(ABC, Generic[MachineT]):
         finally:
             self._watchers.remove(changed.set)
 
-    def _on_stopped(self, run: asyncio.Task[Stop]) -> None:
+    def _on_stopped(self, run_task: asyncio.Task[Stop]) -> None:
         """Log an abnormal stop, wake all watchers, and fail pending requests with `NodeStopped`."""
-        if not run.cancelled() and (run.exception() is not None or run.result().exit_code):
+        if not run_task.cancelled() and (
+            run_task.exception() is not None or run_task.result().exit_code
+        ):
             # Log it now, because the program may not make another call for a long time.
-            logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped_error(run)))
-        self._watchers.on_node_stopped(str(stopped_error(run)))
+            logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped_error(run_task)))
+        self._watchers.on_node_stopped(str(stopped_error(run_task)))
         for future in list(self._pending_futures):
             if not future.done():
-                future.set_exception(stopped_error(run))
+                future.set_exception(stopped_error(run_task))
 
     # Names from earlier releases.
     ask = submit
@@ -226,6 +228,7 @@ class ReplicatedNode(NodeHandle[MachineT]):
         run: asyncio.Task[Stop],
         timeout_s: float | None = None,
     ) -> None:
+        """Wrap an embedded server and its I/O runtime. `run` is the task that runs them."""
         super().__init__(server.settings.name, run, timeout_s, server.program.watchers)
         self.program = server.program
         self._machine = machine
@@ -233,6 +236,7 @@ class ReplicatedNode(NodeHandle[MachineT]):
         self._runtime = runtime
 
     def next_turn(self) -> None:
+        """Wake the server, with a clock event, so that it processes newly submitted requests."""
         self._runtime.post_fact(ClockTicked())
 
     @property
@@ -324,6 +328,7 @@ class ReplicatedNode(NodeHandle[MachineT]):
         read_errors: list[Exception] = []
 
         def read_after_barrier(on_result: ResultCallback, outcome: Readable | NotDone) -> None:
+            """Run `read` if the barrier has passed, store its outcome, and notify `on_result`."""
             if isinstance(outcome, NotDone):
                 on_result(outcome)
                 return
@@ -345,23 +350,24 @@ class ReplicatedNode(NodeHandle[MachineT]):
 
 
 def _has_lease_expired(readable: Readable) -> bool:
+    """Return whether a read was allowed by a leader lease that has since run out."""
     return readable.valid_until is not None and monotonic_us() >= readable.valid_until
 
 
-def stopped_error(run: asyncio.Task[Stop]) -> NodeStopped:
+def stopped_error(run_task: asyncio.Task[Stop]) -> NodeStopped:
     """Return a `NodeStopped` that explains why the node's finished task ended."""
-    if run.cancelled():
+    if run_task.cancelled():
         return NodeStopped("it was cancelled")
-    error = run.exception()
+    error = run_task.exception()
     return NodeStopped(
         str(error)
         if error
-        else replace_flags_with_arguments(run.result().message) or "it has stopped"
+        else replace_flags_with_arguments(run_task.result().message) or "it has stopped"
     )
 
 
 @asynccontextmanager
-async def cancel_when_stopped(run: asyncio.Task[Stop]) -> AsyncGenerator[None, None]:
+async def cancel_when_stopped(run_task: asyncio.Task[Stop]) -> AsyncGenerator[None, None]:
     """Cancel the enclosed block if the node stops.
 
     Otherwise, code that only reads the machine's fields would never notice.
@@ -376,14 +382,14 @@ async def cancel_when_stopped(run: asyncio.Task[Stop]) -> AsyncGenerator[None, N
 
     try:
         async with timeout:
-            run.add_done_callback(cancel_block)
+            run_task.add_done_callback(cancel_block)
             try:
                 yield
             finally:
-                run.remove_done_callback(cancel_block)
+                run_task.remove_done_callback(cancel_block)
     except TimeoutError:
-        if run.done() and timeout.expired():
-            raise stopped_error(run) from None
+        if run_task.done() and timeout.expired():
+            raise stopped_error(run_task) from None
         raise  # raised by the block itself
 
 

@@ -234,9 +234,11 @@ class JobContext(LeaseContext[Job[T]]):
         self._queue = queue
 
     async def _try_acquire(self) -> Job[T] | None:
+        """Claim the oldest waiting job; return None if the queue is empty."""
         return await self._queue._take_job(self._lease_key, self._ttl_ms)  # noqa: SLF001
 
     async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_lease_key` identifies it
+        """Extend this worker's claim; return False if the job has returned to the queue."""
         return await self._queue._keep_job(self._lease_key, self._ttl_ms)  # noqa: SLF001
 
     async def _wait_until_free(self) -> None:
@@ -248,4 +250,5 @@ class JobContext(LeaseContext[Job[T]]):
                 await queue.until(len)
 
     async def _release(self, *, has_failed: bool) -> None:
+        """End the claim: return the job to the queue if it has failed, else delete it."""
         await self._queue._end_job(self._lease_key, not has_failed)  # noqa: SLF001

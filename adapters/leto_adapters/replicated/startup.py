@@ -163,6 +163,7 @@ def replicate(
         raise InvalidSettings("shared_by_workers=True: only a Machine can be shared")
 
     def start(hosted_machine: Machine) -> AbstractAsyncContextManager[Machine]:
+        """Return the context that runs the shared node, for the worker that comes to host it."""
         return _run_node(
             hosted_machine,
             ReplicatedMachine(hosted_machine),
@@ -179,45 +180,46 @@ def replicate(
 @asynccontextmanager
 async def _run_node(
     machine: Any,  # noqa: ANN401 - a `Machine` or a `StateMachine`
-    shared: ReplicatedMachine | None,
+    machine_wrapper: ReplicatedMachine | None,
     settings: Settings,
     directory: Path,
-    patience_s: float | None,
+    join_timeout_s: float | None,
     timeout_s: float | None,
     tls: Tls | None,
 ) -> AsyncGenerator[Any, None]:
     """Start a node, wait until it has joined, run the block, and then stop the node.
 
-    `shared` is the server's wrapper for a `Machine`, or None for a byte-level `StateMachine`. The
-    block gets the machine itself in the first case, and a `ReplicatedNode` in the second.
+    `machine_wrapper` is the server's wrapper for a `Machine`, or None for a byte-level
+    `StateMachine`. The block gets the machine itself in the first case, and a `ReplicatedNode` in
+    the second. `join_timeout_s` limits the wait for admission, and `timeout_s` each later call.
     """
     caller: Caller | None = None
     try:
         data_directory = DataDirectory(directory)
     except DirectoryUnusable as error:
         message = replace_flags_with_arguments(str(error))
-        if isinstance(error, DirectoryInUse) and shared is not None:
+        if isinstance(error, DirectoryInUse) and machine_wrapper is not None:
             message += "; workers of one web server share a node with shared_by_workers=True"
         error.args = (message,)
         raise
     with closing(data_directory) as locked_directory:
         sockets = listen(settings.peer_bind_address)
-        replicated = ObjectMachine(machine) if shared is None else shared
-        server = Server(settings, random.Random(os.urandom(32)), machine=replicated)
+        server_machine = ObjectMachine(machine) if machine_wrapper is None else machine_wrapper
+        server = Server(settings, random.Random(os.urandom(32)), machine=server_machine)
         runtime = Runtime(server, locked_directory, {Port.PEER: sockets}, tls)
         run_task = await _start_runtime(runtime)
         node = ReplicatedNode(machine, server, runtime, run_task, timeout_s)
-        if shared is not None:
-            caller = context_of(machine).caller = Caller(shared, node, node.program)
+        if machine_wrapper is not None:
+            caller = context_of(machine).caller = Caller(machine_wrapper, node, node.program)
         try:
-            await _wait_until_joined(server, run_task, patience_s)
+            await _wait_until_joined(server, run_task, join_timeout_s)
             if caller is not None:  # programs read fields directly, so catch up first
                 with suppress(NotDone, TimeoutError):
                     async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
                         await node.query(lambda _: None, patience_s=None)
                         await caller.upgrade()
             async with cancel_when_stopped(run_task):
-                yield node if shared is None else machine
+                yield node if machine_wrapper is None else machine
         finally:
             runtime.request_stop("its block has ended")
             await _wait_until_stopped(run_task)
@@ -252,8 +254,8 @@ async def _wait_until_stopped(run_task: asyncio.Task[Stop]) -> None:
         raise cancelled
 
 
-def _describe_join_timeout(settings: Settings, patience_s: float) -> str:
-    text = f"no node at {settings.join} has admitted this one in {patience_s:g} s"
+def _describe_join_timeout(settings: Settings, join_timeout_s: float) -> str:
+    text = f"no node at {settings.join} has admitted this one in {join_timeout_s:g} s"
     own_address = str(settings.advertised or settings.listen_address)
     if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
         text += f"; to found a cluster, each node's join has to name all of them, {own_address} too"
@@ -261,12 +263,12 @@ def _describe_join_timeout(settings: Settings, patience_s: float) -> str:
 
 
 async def _wait_until_joined(
-    server: Server, run_task: asyncio.Task[Stop], patience_s: float | None
+    server: Server, run_task: asyncio.Task[Stop], join_timeout_s: float | None
 ) -> None:
     """Wait until the node is ready to serve.
 
     Raises:
-        TimeoutError: The node is still not a member after `patience_s`.
+        TimeoutError: The node is still not a member after `join_timeout_s`.
         NodeStopped: The node stopped while starting.
     """
     started_at = asyncio.get_running_loop().time()
@@ -274,8 +276,8 @@ async def _wait_until_joined(
         waited_s = asyncio.get_running_loop().time() - started_at
         raft = server.status.raft
         is_loading_or_member = raft is None or raft.configuration.members
-        if patience_s is not None and waited_s > patience_s and not is_loading_or_member:
-            raise TimeoutError(_describe_join_timeout(server.settings, patience_s))
+        if join_timeout_s is not None and waited_s > join_timeout_s and not is_loading_or_member:
+            raise TimeoutError(_describe_join_timeout(server.settings, join_timeout_s))
         await asyncio.wait((run_task,), timeout=_POLL_INTERVAL_S)
         if run_task.done():
             raise stopped_error(run_task)
