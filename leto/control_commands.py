@@ -19,7 +19,10 @@ def control_command(*args: bytes) -> tuple[bytes, ...]:
 
 
 def level_command(level: int) -> tuple[bytes, ...]:
-    """Build the control command that declares that all nodes support `level`."""
+    """Build the log command that declares that all nodes support the command level `level`.
+
+    The command level is the version of the log entries' behaviour.
+    """
     return control_command(LEVEL, b"%d" % level)
 
 

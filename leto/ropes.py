@@ -25,6 +25,7 @@ class Rope:
     __slots__ = ("_size_bytes", "parts")
 
     def __init__(self, bodies: "Iterable[Body]") -> None:
+        """Collect byte strings, and the parts of other ropes, without copying their content."""
         self.parts: list[bytes] = []
         for body in bodies:
             if isinstance(body, Rope):
@@ -38,11 +39,11 @@ class Rope:
 
     @property
     def is_long(self) -> bool:
-        """True if the rope is so large that it should be joined in steps."""
+        """True if the rope is so large that joining it at once would block the event loop."""
         return self._size_bytes > LONG_BYTES
 
     def joined(self) -> bytes:
-        """Concatenate the parts in a single step."""
+        """Return the concatenation of all parts, computed at once."""
         return b"".join(self.parts)
 
     def join_in_steps(self) -> Steps[Checksummed]:

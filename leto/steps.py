@@ -1,7 +1,6 @@
-"""Incremental execution of long operations, so that they do not block the event loop.
+"""Long operations as generators that yield between *steps*, so that the event loop can run.
 
-An operation is a generator that yields between *steps*, at which points the server can handle other
-events. Steps are bounded by element counts, never by a clock, so they are deterministic.
+Steps are bounded by element counts, never by a clock, so they are deterministic.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -136,7 +135,10 @@ def release(elements: list[Element]) -> Iterator[Element]:
 
 
 def iter_result_chunks(steps: Steps[list[Element]]) -> Iterator[list[Element]]:
-    """Run `steps`, yielding an empty chunk for each; then yield their result in chunks."""
+    """Run the generator `steps`, and yield the list that it returns in chunks.
+
+    Until the list is ready, yield an empty chunk at each pause, so that the caller can pause too.
+    """
     elements: list[Element] | None = None
     while elements is None:
         try:

@@ -16,7 +16,8 @@ from leto.resp.length_headers import ARGUMENT_COUNT_BY_HEADER, BULK_LENGTH_BY_HE
 def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, ...]]) -> int:
     """Parse the plain requests that start at `offset`, and append them to `into`.
 
-    At most `limit` requests are parsed, and only from one window of the buffer.
+    A plain request is a complete array of a few short bulk strings without CRLF in them. At most
+    `limit` requests are parsed, and only from the next `WINDOW_BYTES` of the buffer.
 
     Returns:
         The offset of the first unparsed byte. This is `offset` if no plain request starts there.
@@ -24,16 +25,18 @@ def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, .
     fits_in_window = offset == 0 and len(buffer) <= WINDOW_BYTES
     window = buffer if fits_in_window else buffer[offset : offset + WINDOW_BYTES]
     lines = window.split(b"\r\n")
-    last = len(lines) - 1  # the last line has no CRLF, so it is incomplete
-    first = 0
+    last_line = len(lines) - 1  # the last line has no CRLF, so it is incomplete
+    start_line = 0
     header_length, append = BULK_LENGTH_BY_HEADER.get, into.append
-    while first < last and limit:
-        count = ARGUMENT_COUNT_BY_HEADER.get(lines[first], last)
-        after = first + 1 + 2 * count
-        if after > last:
+    while start_line < last_line and limit:
+        count = ARGUMENT_COUNT_BY_HEADER.get(lines[start_line], last_line)
+        end_line = start_line + 1 + 2 * count
+        if end_line > last_line:
             break
         if count == 3:  # noqa: PLR2004 - unrolled for SET, and below for GET
-            name_header, name, key_header, key, value_header, value = lines[first + 1 : after]
+            name_header, name, key_header, key, value_header, value = lines[
+                start_line + 1 : end_line
+            ]
             if (
                 header_length(name_header) != len(name)
                 or header_length(key_header) != len(key)
@@ -42,18 +45,20 @@ def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, .
                 break
             append((name, key, value))
         elif count == 2:  # noqa: PLR2004
-            name_header, name, key_header, key = lines[first + 1 : after]
+            name_header, name, key_header, key = lines[start_line + 1 : end_line]
             if header_length(name_header) != len(name) or header_length(key_header) != len(key):
                 break
             append((name, key))
         else:
-            arguments = tuple(lines[first + 2 : after : 2])
-            if list(map(header_length, lines[first + 1 : after : 2])) != list(map(len, arguments)):
+            arguments = tuple(lines[start_line + 2 : end_line : 2])
+            if list(map(header_length, lines[start_line + 1 : end_line : 2])) != list(
+                map(len, arguments)
+            ):
                 break
             append(arguments)
-        first = after
+        start_line = end_line
         limit -= 1
-    unread_bytes = len(lines[last])
-    if first < last:
-        unread_bytes += sum(map(len, lines[first:last])) + 2 * (last - first)
+    unread_bytes = len(lines[last_line])
+    if start_line < last_line:
+        unread_bytes += sum(map(len, lines[start_line:last_line])) + 2 * (last_line - start_line)
     return offset + len(window) - unread_bytes

@@ -38,6 +38,7 @@ class Simple:
     encoded: bytes = attrs.field(init=False, eq=False, repr=False)
 
     def __attrs_post_init__(self) -> None:
+        """Cache the wire encoding, bypassing the immutability of the frozen class."""
         encoded = b"+%b\r\n" % self.text.encode("utf-8", "surrogateescape")
         object.__setattr__(self, "encoded", encoded)
 
@@ -191,7 +192,7 @@ def reply_size_bytes(reply: Reply) -> int:
 
 
 def is_large_reply(reply: Reply) -> bool:
-    """Return whether a reply has too many members or bytes to be encoded in one step.
+    """Return whether a reply is too large to encode without pausing for other clients.
 
     Only short arrays are searched for nested aggregates with too many members.
     """
@@ -213,7 +214,7 @@ def is_large_reply(reply: Reply) -> bool:
 
 
 def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:
-    """Encode a reply of any size incrementally, yielding one chunk of bytes for each step.
+    """Encode a reply of any size in chunks, between which the server can do other work.
 
     A long string is yielded as its own chunk, without being copied.
     """
@@ -239,7 +240,7 @@ def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:
 
 
 def _batch_members(members: list[Reply]) -> Iterator[list[Reply]]:
-    """Split members into batches that each fit in one step. A large member gets its own batch."""
+    """Split members into batches of up to `LONG_BYTES`. A large member gets its own batch."""
     batch: list[Reply] = []
     bytes_left = LONG_BYTES
     for member in members:
@@ -268,18 +269,21 @@ class IncrementalAggregate(Incremental[Reply]):
 
 
 def chunk_memory_bytes(chunk: bytes) -> int:
-    """Estimate the memory that a chunk from `encode_in_steps` adds. A long one is not a copy."""
+    """Estimate the extra memory that an encoded chunk of a reply uses.
+
+    A very long chunk is a stored value itself, not a copy, so it counts with only 1/64 of its size.
+    """
     return len(chunk) if len(chunk) <= _COPIED_CHUNK_BYTES_MAX else len(chunk) // 64
 
 
 def encode_parts(
     parts: Iterable[Reply], protocol: Protocol, bytes_max: int = 1 << 62
 ) -> Steps[list[bytes]]:
-    """Encode several aggregates of the same type as one aggregate, one part in each step.
+    """Encode several aggregates of the same type as one aggregate, yielding after each chunk.
 
     Returns:
-        The encoded chunks. The first is the header with the total number of members. If they
-        would need more than `bytes_max` of memory, the only chunk is `REPLY_TOO_LARGE`.
+        The encoded chunks. The first is the header with the total number of members. If they would
+        need more than `bytes_max` of memory, the only chunk is `REPLY_TOO_LARGE`.
     """
     chunks = [b""]
     type_marker, count = b"*", 0

@@ -78,7 +78,7 @@ class ReplySplitter(StreamParser):
 
         `end` is the offset after the header line. For a bulk string, the result includes its data.
         For an aggregate, the result is `end`, and its members are added to the values that the
-        current reply still needs.
+        current reply still needs. An invalid header sets `error`.
         """
         count = parse_integer(length_text)
         if count is None or (type_marker not in _BULKS and type_marker not in _VALUES_PER_MEMBER):

@@ -51,7 +51,7 @@ _WINDOWED_ARGUMENTS_MIN: Final = 100
 
 _BULK_HEADER_TABLE_SIZE: Final = 256  # looking up a header is faster than formatting it
 _BULK_HEADERS: Final = [b"$%d\r\n" % size for size in range(_BULK_HEADER_TABLE_SIZE)]
-# arguments; encoding is cheaper than most other work.
+# The arguments to encode between two yields; encoding is cheaper than most other work.
 _ENCODED_PER_STEP: Final = 5 * ELEMENTS_AT_ONCE
 
 
@@ -283,7 +283,7 @@ def encode_request(arguments: Sequence[bytes]) -> bytes:
 
 
 def encode_request_in_steps(arguments: Sequence[bytes]) -> Steps[Rope]:
-    """Encode a request with very many arguments in steps."""
+    """Encode a request with very many arguments as a list of parts, yielding periodically."""
     parts = [b"*%d\r\n" % len(arguments)]
     for start in range(0, len(arguments), _ENCODED_PER_STEP):
         parts += _encode_bulks_as_parts(arguments[start : start + _ENCODED_PER_STEP])

@@ -30,7 +30,7 @@ class Segment:
 
 @attrs.frozen
 class Damage:
-    """The position and the description of a problem in the log."""
+    """An error found in the log during recovery, with its position."""
 
     at: Position
     reason: str
@@ -101,7 +101,7 @@ class SegmentChain:
         return None if reason is None else Damage(position, reason)
 
     def close_segment(self, reader: SegmentReader) -> None:
-        """Record where a fully read segment ends, its highest sync mark, and any bad frame."""
+        """Record where a fully read segment ends, how far it proves syncs, and any bad frame."""
         if self.segments and self.segments[-1].number == reader.segment:
             self.end = reader.end
             self.entry_positions.close_segment(reader.end)
@@ -112,7 +112,11 @@ class SegmentChain:
             self.torn = self.torn or (None if reader.is_blank else damage)
 
     def check_complete(self) -> Damage | None:
-        """Return the damage if, in the whole log, a synced frame is bad or entries are missing."""
+        """Return an error if the replayed log is corrupt, or None if at most its tail is torn.
+
+        It is corrupt if entries are missing, or if a later frame says that a bad frame had been
+        synced.
+        """
         if self.damage is not None and self.furthest_synced > self.damage.at:
             return self.damage
         missing_reason = None if self.image is None else self.image.check_missing_entries()
@@ -121,7 +125,7 @@ class SegmentChain:
         return None
 
     def _check_continuation(self, segment: int, head: SegmentHead, sequence: int) -> Damage | None:
-        """Return the damage if `head` disagrees with the previous segment's end or state."""
+        """Return an error unless `head` matches the previous segment's end and state."""
         assert self.image is not None, "a head begins an image"
         if head.previous > self.end:
             return self.damage or Damage(self.end, "the segment ends too early")

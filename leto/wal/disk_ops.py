@@ -1,4 +1,4 @@
-"""The disk operations (*steps*) that `leto.wal` returns for its driver to perform.
+"""The disk operations (`Step`) that `leto.wal` returns for its driver to perform.
 
 They belong to the I/O interface, whose guarantees `leto.server.world` documents. They are defined
 here because the WAL is a lower layer than the server.

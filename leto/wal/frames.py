@@ -72,9 +72,10 @@ def segment_number(name: str) -> int | None:
 def encode_frame(
     segment: int, sequence: int, synced: Position, record: Record, suffix: bytes = b""
 ) -> Body:
-    """Encode a record as a frame for `segment`, with the sync mark `synced`, followed by `suffix`.
+    """Encode a record as a frame for `segment`, followed by `suffix`.
 
-    A large frame is returned as a `Rope`, to avoid copying it.
+    `synced` is the position up to which the log is known to be durable. A large frame is returned
+    as a `Rope`, to avoid copying it.
     """
     parts = encode_record(record)
     body_bytes = sum(map(len, parts))
@@ -217,7 +218,11 @@ class SegmentReader:
         return frame
 
     def _set_error(self, offset: int, error: str) -> None:
-        """Record a bad frame at `offset` in the buffer, and detect a file that is not a log."""
+        """Record a bad frame at `offset` in the buffer, and detect a file that is not a log.
+
+        A log starts with the magic bytes or, after a torn write, with some of them followed by
+        zeros.
+        """
         self.error = error
         first_bytes = bytes(self._buffer[offset : offset + len(_MAGIC)])
         torn_prefixes = (_MAGIC[:count] + END_MARKER for count in range(1, len(_MAGIC) + 1))
@@ -253,7 +258,9 @@ class SegmentReader:
     def _scan_sync_marks(self) -> None:
         """Scan the bytes after a bad frame for valid headers, and update `furthest_synced`.
 
-        Keep only the bytes that may be the start of an incomplete header.
+        Each header says how far the log was durable when it was written. That tells recovery
+        whether the bad frame is corruption or a torn tail. Only the bytes that may start an
+        incomplete header stay in the buffer.
         """
         offset = min(self._skip_bytes, len(self._buffer))
         self._seen_sequence = max(self._seen_sequence, self.last_sequence)

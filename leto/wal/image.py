@@ -29,7 +29,7 @@ class LogImage:
 
     @classmethod
     def from_head(cls, head: SegmentHead) -> "LogImage":
-        """Create the image at the start of a segment, with all earlier entries absent."""
+        """Create the state at the start of a segment, without the entries of earlier segments."""
         last_index, snapshot = head.last_index, head.snapshot
         had_peers = head.had_peers or (snapshot is not None and snapshot.configuration.has_company)
         return cls(head.hard_state, snapshot, last_index, last_index, had_peers)
@@ -51,7 +51,7 @@ class LogImage:
         return head_state != (self.hard_state, self.snapshot, self.last_index)
 
     def check_missing_entries(self) -> str | None:
-        """Return an error message if entries that were not compacted are absent, or else None."""
+        """Return an error if entries after the snapshot were not found in any segment, or None."""
         first = self.before_log.index + 1
         if self.absent_until < first:
             return None

@@ -1,4 +1,4 @@
-"""Writing the WAL: translation of Raft's `Write` and `Compact` actions into disk steps.
+"""Writing the WAL: turns Raft's `Write` and `Compact` actions into disk operations (*steps*).
 
 Each `Write` becomes one frame and one sync. The log rolls over to a new segment when the current
 one is full, and deletes the segments that a snapshot supersedes. The driver performs the steps in
@@ -81,7 +81,11 @@ class Opened:
 
 
 class WriteAheadLog:
-    """The write-ahead log of a running node. Create it with `open_log` or `create_log`."""
+    """The write-ahead log of a running node, from `open_log` or `create_log`.
+
+    It does no I/O. Its methods update its state, and return the disk operations for the driver to
+    perform.
+    """
 
     def __init__(self, head: SegmentHead, recovered: Recovered, segment_bytes: int) -> None:
         """Continue after the recovered log, starting from the state in `head`."""
@@ -140,9 +144,9 @@ class WriteAheadLog:
         return sum([segment.recyclable_bytes for segment in self._segments]) + self._end.offset
 
     def steps_for(self, write: Write) -> tuple[Step, ...]:
-        """Return the steps that make a write durable.
+        """Append a write to the log, and return the disk operations that make it durable.
 
-        Read `end` after this call, and pass it to `synced` when the steps are complete.
+        Read `end` after this call, and pass it to `synced` when the operations are complete.
         """
         steps: tuple[Step, ...] = ()
         if write.chunk is not None:
@@ -258,7 +262,10 @@ class WriteAheadLog:
         )
 
     def _write_frames(self, file: str, offset: int, *frames: Body) -> list[WriteAt]:
-        """Return the writes that store `frames`, which end with `END_MARKER`, at `offset`."""
+        """Return the writes that store `frames` at `offset`, and update the tracked file size.
+
+        The frames must end with `END_MARKER`.
+        """
         writes: list[WriteAt] = []
         for data in join_short(frames):
             writes.append(WriteAt(file, offset, data))
@@ -272,9 +279,10 @@ class WriteAheadLog:
         return (SyncFile(segment_name(old_segment)), *self.begin_segment(old_segment + 1, *records))
 
     def begin_segment(self, segment: int, *records: Record) -> tuple[Step, ...]:
-        """Return the steps that write a new segment's head and `records`, and create the next file.
+        """Switch to a new segment; return the steps that write its header record and `records`.
 
-        The previous segment must be synced before these steps run.
+        They also create the next segment's empty file. The previous segment must be synced before
+        they run.
         """
         self._head = attrs.evolve(
             self._head,
@@ -393,7 +401,11 @@ def create_log(
 
 
 def _start_incarnation(head: SegmentHead, recovered: Recovered, segment_bytes: int) -> Opened:
-    """Build the log and the restored state, with steps that start a segment and clean up."""
+    """Open the log for a new run of the node, and build the state to restart Raft with.
+
+    The result includes the disk operations that sync the recovered data, begin a new segment, and
+    delete unused files.
+    """
     log = WriteAheadLog(head, recovered, segment_bytes)
     restored = Restored(
         node_id=head.identity.node_id,

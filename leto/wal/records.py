@@ -150,7 +150,7 @@ def decode_record(body: bytes) -> Record:
 
 
 def _put_write(write: Write) -> Parts:
-    """Encode a `Write` record. Flags say which of the optional fields are present."""
+    """Return the encoding of a `Write` record. Flags say which optional fields are present."""
     flags = (
         _HAS_HARD_STATE * (write.hard_state is not None)
         | _HAS_TRUNCATION * (write.truncate_from is not None)

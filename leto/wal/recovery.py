@@ -245,7 +245,11 @@ class Recovery:
         )
 
     def _check_lost_segment(self) -> Damage | None:
-        """Return the damage if a later file proves that an unreadable segment was once durable."""
+        """Return an error if a whole segment has been lost, or else None.
+
+        A segment's file is created only after the previous segment's first record is durable. So a
+        file that is more than one past the last readable segment proves a loss.
+        """
         head, newest = self._chain.head, max(self._segment_numbers, default=0)
         creates_next_file = head is None or head.format >= NEXT_FILE_SINCE_FORMAT
         if not creates_next_file or newest <= self._chain.end.segment + 1:

@@ -1,4 +1,4 @@
-"""Snapshot files: their names, and the disk steps that write, finish, read and delete them.
+"""Snapshot files: their names, and the disk operations (*steps*) that write and read them.
 
 A snapshot is written to a temporary file, synced and renamed. A WAL record with its metadata
 (`SnapshotMark`) then makes it current. A local snapshot and one from a leader may cover the same
@@ -133,7 +133,7 @@ class SnapshotFiles:
     def after_recovery(
         cls, snapshot: SnapshotMark | None, part: SnapshotPart | None = None
     ) -> "SnapshotFiles":
-        """Create the state after startup, when only the current and a partial snapshot remain."""
+        """Create the state after startup, from the current and a partly received snapshot."""
         finished = (
             {snapshot.last_included: snapshot}
             if snapshot is not None and has_file(snapshot)
@@ -176,9 +176,10 @@ class SnapshotFiles:
         return (previous, last_included)
 
     def finish(self, snapshot: SnapshotMark) -> tuple[Step, ...]:
-        """Return the steps that give a snapshot's file its final name, if it does not have it yet.
+        """Record a snapshot as finished; return the steps that give its file the final name.
 
-        They must come before the WAL record with the metadata (invariant 1).
+        They must come before the WAL record with the snapshot's metadata. There are none if the
+        snapshot has no file, or is already finished.
         """
         if not has_file(snapshot) or snapshot.last_included in self._finished:
             return ()

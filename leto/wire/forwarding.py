@@ -45,7 +45,7 @@ class ForwardedBatch:
     acl_fingerprint: int  # identifies the ACL with which the sender authorized the writes
     may_grow: bool  # some write may add data
     has_scripts: bool = False  # the leader must run the scripts before it proposes the batch
-    # The ticket and the requests, in the log's encoding; see `leto.server.log.entries`.
+    # The batch's id (its ticket) and the requests, encoded as in `leto.server.log.entries`.
     data: bytes
     # The latest timestamp that the batch's log entry may have, or 0 for no limit.
     until_ms: int = 0

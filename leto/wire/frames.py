@@ -203,9 +203,11 @@ class FrameReader:
         return offset
 
     def _start_long_frame(self, data: bytes | memoryview, offset: int, body_bytes: int) -> bool:
-        """Start a `_LongFrame` for the incomplete frame at `offset`, if it has a long string.
+        """Start to receive the incomplete frame at `offset` into its own buffer, if it qualifies.
 
-        Return whether it did, in which case the rest of `data` has been consumed.
+        It does if it contains one very large client value. The `_LongFrame` collects that value
+        without further copies. Return whether it was started, in which case the rest of `data` has
+        been consumed.
         """
         _, frame_type, _, checksum = _HEADER.unpack_from(data, offset)
         start = offset + _HEADER_BYTES

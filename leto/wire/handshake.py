@@ -89,7 +89,7 @@ class Ping:
 
     unix_ms: int = 0  # the sender's wall clock; added in version 1.1
     term: Term = 0  # the term in which the sender leads; this and later fields: version 1.2
-    stamp_us: int = 0  # the leader's log time, from its monotonic clock
+    stamp_us: int = 0  # the leader's clock for log timestamps, which is monotonic
     has_readers: bool = False  # the sender serves stale reads, and wants commits promptly
 
 
@@ -227,8 +227,8 @@ def read_ping(reader: Reader) -> Ping:
     unix_ms = reader.number(U64) if reader.remaining else 0
     if not reader.remaining:
         return Ping(unix_ms)
-    term, stamp_us = validate_counter(reader.number(U64)), validate_counter(reader.number(U64))
-    return Ping(unix_ms, term, stamp_us, reader.flag())
+    term, log_clock_us = validate_counter(reader.number(U64)), validate_counter(reader.number(U64))
+    return Ping(unix_ms, term, log_clock_us, reader.flag())
 
 
 def put_goodbye(goodbye: Goodbye) -> Parts:

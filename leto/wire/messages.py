@@ -194,53 +194,68 @@ def _read_append_response(reader: Reader) -> AppendEntriesResponse:
 
 
 def _read_conflict(reader: Reader) -> Conflict:
+    """Decode the rejected entry and the follower's hint from a failed append's response."""
     return Conflict(rejected=read_entry_id(reader), hint=read_entry_id(reader))
 
 
 def _put_pre_vote(message: PreVote) -> Parts:
+    """Encode a `PreVote` as a frame body."""
     term_and_round = _ROUND.pack(message.term, message.round)
     return [term_and_round, entry_id_bytes(message.last), U8.pack(message.needs_space)]
 
 
 def _read_pre_vote(reader: Reader) -> PreVote:
+    """Decode a `PreVote` from a frame body."""
     term, round_ = reader.unpack(_ROUND)
-    last = read_entry_id(reader)
-    return PreVote(term=validate_counter(term), round=round_, last=last, needs_space=reader.flag())
+    last_entry_id = read_entry_id(reader)
+    return PreVote(
+        term=validate_counter(term), round=round_, last=last_entry_id, needs_space=reader.flag()
+    )
 
 
 def _put_pre_vote_response(message: PreVoteResponse) -> Parts:
+    """Encode a `PreVoteResponse` as a frame body."""
     return [_ROUND_FLAG.pack(message.term, message.round, message.vote_granted)]
 
 
 def _read_pre_vote_response(reader: Reader) -> PreVoteResponse:
+    """Decode a `PreVoteResponse` from a frame body."""
     term, round_, granted = reader.unpack(_ROUND_FLAG)
     return PreVoteResponse(term=validate_counter(term), round=round_, vote_granted=granted != 0)
 
 
 def _put_request_vote(message: RequestVote) -> Parts:
+    """Encode a `RequestVote` as a frame body."""
     return [_TERM_FLAG.pack(message.term, message.is_transfer), entry_id_bytes(message.last)]
 
 
 def _read_request_vote(reader: Reader) -> RequestVote:
+    """Decode a `RequestVote` from a frame body."""
     term, is_transfer = reader.unpack(_TERM_FLAG)
-    last = read_entry_id(reader)
-    return RequestVote(term=validate_counter(term), last=last, is_transfer=is_transfer != 0)
+    last_entry_id = read_entry_id(reader)
+    return RequestVote(
+        term=validate_counter(term), last=last_entry_id, is_transfer=is_transfer != 0
+    )
 
 
 def _put_timeout_now(message: TimeoutNow) -> Parts:
+    """Encode a `TimeoutNow` as a frame body."""
     return [_TERM_FLAG.pack(message.term, message.needs_space)]
 
 
 def _read_timeout_now(reader: Reader) -> TimeoutNow:
+    """Decode a `TimeoutNow` from a frame body."""
     term, needs_space = reader.unpack(_TERM_FLAG)
     return TimeoutNow(term=validate_counter(term), needs_space=needs_space != 0)
 
 
 def _put_vote_response(message: RequestVoteResponse) -> Parts:
+    """Encode a `RequestVoteResponse` as a frame body."""
     return [_TERM_FLAG.pack(message.term, message.vote_granted)]
 
 
 def _read_vote_response(reader: Reader) -> RequestVoteResponse:
+    """Decode a `RequestVoteResponse` from a frame body."""
     term, granted = reader.unpack(_TERM_FLAG)
     return RequestVoteResponse(term=validate_counter(term), vote_granted=granted != 0)
 
@@ -265,11 +280,13 @@ def _read_install(reader: Reader) -> InstallSnapshot:
 
 
 def _put_install_response(message: InstallSnapshotResponse) -> Parts:
+    """Encode an `InstallSnapshotResponse` as a frame body."""
     fields = (message.term, message.transfer, message.next_offset, message.match_index)
     return [_INSTALL_RESPONSE.pack(*fields)]
 
 
 def _read_install_response(reader: Reader) -> InstallSnapshotResponse:
+    """Decode an `InstallSnapshotResponse` from a frame body."""
     term, transfer, next_offset, match_index = reader.unpack(_INSTALL_RESPONSE)
     return InstallSnapshotResponse(
         term=validate_counter(term),
@@ -280,20 +297,24 @@ def _read_install_response(reader: Reader) -> InstallSnapshotResponse:
 
 
 def _put_read_index(message: ReadIndex) -> Parts:
+    """Encode a `ReadIndex` request as a frame body."""
     return [_ROUND.pack(message.term, message.read_id)]
 
 
 def _read_read_index(reader: Reader) -> ReadIndex:
+    """Decode a `ReadIndex` request from a frame body."""
     term, read_id = reader.unpack(_ROUND)
     return ReadIndex(term=validate_counter(term), read_id=read_id)
 
 
 def _put_read_index_response(message: ReadIndexResponse) -> Parts:
+    """Encode a `ReadIndexResponse` as a frame body, with a flag for whether it has an index."""
     index = message.index
     return [_READ_INDEX_RESPONSE.pack(message.term, message.read_id, index is not None, index or 0)]
 
 
 def _read_read_index_response(reader: Reader) -> ReadIndexResponse:
+    """Decode a `ReadIndexResponse` from a frame body."""
     term, read_id, has_index, index = reader.unpack(_READ_INDEX_RESPONSE)
     return ReadIndexResponse(
         term=validate_counter(term),

@@ -73,6 +73,11 @@ class Reader:
     __slots__ = ("_data", "_long", "_long_at", "_offset")
 
     def __init__(self, data: bytes, long: Checksummed | None = None, long_at: int = 0) -> None:
+        """Start at the beginning of `data`.
+
+        `long` is a large value that was received into its own buffer, and belongs at the offset
+        `long_at`.
+        """
         self._data = data
         self._long = long
         self._long_at = long_at
@@ -110,7 +115,7 @@ class Reader:
         return self._offset < len(self._data) and self._data[self._offset] != 0
 
     def blob(self, size_bytes: int) -> bytes:
-        """Read `size_bytes` bytes."""
+        """Read `size_bytes` bytes, which may be a large value that was received separately."""
         if self._long is not None:
             part = self.part(size_bytes)
             return part.data if isinstance(part, Checksummed) else part
@@ -121,12 +126,20 @@ class Reader:
         return self._data[start : self._offset]
 
     def part(self, size_bytes: int) -> Part:
-        """Read `size_bytes` bytes; if they are the long string, return it with its checksum."""
-        long, self._long = self._long, None
-        if long is not None and self._offset == self._long_at and size_bytes == len(long):
-            return long
+        """Read `size_bytes` bytes, keeping their checksum if it is already known.
+
+        That is so for the large value `_long`, which was received separately and is returned
+        without a copy.
+        """
+        large_value, self._long = self._long, None
+        if (
+            large_value is not None
+            and self._offset == self._long_at
+            and size_bytes == len(large_value)
+        ):
+            return large_value
         data = self.blob(size_bytes)
-        self._long = long
+        self._long = large_value
         return data
 
     def text(self) -> str:
@@ -296,12 +309,12 @@ def _read_member(reader: Reader) -> Member:
 
 def put_snapshot_mark(parts: Parts, snapshot: SnapshotMark) -> None:
     """Append the encoding of a snapshot's metadata to `parts` (§5.1)."""
-    last, before = snapshot.last_included, snapshot.before_log
+    last_included, before_log = snapshot.last_included, snapshot.before_log
     fields = (
-        last.term,
-        last.index,
-        before.term,
-        before.index,
+        last_included.term,
+        last_included.index,
+        before_log.term,
+        before_log.index,
         snapshot.size_bytes,
         snapshot.checksum,
     )
