@@ -180,6 +180,7 @@ class Configuration:
     _priorities_above: dict[NodeId, int] = attrs.field(init=False, eq=False, repr=False)
 
     def __attrs_post_init__(self) -> None:
+        """Precompute the derived fields, bypassing the immutability of the frozen class."""
         by_id = {member.node_id: member for member in (*self.outgoing, *self.members)}
         member_ids = {member.node_id for member in self.members}
         leaving = (member for member in self.outgoing if member.node_id not in member_ids)
@@ -265,7 +266,7 @@ class Configuration:
         return attrs.evolve(target, outgoing=tuple(m for m in self.members if m.is_voter))
 
     def left(self) -> "Configuration":
-        """Return C_new, the configuration that follows this joint configuration (§4.3)."""
+        """Return C_new, the configuration that results from leaving this joint one (§4.3)."""
         return attrs.evolve(self, outgoing=())
 
     def with_change(self, change: ConfigurationChange) -> "Configuration":
@@ -306,6 +307,7 @@ class Configuration:
     # Names from earlier releases.
     @property
     def dividing(self) -> tuple[NodeId, ...]:
+        """An earlier name of `splitting`."""
         return self.splitting
 
 
@@ -341,7 +343,7 @@ class ConfigurationHistory:
 
     @property
     def lease_index(self) -> Index:
-        """The first index from which no configuration has a shorter lease than the current one."""
+        """The log index since which the lease duration has been at least what it is now."""
         lease_us = self.effective.lease_us
         first_index = self.effective_index
         for index, configuration in reversed(self._history):
@@ -370,20 +372,31 @@ class ConfigurationHistory:
 
     def as_of(self, index: Index) -> Configuration:
         """Return the configuration that was effective at `index`. O(configurations kept)."""
-        return next(c for at, c in reversed(self._history) if at <= index)
+        return next(
+            configuration
+            for config_index, configuration in reversed(self._history)
+            if config_index <= index
+        )
 
     def since(self, index: Index) -> tuple[Configuration, ...]:
         """Return the configuration that was effective at `index`, and all later ones."""
-        later = tuple(c for at, c in self._history if at > index)
+        later = tuple(c for config_index, c in self._history if config_index > index)
         return (self.as_of(index), *later)
 
     def known_committed(self, commit_index: Index) -> tuple[Configuration, ...]:
         """Return the configurations that are certainly committed. O(configurations kept)."""
         committed_index = self._known_committed_index(commit_index)
-        return tuple(configuration for at, configuration in self._history if at <= committed_index)
+        return tuple(
+            configuration
+            for config_index, configuration in self._history
+            if config_index <= committed_index
+        )
 
     def possible(self, commit_index: Index) -> tuple[Configuration, ...]:
-        """Return the last configuration that is certainly committed, and all later ones."""
+        """Return the configurations that may end up in effect if uncommitted ones are rolled back.
+
+        These are the last one that is certainly committed, and all later ones.
+        """
         return self.since(self._known_committed_index(commit_index))
 
     def possible_members(self, commit_index: Index) -> Mapping[NodeId, Member]:

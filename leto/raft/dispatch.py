@@ -121,5 +121,6 @@ def _accept_leader(state: State, leader: NodeId, message: Message) -> bool:
 
 
 def _is_subject_to_term_check(message: Message) -> bool:
+    """Return whether a message is rejected if its term is older than this node's."""
     # A pre-vote is about the next term, and its response may come from an older term (§9.6).
     return not isinstance(message, _PRE_VOTE_MESSAGES)

@@ -141,7 +141,10 @@ def start_pre_vote(state: State) -> None:
 
 
 def start_disk_space_pre_vote(state: State, role: Follower) -> None:
-    """Start a pre-vote as a follower, in a transfer for full disks (`leto.raft.transfer`)."""
+    """Start a pre-vote while staying a follower, at the request of a leader with full disks.
+
+    Only voters with free disk space grant it. See `leto.raft.transfer`.
+    """
     role.pre_vote = PreVoteRound(round=state.new_id(), grants={state.node_id})
     role.pre_vote_deadline = state.now + state.config.election_timeout_min_us
     _send_pre_votes(state, role.pre_vote, needs_space=True)
@@ -180,14 +183,20 @@ def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
 
 
 def _record_lagging_candidate(state: State) -> None:
-    """Record when this follower first saw a candidate with an older log; see `_is_last_resort`."""
+    """Record when this follower first saw a candidate whose log is older than its own.
+
+    A voter with priority 0 uses that time to decide whether it must campaign after all.
+    """
     role = state.role
     if isinstance(role, Follower) and _ahead_since(role) is None:
         role.ahead_since = state.now
 
 
 def _ahead_since(role: Follower) -> Micros | None:
-    """Return when the node first rejected a lagging candidate since it last saw a leader."""
+    """Return since when this follower has known that its log is ahead of a candidate's.
+
+    Return None if it has rejected no such candidate since it last saw a leader.
+    """
     since, leader_seen_at = role.ahead_since, role.leader_seen_at
     return (
         since if since is not None and (leader_seen_at is None or leader_seen_at < since) else None
@@ -302,7 +311,7 @@ def ignored_vote_reason(state: State) -> Reason:
 
 
 def _bound_reason(state: State) -> Reason | None:
-    """Return why this node is bound to a leader, or None if it is not."""
+    """Return why this node may not vote: a lease promise or a live leader. None if it may."""
     if state.now < state.promised_until:
         return Reason.PROMISED
     return Reason.FOLLOWS_A_LEADER if follows_live_leader(state) else None

@@ -85,8 +85,8 @@ def _reject(state: State, request_id: RequestId, refusal: Refusal) -> None:
 def without_quorum_since(state: State) -> Micros | None:
     """Return when this node lost its leader, or None if it is too early to force a recovery.
 
-    The node must have been without a leader for the maximum election timeout (invariant 1), and its
-    lease promise must have expired.
+    The node must have been without a leader for the maximum election timeout, and any promise not
+    to vote during a leader's lease must have expired.
     """
     match state.role:
         case PreCandidate(since=since):

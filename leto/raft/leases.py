@@ -49,7 +49,10 @@ def begin_round(state: State, leader: Leader) -> None:
 
 
 def shorten_leases(state: State, leader: Leader, lease_us: Micros) -> None:
-    """Shorten the current and pending leases if the new duration is shorter (invariant 3)."""
+    """Shorten the current and pending leases if the new duration `lease_us` is shorter.
+
+    That is necessary because a voter that restarts withholds its vote only for the new duration.
+    """
     excess_us = state.configuration.lease_us - lease_us
     if excess_us > 0:
         reduction_us = int(excess_us * (1 - DRIFT_TOLERANCE)) + 1
@@ -61,7 +64,7 @@ def shorten_leases(state: State, leader: Leader, lease_us: Micros) -> None:
 
 
 def lease_expiry(state: State, leader: Leader) -> Micros | None:
-    """Return when the leader's lease expires, or None if it cannot serve lease reads now."""
+    """Update the lease from acknowledgements; return its expiry, or None if it is unusable."""
     if leader.has_sent_timeout_now or state.commit_index < leader.noop_index:
         return None
     _renew_lease(state, leader)
@@ -82,7 +85,8 @@ def _renew_lease(state: State, leader: Leader) -> None:
         lease_config_index = max(
             configurations.lease_index, configurations.first_index_with_member(node_id)
         )
-        has_lease_config = progress.match_index >= lease_config_index  # invariant 1
+        # A follower keeps its promise across a restart only if it has stored the lease duration.
+        has_lease_config = progress.match_index >= lease_config_index
         promised_round[node_id] = progress.acked_round if has_lease_config else 0
     quorum_round = state.configuration.quorum_value(promised_round.__getitem__)
     rounds = leader.leased_rounds

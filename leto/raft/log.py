@@ -31,7 +31,7 @@ _index = attrgetter("index")
 
 @attrs.define
 class Log:
-    """The log entries after `before_log`, up to and including `last`."""
+    """The log entries after `before_log` up to `last`; old ones may be *released* to disk only."""
 
     before_log: EntryId
     last: EntryId = attrs.field(init=False)
@@ -106,7 +106,7 @@ class Log:
         return tuple(self._entries[index - released - 1 : stop - released])
 
     def released_batch_end(self, index: Index, *, bytes_max: int) -> Index:
-        """Return the last index of a batch of released entries that starts at `index`.
+        """Return the last index of a batch, from `index` on, of entries that are only on disk.
 
         The entries of a batch have the same term, and total at most `bytes_max` unless there is
         only one.
@@ -195,9 +195,10 @@ class Log:
         return self._released_id(min(entry.index, self._last_of_term(next_term_position)))
 
     def trailing_start(self, entry: EntryId, *, entries_max: int, bytes_max: int) -> EntryId:
-        """Return the new `before_log` for a snapshot at `entry`, keeping some trailing entries.
+        """Return the last entry to discard after a snapshot at `entry`.
 
-        At most `entries_max` entries and `bytes_max` bytes up to `entry` are kept.
+        Up to `entries_max` entries and `bytes_max` bytes that the snapshot covers are kept for slow
+        followers.
         """
         length = entry.index - self.before_log.index
         # Find the fewest entries to drop so that the rest fit into `bytes_max`.

@@ -149,9 +149,9 @@ def _check_change_request(state: State, changes: tuple[ConfigurationChange, ...]
 def _check_ready_for_change(state: State, leader: Leader) -> Refusal | None:
     """Return why the leader cannot append any configuration yet, or None if it can."""
     if state.commit_index < leader.noop_index:
-        return Refusal.LEADER_NOT_READY  # invariant 2
+        return Refusal.LEADER_NOT_READY  # first commit an entry of this term
     if state.configurations.effective_index > state.commit_index:
-        return Refusal.CHANGE_PENDING  # invariant 1
+        return Refusal.CHANGE_PENDING  # one change at a time
     return Refusal.TRANSFER_PENDING if leader.leadership_transfer is not None else None
 
 

@@ -73,11 +73,11 @@ _LOCAL_EVENTS: Final = frozenset({Applied, ReadRequested, Written})
 
 
 def _can_defer_follow_up(role: Role, event_type: type[Event]) -> bool:
-    """Return whether the follow-up for this event can be combined with that of the next event.
+    """Return whether the work after this event can wait, and be done once for several events.
 
-    That is safe on a leader, whose log only grows. The exception is while reads are being
-    confirmed, when the leader must see which followers respond first; see
-    `Leader.fastest_followers`.
+    That work (the follow-up) commits, replicates and applies entries. Deferring it is safe on a
+    leader, whose log only grows. The exception is while reads are being confirmed, when the leader
+    must see which followers respond first; see `Leader.fastest_followers`.
     """
     return type(role) is Leader and event_type in _BATCHABLE_EVENTS and role.confirmation is None
 
@@ -266,6 +266,7 @@ class Node:
         snapshots.take_snapshot_if_needed(self._state)
 
     def _on_disk_space_changed(self, event: DiskSpaceChanged) -> None:
+        """Record whether the disk is full; if it is not, cancel a planned leadership transfer."""
         state = self._state
         state.has_disk_reserve = event.has_reserve
         if event.has_room:
@@ -325,7 +326,10 @@ class Node:
     # --- follow-up --------------------------------------------------------------------
 
     def _run_follow_up(self, role_before: Role) -> None:
-        """Do the work that the last events made possible; `role_before` is the role before them."""
+        """Commit, replicate, apply and compact as far as the last events have made possible.
+
+        `role_before` is the role before those events.
+        """
         state = self._state
         if type(state.role) is Candidate:
             forced_recovery.force_if_all_voted(state, state.role)

@@ -92,7 +92,11 @@ def check_disk_space(state: State, leader: Leader) -> Refusal | None:
 
 
 def _is_freeing_space(state: State, leader: Leader) -> bool:
-    """Return whether followers may use their disk reserve; clear the flag if space is back."""
+    """Return whether full followers may use their reserved disk space for new entries.
+
+    They may while the leader accepts only commands that free space. If space is available again,
+    also clear `leader.is_freeing_space`.
+    """
     leader.is_freeing_space = (
         leader.is_freeing_space and check_disk_space(state, leader) is not None
     )
@@ -100,7 +104,10 @@ def _is_freeing_space(state: State, leader: Leader) -> bool:
 
 
 def quorum_lacks_space(state: State, leader: Leader) -> bool:
-    """Return whether full disks leave too few responsive voters with free space for a quorum."""
+    """Return whether full disks leave too few responsive voters with free space for a quorum.
+
+    Also refresh the cached flag `leader.is_any_disk_full`.
+    """
     if not leader.is_any_disk_full:
         return False
     progress = leader.progress
@@ -116,6 +123,7 @@ def quorum_lacks_space(state: State, leader: Leader) -> bool:
 
 
 def _uncommitted_bytes(state: State) -> int:
+    """Return the total size of the log entries after the commit index."""
     first = max(state.commit_index, state.log.before_log.index) + 1
     return state.log.size_of(first, until=state.log.last.index)
 
@@ -415,6 +423,7 @@ def abandon_proposals(state: State) -> None:
 
 
 def _is_committed(state: State, entry: EntryId) -> bool:
+    """Return whether this very entry, with its term, is committed."""
     # The message that deposed the leader may have overwritten this entry and committed its
     # replacement, so compare the term as well as the index.
     return entry.index <= state.commit_index and state.log.contains(entry)

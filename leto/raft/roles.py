@@ -48,7 +48,7 @@ class Follower:
 
     @property
     def leaderless_since(self) -> Micros | None:
-        """When the node timed out without campaigning; None if it has seen a leader since."""
+        """When the election timer fired without a campaign; None if a leader was seen since."""
         leader_seen_at, since = self.leader_seen_at, self.postponed_since
         return since if since is None or leader_seen_at is None or leader_seen_at < since else None
 

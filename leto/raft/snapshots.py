@@ -1,8 +1,8 @@
-"""Taking, recording and restoring snapshots, and log compaction (chapter 5).
+"""Taking and restoring snapshots, *recording* them (writing their metadata), and log compaction.
 
-The driver writes and reads the content, which the core does not interpret. A snapshot is *recorded*
-by a write that stores its metadata; when that write is durable, it becomes the current snapshot.
-This applies both to local snapshots and to those from `leto.raft.snapshot_receiving`.
+The driver writes and reads the content, which the core does not interpret. When the write of a
+snapshot's metadata is durable, it becomes the current snapshot. This applies both to local
+snapshots and to those from `leto.raft.snapshot_receiving`. See chapter 5.
 
 Invariants:
     1. A snapshot becomes current only when its metadata is durable, and its content is durable
@@ -215,15 +215,15 @@ def compact_when_unused(state: State) -> None:
     assert state.snapshot is not None, "what is compacted is in a snapshot"
     if snapshot_state.taking is not None or snapshot_state.recording is not None:
         return  # `Compact` would also delete the new snapshot, which is not current yet
-    current = state.snapshot.last_included
-    if any(read != current for read in _snapshots_in_use(state)):
-        return  # invariant 3
+    current_snapshot_id = state.snapshot.last_included
+    if any(read != current_snapshot_id for read in _snapshots_in_use(state)):
+        return  # an older snapshot is still being read
     before_log = state.snapshot.before_log
     if any(read.first.index <= before_log.index for read in state.entry_reads.values()):
-        return  # invariant 3
+        return  # compacted entries are still being read for a follower
     snapshot_state.needs_compaction = False
     state.trace(LogCompacted, before_log)
-    state.actions.append(Compact(before_log, current))
+    state.actions.append(Compact(before_log, current_snapshot_id))
 
 
 def _snapshots_in_use(state: State) -> list[EntryId]:

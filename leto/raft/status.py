@@ -351,16 +351,20 @@ class Status:
     # Names from earlier releases.
     @property
     def has_disk_room(self) -> bool:
+        """An earlier name of `has_disk_space`."""
         return self.has_disk_space
 
     @property
     def heard_at(self) -> Micros | None:
+        """An earlier name of `leader_seen_at`."""
         return self.leader_seen_at
 
     @property
     def is_withdrawing(self) -> bool:
+        """An earlier name of `is_transferring_for_full_disk`."""
         return self.is_transferring_for_full_disk
 
     @property
     def standing(self) -> tuple[RoleName, Term, Index, Index]:
+        """An earlier name of `summary`."""
         return self.summary

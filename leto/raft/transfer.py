@@ -143,6 +143,7 @@ def on_log_applied(state: State, role: Follower) -> None:
 def _start_transfer(
     state: State, leader: Leader, request_id: RequestId | None, target: NodeId
 ) -> None:
+    """Begin a transfer to `target`. `request_id` is None if the leader started it by itself."""
     deadline = state.now + state.config.election_timeout_max_us
     leader.leadership_transfer = LeadershipTransfer(request_id, target, deadline)
     state.trace(TransferStarted, target)

@@ -65,7 +65,10 @@ class WriteQueue:
         self.hard_state_seq = self._ensure_next_write().seq
 
     def record_admission(self, hard_state: HardState) -> None:
-        """Add a change of `was_admitted` to the next write. Messages do not wait for it."""
+        """Add a hard state to the next write whose only change is that this node became a member.
+
+        Unlike for a new term or vote, messages do not wait for this write.
+        """
         self._ensure_next_write().hard_state = hard_state
 
     def record_truncation(self, index: Index) -> None:
@@ -129,7 +132,7 @@ class WriteQueue:
         return released
 
     def delay_message(self, send: Send, after_seq: Seq) -> None:
-        """Queue a message until the write `after` is durable, preserving the message order."""
+        """Queue a message until the write `after_seq` is durable, preserving the message order."""
         if len(self._delayed_messages) >= DELAYED_MESSAGES_MAX:
             return  # Raft tolerates lost messages; a timer causes a retry
         assert after_seq <= self.latest_seq, (
