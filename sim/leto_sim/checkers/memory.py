@@ -169,9 +169,6 @@ def core_idle_bounds(core: ObservedNode) -> Bounds:
         "ConfigurationHistory._history": 1 + configuration_count,
         "Leader.progress": len(core.status.configuration.members),
         "Leader.leased_rounds": 1,  # the latest round that a quorum has promised
-        # Caches that only the scripts of a server fill.
-        "BytecodeCache._compiled": DEFAULT_SIZE_MAX,
-        "Sandbox._libraries": DEFAULT_SIZE_MAX,  # one per stored function library
     }
 
 

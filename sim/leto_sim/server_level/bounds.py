@@ -190,6 +190,8 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "LatencyMonitor._spikes": DEFAULT_SIZE_MAX,  # the entries of LATENCY HISTORY
         "Topology._requested_names": DEFAULT_SIZE_MAX,  # master names that clients sent to Sentinel
         "Interpreter._functions": DEFAULT_SIZE_MAX,  # compiled Lua scripts
+        "BytecodeCache._compiled": DEFAULT_SIZE_MAX,  # their bytecode
+        "Sandbox._libraries": DEFAULT_SIZE_MAX,  # one per stored function library
         "Registration.functions": DEFAULT_SIZE_MAX,  # the functions of the last library used
         "BlockedClients._fairness_debts": DEFAULT_SIZE_MAX,  # keys that clients have popped from
         "PeerVersions._hellos": cluster.incarnation_count,
