@@ -176,8 +176,9 @@ class KeyValueMachine(KeyValueState):
             else:
                 db_index, request = split_database(request)
                 if request[0].upper() in _PUBLISH_COMMANDS:
-                    return self._publish(request)  # only here does the reply count the receivers
-                reply = self._execute(db_index, request)
+                    reply = self._publish(request)  # only here does the reply count the receivers
+                else:
+                    reply = self._execute(db_index, request)
         except CommandError as error:
             reply = error.reply
         # A null reply is never delayed, because the applier looks for it: it marks an empty pop.

@@ -12,7 +12,7 @@ from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.commands.times import MILLIS, SECONDS, UNIX_MILLIS, UNIX_SECONDS, TimeFormat
 from leto.kv.errors import CommandError
-from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_by_glob
+from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_and_charge, filter_by_glob
 from leto.kv.storage.collection import Value
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.paged_string import (
@@ -204,7 +204,7 @@ def keys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         return errors.PATTERN_TOO_LONG
     keyspace.charge_work(10 * keyspace.key_count)
     if keyspace.key_count <= ELEMENTS_AT_ONCE:
-        return filter_by_glob(arguments[1], keyspace)
+        return filter_and_charge(keyspace.meter, arguments[1], list(keyspace))
     return Incremental(_match_keys_in_steps(keyspace.view(), arguments[1]))
 
 

@@ -12,7 +12,7 @@ simulating its automaton in the bits of an integer (the Shift-And algorithm).
 """
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import lru_cache, partial
 from operator import methodcaller
 from typing import Final
@@ -20,6 +20,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
+from leto.kv.storage.meter import Meter
 from leto.resp import ErrorReply
 
 PATTERN_BYTES_MAX: Final = 4096
@@ -27,6 +28,12 @@ PATTERN_BYTES_MAX: Final = 4096
 
 PATTERNS_BYTES_MAX: Final = 512 * 1024
 """The limit on the total length of the patterns in one command."""
+
+COMPILE_WORK_PER_BYTE: Final = 10
+"""The units of work (see `Meter`) for compiling one byte of a pattern."""
+
+COST_PER_WORK_UNIT: Final = 50
+"""The `Glob.cost_per_byte` that equals one unit of work."""
 
 _BYTE_VALUES: Final = 256
 _ALL_BYTES: Final = (1 << _BYTE_VALUES) - 1  # a set of byte values has one bit for each
@@ -71,6 +78,15 @@ def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
     if len(pattern) > PATTERN_BYTES_MAX:
         return ()
     return tuple(filter(compile_glob(pattern).matches, keys))
+
+
+def filter_and_charge(meter: Meter, pattern: bytes, keys: Collection[bytes]) -> tuple[bytes, ...]:
+    """Filter keys like `filter_by_glob`, and count the work towards the end of the step."""
+    if len(pattern) <= PATTERN_BYTES_MAX:
+        cost_per_byte = compile_glob(pattern).cost_per_byte
+        cost = cost_per_byte * sum(map(len, keys)) if cost_per_byte else 0
+        meter.shorten_step(COMPILE_WORK_PER_BYTE * len(pattern) + cost // COST_PER_WORK_UNIT)
+    return filter_by_glob(pattern, keys)
 
 
 @lru_cache(maxsize=64)

@@ -13,7 +13,7 @@ from leto.kv.commands.options import Options, read_at_least, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.generic.commands import type_of
-from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_by_glob
+from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_and_charge
 from leto.kv.storage.collection import Scannable
 from leto.kv.storage.keyspace import Keyspace
 from leto.resp import Reply, Request
@@ -40,7 +40,7 @@ def scan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     options = _read_scan_options(arguments)
     cursor, keys = keyspace.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
     keyspace.charge_work(_WORK_PER_ELEMENT * len(keys))
-    matches = filter_by_glob(options.get_bytes("MATCH", b"*"), keys)
+    matches = filter_and_charge(keyspace.meter, options.get_bytes("MATCH", b"*"), keys)
     type_filter = options.get_bytes("TYPE")
     if type_filter is not None:
         type_name = type_filter.decode("utf-8", "replace").lower()
@@ -69,9 +69,8 @@ def scan_elements(
     keyspace.charge_work(_WORK_PER_ELEMENT * len(scanned))
     has_names_only = "NOVALUES" in options or "NOSCORES" in options
     elements = {element[0]: element[:1] if has_names_only else element for element in scanned}
-    matches = [
-        elements[name] for name in filter_by_glob(options.get_bytes("MATCH", b"*"), elements)
-    ]
+    names = filter_and_charge(keyspace.meter, options.get_bytes("MATCH", b"*"), elements)
+    matches = [elements[name] for name in names]
     return b"%d" % cursor, tuple(chain.from_iterable(matches))
 
 

@@ -13,7 +13,7 @@ from leto.kv import errors
 from leto.kv.commands.table import Command, help_or_error
 from leto.kv.errors import CommandError
 from leto.kv.generic.dumps import decode_library_dump, dump_libraries
-from leto.kv.generic.glob import filter_by_glob
+from leto.kv.generic.glob import filter_and_charge
 from leto.kv.lua import FunctionInfo, Sandbox, check_name
 from leto.kv.lua.engines import ScriptMode
 from leto.kv.lua.interpreter import Interpreter
@@ -248,7 +248,8 @@ class Libraries:
             else:
                 return ErrorReply(f"ERR Unknown argument {_format_arg(arg)}")
         sources = self._sources.get_all()
-        names = filter_by_glob(pattern, sources) if pattern is not None else sources
+        meter = self._databases.meter
+        names = filter_and_charge(meter, pattern, sources) if pattern is not None else sources
         functions = self._sandbox.functions_by_library(sources)
         return tuple(
             [

@@ -80,6 +80,15 @@ class Meter:
         if self.work_done >= self._step_end:
             self.is_step_full = True
 
+    def shorten_step(self, work: int) -> None:
+        """Count work that ends the step sooner, but is not part of `work_done`.
+
+        This is for work that must not make a script fail: an upper bound, or what varies by node.
+        """
+        self._step_end -= work
+        if self.work_done >= self._step_end:
+            self.is_step_full = True
+
     def end_step(self) -> None:
         """Start to count the work of the next step. Call this before yielding."""
         self.is_step_full, self._step_end = False, self.work_done + WORK_PER_STEP

@@ -17,6 +17,7 @@ Invariants:
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeAlias
 
+from leto.kv.storage.meter import WORK_PER_STEP
 from leto.raft.types import Micros
 from leto.resp import (
     ErrorReply,
@@ -132,6 +133,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._current_requests: list[Request] | None = None
         self._accounted_bytes = 0  # buffered bytes reported to the owner; 0 below the threshold
         self._has_yielded_turn = False
+        self._work = 0  # see `charge_work`
+        self.is_step_full = False  # further requests must wait for the next turn
 
     @property
     def is_receiving_large_request(self) -> bool:
@@ -205,9 +208,16 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     def resume(self) -> None:
         """Continue after `_yield_turn`. By now the I/O layer has reported the output backlog."""
-        self._has_yielded_turn = self.replies.awaits_next_turn = False
+        self._has_yielded_turn = self.replies.awaits_next_turn = self.is_step_full = False
         if self.pending or self._has_more_requests:
             self.schedule_flush()
+
+    def charge_work(self, work: int) -> None:
+        """Count the work of a request that the node serves itself, and yield after much of it."""
+        self._work += work
+        if self._work >= WORK_PER_STEP:
+            self._work, self.is_step_full = 0, True
+            self._yield_turn()
 
     def reply(self, reply: Reply) -> None:
         """Queue the reply to the current request, after all earlier replies."""
@@ -449,7 +459,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     def _can_accept_requests(self) -> bool:
         """Return whether the connection is neither suspended, closing nor backlogged."""
-        if not self.is_serving or self.closing is Closing.AFTER_REPLY:
+        if not self.is_serving or self.is_step_full or self.closing is Closing.AFTER_REPLY:
             return False
         return (
             not (self.pending or self.replies.unsent_bytes)

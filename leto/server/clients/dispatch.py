@@ -7,12 +7,30 @@ writes of keys.
 from typing import Final
 
 from leto.kv import Command, Kind, command_for
+from leto.kv.generic.glob import COMPILE_WORK_PER_BYTE
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.clients.connections import ClientConnection, CommandHandler, ImmediateHandler
 from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
+
+PATTERN_COMMANDS: Final = frozenset({"command", "config", "psubscribe", "pubsub"})
+"""The commands with patterns that do not run in the state machine."""
+
+_WORK_PER_PATTERN: Final = 2_000  # for matching it against a few hundred names
+
+
+def pattern_work(command: Command, request: Request) -> int:
+    """Estimate the units of work for the patterns of one of the `PATTERN_COMMANDS`."""
+    subcommand = request[1].upper() if len(request) > 1 else b""
+    if command.name == "psubscribe":
+        patterns = request[1:]
+    elif subcommand in {b"GET", b"CHANNELS", b"SHARDCHANNELS"}:
+        patterns = request[2:]
+    else:
+        patterns = request[4:] if subcommand == b"LIST" else ()
+    return _WORK_PER_PATTERN * len(patterns) + COMPILE_WORK_PER_BYTE * sum(map(len, patterns))
 
 
 class CommandDispatcher:
@@ -46,6 +64,8 @@ class CommandDispatcher:
             command = command_for(request)
             if connection.guard is not None:
                 command, request = connection.guard(command, request)  # noqa: PLW2901 - may rewrite it
+            if isinstance(command, Command) and command.name in PATTERN_COMMANDS:
+                connection.charge_work(pattern_work(command, request))
             if isinstance(command, ErrorReply):
                 connection.reply(command)
             elif command.name in self.handlers:
@@ -56,6 +76,6 @@ class CommandDispatcher:
                 connection.reply(errors.NO_KEYSPACE)
             if connection.close_after_reply:
                 return
-            if not connection.is_serving:
+            if not connection.is_serving or connection.is_step_full:
                 connection.defer(list(remaining))
                 return

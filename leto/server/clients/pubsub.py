@@ -9,19 +9,27 @@ so long that matching it against them would stall the node.
 Channels, patterns and shard channels are separate namespaces.
 """
 
+from collections.abc import Callable
 from functools import partial
 from itertools import chain
 from typing import Final
 
 from leto.kv import Command, CommandGroup, help_or_error
 from leto.kv import Kind as CommandKind
-from leto.kv.generic.glob import Glob, check_patterns, compile_glob, filter_by_glob
+from leto.kv.generic.glob import (
+    COST_PER_WORK_UNIT,
+    Glob,
+    check_patterns,
+    compile_glob,
+    filter_by_glob,
+)
 from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_reply
 from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import ClientState, SubscriptionKind
 from leto.server.clients.connections import ClientConnection, CommandHandler
 
 _MATCHING_COST_MAX: Final = 1 << 30  # for one message; about a second (see `Glob.cost_per_byte`)
+_WORK_PER_PATTERN: Final = 2  # for checking a channel against a pattern's prefix
 _SUBSCRIPTION_BYTES: Final = 400  # the memory of a subscription, apart from its name
 _FLAGS: Final = "pubsub noscript loading stale no_multi"  # of the (un)subscribe commands
 
@@ -62,9 +70,14 @@ PATTERNS_SUBCOMMAND: Final = b"PATTERNS"
 
 
 class PubSub:
-    """The subscriptions of all clients of this node."""
+    """The subscriptions of all clients of this node.
 
-    def __init__(self) -> None:
+    Args:
+        charge_work: Receives the units of work for matching a message against the patterns.
+    """
+
+    def __init__(self, charge_work: Callable[[int], None] = lambda _work: None) -> None:
+        self._charge_work = charge_work
         self.subscribers: dict[SubscriptionKind, dict[bytes, dict[ClientConnection, None]]] = {
             kind: {} for kind in SubscriptionKind
         }
@@ -95,8 +108,12 @@ class PubSub:
         receiver_count = _push_to_subscribers(
             self.subscribers[kind].get(channel, {}), (message_type, channel, message)
         )
-        if is_sharded:
+        if is_sharded or not self._compiled_patterns:
             return receiver_count
+        self._charge_work(
+            _WORK_PER_PATTERN * len(self._compiled_patterns)
+            + self._cost_per_byte * len(channel) // COST_PER_WORK_UNIT
+        )
         if self._cost_per_byte * len(channel) > _MATCHING_COST_MAX:
             self._close_slow_patterns(channel)
         for pattern, glob in self._compiled_patterns.items():

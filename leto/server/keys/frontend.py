@@ -83,7 +83,7 @@ class KeyValueFrontend(AdminFrontend):
         )
         runtime_config = RuntimeConfig.from_limits(limits)
         connected: dict[ConnectionId, ClientConnection] = {}
-        pubsub = PubSub()
+        pubsub = PubSub(machine.meter.shorten_step)
         statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
         leader_proxy = LeaderProxy(host, log, shard_manager.proxy)

@@ -25,7 +25,7 @@ from leto.resp import (
     Request,
 )
 from leto.server.clients.connections import ClientConnection
-from leto.server.clients.dispatch import CommandDispatcher
+from leto.server.clients.dispatch import PATTERN_COMMANDS, CommandDispatcher, pattern_work
 from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
 from leto.server.host.host import Host
@@ -129,6 +129,9 @@ class Router(CommandDispatcher):
         # A request that is proxied to the leader suspends the later ones.
         may_form_runs = not self._admission.is_disk_full_follower
         for original in remaining:
+            if connection.is_step_full:
+                connection.defer([original, *remaining])
+                break
             connection.has_passed_barrier = connection.barrier_request is original
             connection.barrier_request = None
             verdict, request = self._checks.admit(connection, original)
@@ -141,7 +144,7 @@ class Router(CommandDispatcher):
                     self._checks.retry_after_barrier(connection, [original, *remaining])
                 return
             if isinstance(verdict, Command):
-                self._record_call(verdict, request)
+                self._record_call(connection, verdict, request)
             else:
                 verdict = self._record_rejection(connection, verdict, request)
             if connection.transaction is not None and is_queued(verdict):
@@ -184,8 +187,12 @@ class Router(CommandDispatcher):
             return self._reply_unless_stale(connection, command, request)
         return True
 
-    def _record_call(self, command: Command, request: Request) -> None:
-        """Count an admitted request under the name of its command or subcommand."""
+    def _record_call(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> None:
+        """Count an admitted request under its command or subcommand, and charge its patterns."""
+        if command.name in PATTERN_COMMANDS:
+            connection.charge_work(pattern_work(command, request))
         if command.subcommands:
             command = command.subcommand_of(unwrap_envelope(request))
         self.statistics.calls[command.name] += 1

@@ -35,6 +35,7 @@ from leto.server.clients.auth import recheck_permissions
 from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import CheckedRequest, TransactionQueue
 from leto.server.clients.connections import ClientConnection, CommandHandler
+from leto.server.clients.dispatch import PATTERN_COMMANDS, pattern_work
 from leto.server.compat.forwarded_commands import check_ticket
 from leto.server.host.background import BackgroundJobs
 from leto.server.keys.cluster_config import ClusterConfig
@@ -47,12 +48,15 @@ from leto.server.sharding.manager import ShardManager
 from leto.steps import ELEMENTS_AT_ONCE, Steps
 
 _WATCHED_KEY_BYTES: Final = 240  # the memory of a watched key, apart from its name
+# The commands that the node serves itself all run in one turn. This allows one largest CONFIG GET.
+_PATTERN_WORK_MAX: Final = 8_000_000
 
 _NESTED_MULTI: Final = ErrorReply("ERR MULTI calls can not be nested")
 _EXEC_WITHOUT_MULTI: Final = ErrorReply("ERR EXEC without MULTI")
 _DISCARD_WITHOUT_MULTI: Final = ErrorReply("ERR DISCARD without MULTI")
 _WATCH_INSIDE_MULTI: Final = ErrorReply("ERR WATCH inside MULTI is not allowed")
 _MOVED_KEY_TOKEN: Final = b"moved"  # matches no value, so EXEC will reply null
+_TOO_MANY_PATTERNS: Final = ErrorReply("ERR the transaction has too many patterns")
 _ABORTED: Final = ErrorReply("EXECABORT Transaction discarded because of previous errors.")
 
 
@@ -210,6 +214,8 @@ class Transactions:
             return ticket_error
         if queue.is_aborted:
             return _ABORTED
+        if _total_pattern_work(queue.commands) > _PATTERN_WORK_MAX:
+            return errors.exec_aborted(_TOO_MANY_PATTERNS)
         writes = [
             request
             for command, request in queue.commands
@@ -301,6 +307,15 @@ class Transactions:
         """Resume the client's requests, and complete the reply with those of the local commands."""
         connection.resume_requests()
         return plan.merge(reply, partial(self._router.execute_immediate, connection))
+
+
+def _total_pattern_work(commands: Sequence[tuple[Command, Request]]) -> int:
+    """Estimate the work for the patterns of the commands that the node serves itself."""
+    work = 0
+    for command, request in commands:
+        if command.name in PATTERN_COMMANDS:
+            work += pattern_work(command, request)
+    return work
 
 
 def _with_selected_databases(db_index: int, commands: Sequence[CheckedRequest]) -> list[Request]:

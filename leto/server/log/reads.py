@@ -151,13 +151,14 @@ class ReadBatcher:
             read = with_acl_recheck(pending, read)
         unix_ms = self._log_clock.unix_time_ms()
         replies: list[Reply] = []
-        size_bytes = 0
+        size_bytes, must_yield = 0, False
         for request in pending.requests:
             reply = read(request, unix_ms)
             if isinstance(reply, bytes) and len(reply) <= LONG_BYTES:  # the common case
                 size_bytes += len(reply)
             elif isinstance(reply, Incremental) or is_large_reply(reply):
                 if replies and not _is_in_write_batch(pending):
+                    must_yield = isinstance(reply, Incremental)
                     break
                 self._reply_in_steps(pending, reply)
                 return False
@@ -168,6 +169,10 @@ class ReadBatcher:
                 break
         if len(replies) < len(pending.requests):
             pending.split_off(len(replies), self._turn.now)
+        if must_yield and pending.remainder is not None:
+            # The machine may have asked for the end of the turn, and would not ask again.
+            pending.remainder.is_ready = False
+            self._background.add(_make_ready(pending.remainder), pending.remainder.is_unresolved)
         pending.resolve(replies)
         return pending.encoded_reply is not None  # None if proxied to another shard
 
@@ -243,6 +248,13 @@ def _read_if_allowed(
     client = pending.connection.as_client()
     rejection = None if client is None else client.check_read_permission(pending, request)
     return read(request, stamp_ms) if rejection is None else rejection
+
+
+def _make_ready(pending: PendingRead) -> Steps[None]:
+    """Let reads continue, as a background job of a single step."""
+    pending.is_ready = True
+    pending.connection.schedule_flush()
+    yield from ()
 
 
 def _is_in_write_batch(pending: PendingRead) -> bool:
