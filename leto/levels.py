@@ -81,6 +81,9 @@ EXACT_SESSION_REPLIES_LEVEL: Final = 6
 EXACT_SORT_CHECK_LEVEL: Final = 6
 """The ACL check of SORT in a log entry no longer takes the argument of an option for an option."""
 
+PARTIAL_BATCHES_LEVEL: Final = 6
+"""An entry may hold only the first requests of a batch; see `leto.server.log.batches`."""
+
 
 def level_of_version(version: str) -> int:
     """Return the level from which nodes know the commands that a version introduced.

@@ -25,6 +25,8 @@ Invariants:
     3. A script that exceeds a limit, or is rejected because memory or a disk is full, changes no
        key. A session does not remember such a rejection, so the client can repeat the script.
     4. Rollbacks replay each request of an entry at most twice, so their total work is linear.
+    5. A request is postponed to a later entry only if earlier scripts have used space in this one,
+       so every entry makes progress. A postponed request changes nothing.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ from leto.kv.requests.transactions import TRANSACTION, decode_requests
 from leto.kv.sharding.slots import slot_of_request, slot_of_transaction
 from leto.kv.storage.admission import Admission
 from leto.kv.storage.databases import ENTRY_FULL_REASON, SCRIPTS_DB, request_size_bytes
-from leto.levels import SESSION_OWNERS_LEVEL
+from leto.levels import PARTIAL_BATCHES_LEVEL, SESSION_OWNERS_LEVEL
 from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_requests
 from leto.steps import Incremental, Steps, run_steps
 
@@ -98,7 +100,9 @@ class ScriptEffects:
     def __init__(self, machine: KeyValueMachine, stamp_ms: int, bytes_max: int) -> None:
         self._machine = machine
         self._stamp_ms = stamp_ms
-        self._bytes_left = bytes_max
+        self._bytes_max = self._bytes_left = bytes_max
+        self.is_partial = False  # the last call of `rewrite_requests` has postponed requests
+        self._may_postpone = False  # applies to the current request
         self._steps = 0  # work since the last yield
         self._fork = machine.fork()
         self._applied_requests: list[Request] = []  # replayed for a rollback
@@ -119,18 +123,26 @@ class ScriptEffects:
         growth_error: ErrorReply | None = None,
         *,
         may_reject: bool = True,
+        may_postpone: bool = False,
     ) -> Steps[list[Request]]:
         """Run requests on the fork, and return them with each script replaced by its effects.
 
         `growth_error` restricts every script as a `DENY_GROWTH` prefix with this error would.
         `may_reject` must be False if the sender of the requests does not expect them to change, and
         so would apply its own copy. They then get no trials.
+
+        With `may_postpone`, a script for which earlier ones have left too little space does not
+        fail. The result ends before it or its transaction, and `is_partial` is set.
         """
-        self._may_reject = may_reject
+        self._may_reject, self.is_partial = may_reject, False
+        may_postpone = may_postpone and self._machine.command_level >= PARTIAL_BATCHES_LEVEL
         rewritten: list[Request] = []
         for request in requests:
             self._guard.release_replies()
+            self._may_postpone = may_postpone and self._bytes_left < self._bytes_max
             resolved = yield from self._resolve_request(request, growth_error)
+            if self.is_partial:
+                break
             rewritten.append(resolved)
         return rewritten
 
@@ -300,9 +312,7 @@ class ScriptEffects:
         if size_bytes > self._bytes_left and not record.exceeded_reason:
             record.set_exceeded(ENTRY_FULL_REASON)  # the reply counts towards the limit too
         if record.exceeded_reason:
-            outcome = _outcome_command(
-                errors.script_limit_exceeded(record.exceeded_reason), (), session_args
-            )
+            outcome = self._exceeded_outcome(record.exceeded_reason, session_args)
             must_undo = True
         else:
             self._bytes_left -= size_bytes
@@ -314,6 +324,14 @@ class ScriptEffects:
         if self._count_work(record.steps + size_bytes // _BYTES_PER_STEP):
             yield
         return outcome
+
+    def _exceeded_outcome(self, reason: str, session_args: Request) -> Request:
+        """Return the outcome of a script that has exceeded a limit, and postpone it if possible."""
+        error = errors.script_limit_exceeded(reason)
+        if reason == ENTRY_FULL_REASON and self._may_postpone:
+            self.is_partial, self._abort_reason = True, error
+            return _outcome_command(error)  # is not logged, so it must not change a session
+        return _outcome_command(error, (), session_args)
 
     def _count_work(self, steps: int) -> bool:
         """Count one request and `steps` of further work; return whether it is time to yield."""

@@ -87,7 +87,7 @@ def format_entry(entry: Entry) -> Iterator[str]:
 def _decode_batch(data: bytes) -> tuple[int, Sequence[Request]]:
     """Return the timestamp (Unix milliseconds) and the requests of a command entry's data."""
     parser = RequestParser()
-    for _, _, start, end in batch_spans(data):
+    for _, _, start, end, _ in batch_spans(data):
         parser.feed(data[start:end])
     return decode_stamp(data), parser.take(_NO_LIMIT)
 

@@ -259,6 +259,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Queue a placeholder for replies that will be resolved later."""
         self.replies.add_pending(pending)
 
+    def insert_pending(self, pending: PendingReply, successor: PendingReply) -> None:
+        """Queue `pending` just before `successor`, from which it has taken its requests."""
+        self.replies.insert_pending(pending, successor)
+
     def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
         """Put reads back into `unbatched_reads` in request order, for the next write's batch."""
         self.replies.restore_unbatched_reads(reads)

@@ -110,6 +110,10 @@ class ReplyQueue:
         self.items.append(pending)
         self.command_count += len(pending.requests)
 
+    def insert_pending(self, pending: PendingReply, successor: PendingReply) -> None:
+        """Queue `pending` just before `successor`, from which it has taken its requests."""
+        self.items.insert(self.items.index(successor), pending)
+
     def push(self, message: bytes) -> None:
         """Queue a push message ahead of the unresolved replies at the end of the queue.
 

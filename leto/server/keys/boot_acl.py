@@ -118,7 +118,7 @@ class BootAcl:
 
 def _user_changes_in(data: bytes) -> Iterator[Request]:
     """Yield the user changes in a log entry's data, in the form that `Users.change` accepts."""
-    for _incarnation, _batch_id, start, end in batch_spans(data):
+    for _incarnation, _batch_id, start, end, _partial_count in batch_spans(data):
         for request in decode_requests(data, start, end):
             command = unwrap_envelope(request)
             if request is not command and command[0] == CHANGE_USERS:

@@ -150,9 +150,9 @@ class Applier:
             yield from expiry_work.steps
         if self._dirty_keys:
             self._on_keys_changed(None)  # the changes are expired keys
-        for incarnation, batch_id, start, end in batch_spans(data):
+        for incarnation, batch_id, start, end, partial_count in batch_spans(data):
             if incarnation == self._batches.incarnation:
-                batch = self._batches.take_committed(batch_id)
+                batch = self._batches.take_committed(batch_id, partial_count)
             else:
                 batch = None if incarnation else self.unticketed_batches.take_committed(term)
             if batch is None:

@@ -15,6 +15,10 @@ term that it names, and terms in the log never decrease. Once an entry of a late
 applied, a batch that has not appeared in the log never will, so it is requeued ahead of all newer
 writes.
 
+The results of a batch's scripts may not fit into one entry. The leader then logs a *partial* batch,
+which ends before the first script that does not fit. When this node applies it, the remainder is
+requeued in the same way. No later batch is in flight at that time; see `forwarder` and `proposer`.
+
 Invariants:
     1. The commands of one connection are applied in the order of their arrival.
     2. A write in the open batch has certainly not been applied. A write is never resent after its
@@ -30,7 +34,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from leto.raft.types import Micros, Term
-from leto.resp import ErrorReply, Reply, Request, encode_requests
+from leto.resp import ErrorReply, Reply, Request, encode_long_requests, encode_requests
 from leto.ropes import Body, Rope
 from leto.server.host.turn import Turn
 from leto.server.log import errors
@@ -142,6 +146,21 @@ class Batch:
             batch.append(pending, body)
         return rest
 
+    def split_at(self, command_count: int) -> "tuple[Batch, Batch]":
+        """Return a batch that only answers the first `command_count` writes, and the remainder."""
+        first, rest = Batch(), Batch()
+        rest.unpacked_bytes_max = self.unpacked_bytes_max
+        for pending, body in zip(self.pending_replies, self.bodies, strict=True):
+            missing_count = command_count - first.command_count
+            if not missing_count:
+                rest.append(pending, body)
+            elif isinstance(pending, PendingWrite) and len(pending.requests) > missing_count:
+                first.append(pending.take_first(missing_count), b"")
+                rest.append(pending, encode_long_requests(pending.requests))
+            else:
+                first.append(pending, body)
+        return first, rest
+
 
 class WriteBatcher:
     """The open batch that collects new writes, and the in-flight batches that await their outcome.
@@ -159,6 +178,7 @@ class WriteBatcher:
         self.open_batch = Batch()
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
         self._last_batch_id = 0  # the id of the last sealed batch
+        self._last_batch_id_of_old_acl = 0  # its value when the ACL rules last changed
         self.applied_term: Term = 0  # the term of the last applied entry
         self._linger = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to linger
@@ -290,9 +310,17 @@ class WriteBatcher:
             (encode_ticket(self.incarnation, batch.batch_id, batch.size_bytes), *batch.bodies)
         )
 
-    def take_committed(self, batch_id: int) -> Batch | None:
-        """Remove and return a batch that is being applied; None if it is no longer in flight."""
+    def take_committed(self, batch_id: int, partial_count: int | None = None) -> Batch | None:
+        """Remove and return a batch that is being applied; None if it is no longer in flight.
+
+        If the log has only its first `partial_count` writes, return those and requeue the others.
+        """
         batch = self._in_flight.pop(batch_id, None)
+        if batch is not None and partial_count is not None:
+            batch, rest = batch.split_at(partial_count)
+            is_acl_current = batch_id > self._last_batch_id_of_old_acl
+            check: WriteCheck = _accept_all if is_acl_current else check_current_permissions
+            self._rebuild_open_batch(check, rest, self.open_batch)
         if batch is not None:
             self._linger.on_replies_sent(
                 [pending.connection for pending in batch.pending_replies], self._turn.now
@@ -336,6 +364,7 @@ class WriteBatcher:
 
     def on_users_changed(self) -> None:
         """Reject the writes in the open batch that the new ACL rules no longer allow."""
+        self._last_batch_id_of_old_acl = self._last_batch_id
         self._rebuild_open_batch(check_current_permissions, self.open_batch)
 
     def _rebuild_open_batch(self, check: WriteCheck, *batches: Batch) -> None:

@@ -6,6 +6,9 @@
 The *ticket* lets the node that created a batch recognise it in the log, whichever node was the
 leader. It is encoded as a `GET` of a reserved key, so releases without ticket support apply it
 harmlessly. The entries of those releases hold one batch and no ticket.
+
+If an entry holds only the first requests of a batch, the ticket of this *partial* batch has one
+more field: their number.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -28,6 +31,11 @@ _TICKET_PREFIX: Final = b"*2\r\n$3\r\nGET\r\n$%d\r\n%b" % (
 _TICKET_SUFFIX: Final = b"\r\n"
 _TICKET_FIELDS_OFFSET: Final = len(_TICKET_PREFIX)
 TICKET_BYTES: Final = _TICKET_FIELDS_OFFSET + _TICKET_FIELDS.size + len(_TICKET_SUFFIX)
+_PARTIAL_TICKET_FIELDS: Final = Struct(">QQII")
+_PARTIAL_TICKET_PREFIX: Final = b"*2\r\n$3\r\nGET\r\n$%d\r\n%b" % (
+    len(_TICKET_KEY) + _PARTIAL_TICKET_FIELDS.size,
+    _TICKET_KEY,
+)
 
 PARSE_CHUNK_BYTES: Final = 64 * 1024  # the bytes of requests that are parsed in one step
 _UNLIMITED_COUNT: Final = 1 << 30
@@ -43,10 +51,13 @@ def encode_entry(stamp_ms: int, batches: Iterable[Body]) -> Rope:
     return Rope((HEADER.pack(FORMAT_VERSION, stamp_ms), *batches))
 
 
-def replace_requests(batch: bytes, requests: Sequence[Request]) -> Rope:
+def replace_requests(batch: bytes, requests: Sequence[Request], *, is_partial: bool) -> Rope:
     """Re-encode a batch with different requests, keeping the identity in its ticket."""
     incarnation, batch_id, _ = _TICKET_FIELDS.unpack_from(batch, _TICKET_FIELDS_OFFSET)
     body = encode_long_requests(requests)
+    if is_partial:
+        fields = _PARTIAL_TICKET_FIELDS.pack(incarnation, batch_id, len(body), len(requests))
+        return Rope((_PARTIAL_TICKET_PREFIX + fields + _TICKET_SUFFIX, body))
     return Rope((encode_ticket(incarnation, batch_id, len(body)), body))
 
 
@@ -70,21 +81,29 @@ def decode_stamp(data: bytes) -> int:
     return int(stamp_ms)
 
 
-def batch_spans(data: bytes) -> Iterator[tuple[int, int, int, int]]:
-    """Yield `(incarnation, batch_id, start, end)` for each batch in an encoded entry.
+def batch_spans(data: bytes) -> Iterator[tuple[int, int, int, int, int | None]]:
+    """Yield `(incarnation, batch_id, start, end, partial_count)` for each batch in an entry.
 
     `start` and `end` delimit the batch's requests. The first two values are 0 for a batch without a
-    ticket. An entry that only advances time has no batches.
+    ticket. `partial_count` is the number of requests of a partial batch, and None for a whole one.
+    An entry that only advances time has no batches.
     """
     offset = HEADER.size
     while offset < len(data):
-        if not data.startswith(_TICKET_PREFIX, offset):
-            yield 0, 0, offset, len(data)
+        partial_count: int | None = None
+        if data.startswith(_TICKET_PREFIX, offset):
+            incarnation, batch_id, size_bytes = _TICKET_FIELDS.unpack_from(
+                data, offset + _TICKET_FIELDS_OFFSET
+            )
+            start = offset + TICKET_BYTES
+        elif data.startswith(_PARTIAL_TICKET_PREFIX, offset):
+            offset += len(_PARTIAL_TICKET_PREFIX)
+            fields = _PARTIAL_TICKET_FIELDS.unpack_from(data, offset)
+            incarnation, batch_id, size_bytes, partial_count = fields
+            start = offset + _PARTIAL_TICKET_FIELDS.size + len(_TICKET_SUFFIX)
+        else:
+            yield 0, 0, offset, len(data), None
             return
-        incarnation, batch_id, size_bytes = _TICKET_FIELDS.unpack_from(
-            data, offset + _TICKET_FIELDS_OFFSET
-        )
-        start = offset + TICKET_BYTES
         offset = start + size_bytes
-        assert offset <= len(data), "an entry holds whole batches"
-        yield incarnation, batch_id, start, offset
+        assert offset <= len(data), "a batch ends within its entry"
+        yield incarnation, batch_id, start, offset, partial_count

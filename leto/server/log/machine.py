@@ -30,13 +30,25 @@ class CannotApply(LetoError):
 class Preparation(Protocol):
     """The leader's rewriting of one entry's requests, such as scripts, before it proposes them."""
 
+    @property
+    def is_partial(self) -> bool:
+        """True if the last call of `rewrite_requests` has left requests for a later entry."""
+        ...
+
     def rewrite_requests(
-        self, requests: Iterable[Request], growth_error: ErrorReply | None, /, *, may_reject: bool
+        self,
+        requests: Iterable[Request],
+        growth_error: ErrorReply | None,
+        /,
+        *,
+        may_reject: bool,
+        may_postpone: bool,
     ) -> Steps[list[Request]]:
         """Return the requests to store in the entry instead of `requests`, working in steps.
 
         If `growth_error` is given, the commands of scripts that may add data fail with it. Requests
-        without scripts may be replaced with an error only if `may_reject` is set.
+        without scripts may be replaced with an error only if `may_reject` is set. With
+        `may_postpone`, the result ends before the first request for which the entry is too full.
         """
         ...
 

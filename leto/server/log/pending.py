@@ -88,6 +88,10 @@ class Client(typing.Protocol):
         """Put reads back into `unbatched_reads`, because the write after them was rejected."""
         ...
 
+    def insert_pending(self, pending: PendingReply, successor: PendingReply) -> None:
+        """Queue `pending` just before `successor`, from which it has taken its requests."""
+        ...
+
     def on_request_failed(self, request: Request, error: ErrorReply) -> None:
         """Record that a request has received an error reply."""
         ...
@@ -335,6 +339,24 @@ class PendingWrite(PendingReply):
         super().__init__(connection, requests, received_at)
         self.may_grow = True
         self.has_scripts = self.needs_trial = False
+
+    def take_first(self, count: int) -> PendingWrite:
+        """Move the first `count` requests, which are committed, to a pending reply of their own.
+
+        This object keeps the other requests, and its deadline. If it has timed out already, it
+        stays unchanged, and the new replies are discarded.
+        """
+        first = PendingWrite(self.connection, self.requests[:count], self.received_at)
+        first.protocol, first.transform = self.protocol, self.transform
+        first.is_tracked, first.has_scripts = self.is_tracked, self.has_scripts
+        first.may_grow, first.needs_trial = self.may_grow, self.needs_trial
+        if self.encoded_reply is not None:
+            first.drop()
+        elif (client := self.connection.as_client()) is not None:
+            client.insert_pending(first, self)
+        if not self.encoded_reply:
+            self.requests = self.requests[count:]
+        return first
 
 
 class PendingRead(PendingReply):

@@ -17,6 +17,8 @@ Invariants:
        timed out.
     6. No batch is proposed for a member that is leaving in a split. That node sees this log only up
        to the split entry, and resends to its new shard the batches that it has not seen.
+    7. Nothing is proposed after a partial batch of this node until that batch is applied. Only then
+       is its remainder queued again, which later writes must not overtake.
 """
 
 from collections import deque
@@ -98,6 +100,7 @@ class Proposer:
         self._unticketed_batches = log.applier.unticketed_batches
         self._forwarded: deque[tuple[NodeId, ForwardedBatch]] = deque()
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
+        self._is_own_batch_partial = False  # in the last entry
         # For invariant 2: the incarnation, id and rejection of each node's last batch in this term.
         self._last_batch_by_node: dict[NodeId, tuple[int, int, BatchRejected | None]] = {}
         self._proposed_bytes = 0  # the total size of the uncommitted proposals
@@ -154,10 +157,9 @@ class Proposer:
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # leadership is being transferred; the next leader will propose the batches
         if (
-            self._has_batch_to_prepare
-            and self._raft_driver.applied_index < self._raft_driver.status.last_log.index
-        ):
-            return  # scripts must see all earlier entries (invariant 4)
+            self._is_own_batch_partial or self._has_batch_to_prepare
+        ) and self._raft_driver.applied_index < self._raft_driver.status.last_log.index:
+            return  # invariants 4 and 7
         has_batches = self._batches.open_batch.command_count or self._forwarded
         if (has_batches and self._may_propose() and not self._linger_if_useful()) or (
             self._log_clock.needs_time_entry
@@ -209,6 +211,7 @@ class Proposer:
         the command level, it is prepared already as the new level requires.
         """
         draft = self._collect_batches()
+        self._is_own_batch_partial = False
         batches: list[Body] = [batch.data for _, batch in draft.forwarded_batches]
         if draft.own_batch is not None:
             if all_support_tickets(self._machine, self._admission.cluster_view):
@@ -265,9 +268,13 @@ class Proposer:
             growth_error = self._admission.check_space() if is_forwarded else None
             data = batch.joined() if isinstance(batch, Rope) else batch
             requests = yield from preparation.rewrite_requests(
-                decode_requests(data), growth_error, may_reject=is_expected
+                decode_requests(data),
+                growth_error,
+                may_reject=is_expected,
+                may_postpone=is_expected,
             )
-            rewritten.append(replace_requests(data, requests))
+            rewritten.append(replace_requests(data, requests, is_partial=preparation.is_partial))
+            self._is_own_batch_partial = preparation.is_partial and not is_forwarded
 
     def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
         """Join the entry's bytes in steps and propose it, or requeue it if that took too long."""

@@ -1,0 +1,117 @@
+"""Scripts whose results do not fit into one log entry together continue in the next entries."""
+
+import pytest
+
+from leto.resp import OK, ErrorReply, encode_request
+from leto.server import Limits
+from leto.server.settings import WriteMode
+
+PAGE = b"x" * 1_000
+HIT = "EVAL return{redis.call('incr','n'),string.rep('x',1000)} 0"
+TOO_LARGE = "EVAL return{redis.call('incr','n'),string.rep('x',5000)} 0"
+
+
+@pytest.fixture(params=["leader", "follower"])
+def node(request, world):
+    machines = world.cluster(limits=Limits(write_bytes_max=4_000), writes=WriteMode.FORWARD)
+    assert OK == world.client(machines[0]).execute("SET n 0")
+    yield machines[0 if request.param == "leader" else 1]
+    world.run(200)
+    assert 1 == len({machine.server.status.machine.digest() for machine in machines})
+
+
+def replies_to(world, node, *commands):
+    client = world.client(node)
+    client.send(*commands)
+    world.run(200)
+    return client.received()
+
+
+def hits(first, last):
+    return [(number, PAGE) for number in range(first, last + 1)]
+
+
+def send_without_settling(client, *commands):
+    requests = [tuple(command.encode().split()) for command in commands]
+    client.end.other.receive(b"".join(map(encode_request, requests)))
+
+
+def test_each_script_gets_its_result_in_order(world, node):
+    replies = replies_to(world, node, *[HIT] * 10, "GET n", "PING", "INCR n", *[HIT] * 5, "GET n")
+
+    assert [*hits(1, 10), b"10"] == replies[:11]
+    assert [11, *hits(12, 16), b"16"] == replies[12:]
+
+
+def test_only_a_script_that_fits_into_no_entry_fails(world, node):
+    first, error, last = replies_to(world, node, HIT, TOO_LARGE, HIT)
+
+    assert hits(1, 2) == [first, last]
+    assert "more room" in error.message
+
+
+def test_a_transaction_moves_to_the_next_entry_as_a_whole(world, node):
+    replies = replies_to(world, node, HIT, HIT, "MULTI", "INCR n", HIT, HIT, "EXEC")
+
+    assert (3, *hits(4, 5)) == replies[-1]
+
+
+def test_a_postponed_transaction_of_a_restricted_user_runs(world, node):
+    client = world.client(node)
+    assert OK == client.execute("ACL SETUSER ann on nopass ~n +@all")
+    assert OK == client.execute("AUTH ann any")
+
+    client.send(HIT, HIT, HIT, "MULTI", HIT, "EXEC")
+    world.run(200)
+
+    assert tuple(hits(4, 4)) == client.received()[-1]
+
+
+def test_a_session_does_not_remember_that_an_entry_was_full(world, node):
+    session = world.client(node).execute("SESSION REGISTER")
+    commands = [f"SESSION PERFORM {session} {number} 1 {HIT}" for number in range(1, 9)]
+
+    assert hits(1, 8) == replies_to(world, node, *commands)
+
+
+def test_a_write_that_arrives_meanwhile_does_not_overtake(world, node):
+    client, leader = world.client(node), world.leader()
+    old_index = leader.raft.last_log.index
+    send_without_settling(client, *[HIT] * 10)
+    world.step_until(lambda: leader.raft.last_log.index > old_index)
+
+    client.send("INCR n")
+    world.run(200)
+
+    assert [*hits(1, 10), 11] == client.received()
+
+
+def test_scripts_of_a_client_that_has_left_run_once(world, node):
+    client, leader = world.client(node), world.leader()
+    old_index = leader.raft.last_log.index
+    send_without_settling(client, *[HIT] * 10)
+    world.step_until(lambda: leader.raft.last_log.index > old_index)
+
+    client.disconnect()
+    world.run(200)
+
+    assert b"10" == world.client(node).execute("GET n")
+
+
+def test_no_script_is_lost_or_repeated_when_the_leader_fails(world):
+    leader, *others = world.cluster(limits=Limits(write_bytes_max=4_000), writes=WriteMode.FORWARD)
+    client = world.client(others[0])
+    assert OK == client.execute("SET n 0")
+    old_index = leader.raft.last_log.index
+    send_without_settling(client, *[HIT] * 10)
+    world.step_until(lambda: leader.raft.last_log.index > old_index + 1)
+
+    leader.kill()
+    world.run(5_000)
+
+    replies = client.received()
+    results = [reply for reply in replies if not isinstance(reply, ErrorReply)]
+    assert 10 == len(replies)
+    assert len(results) >= 3
+    assert hits(1, len(results)) == results
+    assert b"%d" % len(results) == client.execute("GET n")
