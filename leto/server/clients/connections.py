@@ -1,9 +1,10 @@
 """A client connection, which parses requests and sends their replies in order.
+A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
+client has none. A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 The connection's owner serves the requests. The connection itself ties together three parts: the
 `ClientState` that commands read and change, the `ReplyQueue`, and the `Backpressure` that stops
-reading from a client with too many pending requests or unread replies. A *turn* is one call into
-the server by the I/O layer; long work is spread over several turns.
+reading from a client with too many pending requests or unread replies.
 
 Invariants:
     1. Replies are sent in the order of the requests.
@@ -110,13 +111,16 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def __init__(
         self, accepted: ConnectionAccepted, owner: ConnectionOwner, turn: Turn, limits: Limits
     ) -> None:
+        """Create the request parser, reply queue and flow control for an accepted connection."""
         super().__init__(accepted, MemoryAccount(owner.memory, is_encrypted=accepted.is_encrypted))
         self._command_stats = owner.statistics.command_stats
         self.replies = ReplyQueue(owner, self._command_stats, turn, limits.output_soft_bytes)
         # Two parts of the reply queue that other modules inspect.
         self.pending = self.replies.items
         self.unbatched_reads = self.replies.unbatched_reads
-        # Used to decide whether a batch should linger; see `leto.server.log.batch_linger`.
+        # For writes and for reads: the number of the last round of replies that included this
+        # client, and whether it sends its next request right after a reply. A batch waits briefly
+        # for such clients; see `leto.server.log.batch_linger`.
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
         self.is_serving = True  # False while later requests must wait for a reply
         self._backpressure = Backpressure(self.id, self.replies, owner.connection_table, limits)
@@ -397,7 +401,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self.close_after_replies()
 
     def _claim_large_parse(self) -> bool:
-        """Return whether a large request may be parsed now; if not, schedule a retry next turn."""
+        """Try to take this turn's single permit to parse a large request; return whether to parse.
+
+        No permit is needed in the middle of a bulk string. Without a permit, a retry is scheduled
+        for the next turn.
+        """
         if self._parser.is_inside_bulk or self._owner.claim_large_parse():
             return True
         self._has_more_requests = True
@@ -492,6 +500,7 @@ CommandHandler: TypeAlias = Callable[[ClientConnection, Request], None]
 
 
 def _new_parser(limits: Limits) -> RequestParser:
+    """Create a request parser that enforces the node's limits on request size."""
     return RequestParser(
         RequestLimits(
             arguments_max=limits.request_bytes_max // _ARGUMENT_BYTES,

@@ -1,4 +1,6 @@
 """Dispatch from a command's name to its handler, for the commands that need no keys.
+A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
+client has none.
 
 Other modules fill the handler tables. The subclass in `leto.server.keys.routing` adds reads and
 writes of keys.

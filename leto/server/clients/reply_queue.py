@@ -1,4 +1,6 @@
 """The queue of one client's replies, which keeps them in the order of the requests.
+`unbatched_reads` are the reads that no later write has taken into its batch; a batched read runs
+when that batch is applied. A *turn* is one iteration of the event loop.
 
 The queue holds encoded replies, and `PendingReply` placeholders that are resolved later. A read
 executes when it reaches the head of the queue, and only while the output buffer has capacity for

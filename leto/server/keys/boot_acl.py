@@ -1,4 +1,5 @@
 """The provisional ACL users of a restarted node, which apply until it knows a leader.
+A *turn* is one iteration of the event loop.
 
 After a restart, a node does not know how much of its log is committed, and without a quorum it
 never finds out. The users in its snapshot may be stale, because later changes are in the log. So
@@ -43,6 +44,7 @@ class BootAcl:
         cluster_view: ClusterView,
         restored: Restored,
     ) -> None:
+        """Prepare to derive users from `users` and the log that was `restored` from disk."""
         self._access_control = access_control
         self._raft = cluster_view.raft
         self._users = users  # the state machine's users

@@ -1,4 +1,5 @@
 """The frontend of a key-value node.
+A *turn* is one iteration of the event loop; the `Turn` object provides the clock and the logger.
 
 It creates the parts in this package, and wires them to the base frontend
 (`leto.server.admin.frontend`), the replicated log and the state machine.
@@ -257,23 +258,24 @@ class KeyValueFrontend(AdminFrontend):
     def _on_slots_changed(self) -> None:
         """Unblock clients of moved keys, and invalidate all client-side caches.
 
-        This node will not see further changes to keys that now belong to another shard.
+        This node will not see further changes to keys that now belong to another shard. In
+        `dirty_keys`, the key None stands for all keys.
         """
         self._blocked_clients.unblock_moved_keys()
         self._tracking.dirty_keys[None] = None
         self._tracking.send_invalidations(None)
 
-    def _on_users_changed(self, stamp_ms: int | None) -> None:
+    def _on_users_changed(self, changed_at_ms: int | None) -> None:
         """Recheck connections and pending writes after the ACL users have changed.
 
-        `stamp_ms` is the log time of the change, or None after a snapshot restore. A restore may
-        have skipped published messages, so it also closes all subscribers.
+        `changed_at_ms` is the timestamp of the change's log entry, or None after a snapshot
+        restore. A restore may have skipped published messages, so it also closes all subscribers.
         """
         if self._boot_acl is not None:
             self._boot_acl.switch_if_caught_up()
-        self.access_control.on_users_changed(stamp_ms)
+        self.access_control.on_users_changed(changed_at_ms)
         self._log.batches.on_users_changed()
-        if stamp_ms is None:
+        if changed_at_ms is None:
             self.clients.pubsub.close_all_subscribers()
 
     def _on_flush(self, command: str, key_count: int) -> None:

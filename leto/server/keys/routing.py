@@ -1,4 +1,6 @@
 """The router, which sends each client request to the log, the state machine or a command handler.
+A *run* is a list of one client's consecutive reads or writes, which share one pending reply. A
+*read barrier* waits until this node has applied every write acknowledged so far.
 
 The router has each request checked (`admission`), and splits a pipeline into *runs*: consecutive
 requests of one kind (read or write), which share one pending reply. It passes the runs on to
@@ -55,7 +57,7 @@ class _RunBuilder:
         self._requests: list[Request] = []
         self._kind = Kind.READ
         # Runs are also split by these two properties: a full disk rejects only runs that may add
-        # data, and the leader runs scripts and trials before it proposes them.
+        # data, and the leader executes scripts and memory-hungry writes before it proposes them.
         self._may_grow = False
         self._is_prepared = False
 
@@ -64,12 +66,16 @@ class _RunBuilder:
         kind = self._submitter.kind_of(self._connection, command, request)
         is_write = kind is Kind.WRITE
         grows = is_write and may_grow(request)
-        is_prepared = command.group == "scripting" or (
+        needs_preparation = command.group == "scripting" or (
             is_write and self._submitter.may_need_preparation(command)
         )
-        if kind is not self._kind or grows != self._may_grow or is_prepared != self._is_prepared:
+        if (
+            kind is not self._kind
+            or grows != self._may_grow
+            or needs_preparation != self._is_prepared
+        ):
             self.submit()
-            self._kind, self._may_grow, self._is_prepared = kind, grows, is_prepared
+            self._kind, self._may_grow, self._is_prepared = kind, grows, needs_preparation
         self._requests.append(request)
 
     def submit(self) -> None:
@@ -250,18 +256,18 @@ def _common_command(requests: list[Request]) -> Command | None:
 
     The requests must have the same name and length, and be simple state machine commands.
     """
-    first = requests[0]
+    first_request = requests[0]
     if len(requests) > 1 and (
-        list(map(_COMMAND_NAME_OF, requests)).count(first[0]) < len(requests)
-        or list(map(len, requests)).count(len(first)) < len(requests)
+        list(map(_COMMAND_NAME_OF, requests)).count(first_request[0]) < len(requests)
+        or list(map(len, requests)).count(len(first_request)) < len(requests)
     ):
         return None
-    command = command_for(first)
+    command = command_for(first_request)
     if (
         isinstance(command, ErrorReply)
         or not command.runs_in_machine
         or command.is_blocking
-        or len(first) > ELEMENTS_AT_ONCE
+        or len(first_request) > ELEMENTS_AT_ONCE
         or command.name in _SERVED_SINGLY
         or command.subcommands
         or command.writes_with

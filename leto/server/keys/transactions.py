@@ -1,4 +1,6 @@
 """Transactions: MULTI, EXEC, DISCARD and WATCH.
+A WATCH *token* represents a key's value and expiry; EXEC succeeds only if all tokens still match. A
+*ticket* identifies an EXEC that an old release has forwarded.
 
 EXEC turns the queued commands into one request for the state machine. Queued commands that affect
 only the connection or the node are executed here afterwards, and their replies are merged into

@@ -1,4 +1,6 @@
 """Application of committed entries to the state machine, and delivery of the replies.
+An entry holds a timestamp (*stamp*) and batches of client requests. `Steps` is a generator that
+yields to let the node do other work.
 
 Applying an entry first advances the time to its timestamp (stamp), and then executes its requests
 in order. A large entry is applied in steps, over several turns of the event loop. The node that
@@ -65,6 +67,10 @@ class Applier:
         skipped_indexes: Collection[Index] = (),
         on_reply: ReplyObserver | None = None,
     ) -> None:
+        """Apply to `machine`, and resolve the pending replies in `batches`.
+
+        `on_reply`, if given, observes each applied request and its reply.
+        """
         self._machine = machine
         self._on_reply = on_reply
         self._execute_read = machine.begin_read
@@ -143,7 +149,11 @@ class Applier:
         return True
 
     def _apply_entry(self, term: Term, data: bytes) -> Steps[None]:
-        """Advance the time to the entry's stamp, then execute each of its batches, in steps."""
+        """Advance the time to the entry's timestamp, then execute each of its batches, in steps.
+
+        A batch carries the incarnation (a random id) of the process that created it, or 0 if an old
+        release did. Only this process's own batches have clients waiting for replies.
+        """
         stamp_ms = decode_stamp(data)
         expiry_work = self._advance_time(stamp_ms)
         if expiry_work is not None:
@@ -180,13 +190,13 @@ class Applier:
             if isinstance(pending, PendingRead) and pending.needs_acl_recheck:
                 execute = with_acl_recheck(pending, execute)
             replies: list[Reply] = []
-            is_large, old_reply_bytes = False, reply_bytes
+            is_large, earlier_reply_bytes = False, reply_bytes
             requests: Iterable[Request] = pending.requests
             if logged_requests is not None and not is_read:
                 requests = islice(logged_requests, len(pending.requests))
             for request in requests:
-                started = execute(request, stamp_ms)
-                reply = (yield from started.steps) if isinstance(started, Incremental) else started
+                result = execute(request, stamp_ms)
+                reply = (yield from result.steps) if isinstance(result, Incremental) else result
                 if reply is not OK:
                     size_bytes = reply_size_bytes(reply)
                     if reply_bytes > self.reply_bytes_max and size_bytes > _SHORT_REPLY_BYTES:
@@ -195,7 +205,7 @@ class Applier:
                     is_large = (
                         is_large
                         or is_large_reply(reply)
-                        or reply_bytes - old_reply_bytes > LONG_BYTES
+                        or reply_bytes - earlier_reply_bytes > LONG_BYTES
                     )
                 replies.append(reply)
                 arg_count += len(request)

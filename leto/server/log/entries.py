@@ -1,4 +1,6 @@
 """The binary format of a log entry: a timestamp (stamp) and the batches of one or more nodes.
+Each batch starts with a *ticket*: a header with the creating process's random id (*incarnation*),
+the batch id and the size.
 
     entry:  version (1 byte) | stamp, in milliseconds since 1970 (8 bytes) | batches
     batch:  ticket | requests in RESP

@@ -1,4 +1,6 @@
 """The interface between the replicated log and its state machine.
+*Log time* is the leader's clock, which reaches all nodes as the timestamps (*stamps*) of log
+entries. The *command level* is the version of the log entries' behaviour, which only rises.
 
 `leto.kv.KeyValueMachine` implements it, and so do the machines in `leto.server.program`. The log
 knows nothing about a machine's contents.

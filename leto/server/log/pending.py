@@ -1,4 +1,6 @@
 """Pending replies: the placeholders for replies that this node has yet to send.
+Each works like a future, and covers consecutive requests of one client. `Steps` is a generator that
+yields to let the node do other work. A *turn* is one iteration of the event loop.
 
 A `PendingReply` works like a future. It covers a *run* of consecutive requests of one kind from one
 client, so a pipeline needs only one. It is resolved once, by whichever comes first: the result, a
@@ -122,6 +124,7 @@ class InternalRequester(Requester):
     protocol: Protocol = RESP2
 
     def __init__(self, unbatched_reads: deque[PendingRead] | None = None) -> None:
+        """Start with no batching history. `unbatched_reads` may be shared with a real client."""
         self.unbatched_reads = deque[PendingRead]() if unbatched_reads is None else unbatched_reads
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
 
@@ -250,7 +253,7 @@ class PendingReply:
                     if isinstance(reply, ErrorReply):
                         client.on_request_failed(request, reply)
             self.encoded_reply = encoded[0] if len(encoded) == 1 else b"".join(encoded)
-            self.transform = None  # invariant 2
+            self.transform = None  # a transform runs only once
             if self.is_tracked:
                 self._track_reads()
             self.connection.schedule_flush()
@@ -262,7 +265,7 @@ class PendingReply:
         """
         if self.is_tracked:
             self._track_reads()
-        # Invariant 2: the request may time out between two steps.
+        # Clear the transform now, so that a timeout between two steps cannot run it again.
         transform, self.transform = (
             self.transform,
             None,

@@ -1,4 +1,7 @@
 """Batched linearizable reads of this node's state machine (§6.4).
+A *read barrier* waits until this node has applied every write acknowledged so far. *Log time* is
+the leader's clock, as recorded in the log. A *turn* is one iteration of the event loop; the `Turn`
+object provides the clock.
 
 A *read barrier* is a request to the Raft core that completes when the state machine is recent
 enough. All queued reads share one barrier, and run after it. If the core refuses, the barrier is
@@ -52,6 +55,7 @@ class ReadBatcher:
         background: BackgroundJobs,
         policy: ReadPolicy,
     ) -> None:
+        """Start with no queued reads. `policy` selects ReadIndex or leader leases."""
         self.is_suspended = False  # true while the state machine is partly updated
         self.reply_bytes_max = 1 << 62  # the memory for one large reply; set by the frontend
         self._turn = turn
@@ -109,7 +113,7 @@ class ReadBatcher:
             request_read(self._on_barrier_outcome, self._policy)
 
     def _linger_if_useful(self) -> bool:
-        """Return whether to delay the barrier by a turn, because more clients are about to read."""
+        """Delay the barrier by a turn if more clients are about to read; return whether it did."""
         if self._linger_timer.deadline is not None:
             return True
         if (
@@ -135,7 +139,7 @@ class ReadBatcher:
         later.
         """
         if pending.lease_valid_until is not None and self._turn.now >= pending.lease_valid_until:
-            # Invariant 3: request a new barrier.
+            # The leader lease has expired, so these reads need a new barrier.
             pending.is_ready, pending.lease_valid_until = False, None
             self.queued.append(pending)
             return False
@@ -237,17 +241,17 @@ class _BarrierRequester(InternalRequester):
 
 
 def with_acl_recheck(pending: PendingRead, read: Execute) -> Execute:
-    """Wrap `read` so that it first checks the user's current permissions (invariant 4)."""
+    """Wrap `read` so that it first checks the user's current permissions."""
     return partial(_read_if_allowed, pending, read)
 
 
 def _read_if_allowed(
-    pending: PendingRead, read: Execute, request: Request, stamp_ms: int
+    pending: PendingRead, read: Execute, request: Request, time_ms: int
 ) -> Reply | Incremental[Reply]:
     """Run a read if the ACL still allows it; otherwise return the permission error."""
     client = pending.connection.as_client()
     rejection = None if client is None else client.check_read_permission(pending, request)
-    return read(request, stamp_ms) if rejection is None else rejection
+    return read(request, time_ms) if rejection is None else rejection
 
 
 def _make_ready(pending: PendingRead) -> Steps[None]:
