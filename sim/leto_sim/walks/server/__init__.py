@@ -1,4 +1,6 @@
-"""The walks over whole servers, in the world and with the checkers of the server level.
+"""Random walks (short randomized test runs) over whole simulated servers.
+
+They use the simulated network, the disks and the checkers of `leto_sim.server_level`.
 
 - `walk`: the three walks, with the actions of the clients.
 - `faults`: their base class, with the faults and the actions of the operator.
@@ -7,7 +9,7 @@
 - `operator`: the operator who changes the membership at any time.
 - `connection`: a client's connection, and the rules for any reply.
 - `operations`: the commands that clients send, and the ways to wrap them.
-- `twin`: the plain state machine that predicts each reply.
+- `twin`: the reference model that predicts each reply.
 - `client`, `clients`: the rules for one client's replies, and for all clients in the end.
 - `queue`: the rules for blocking pops.
 """

@@ -1,4 +1,6 @@
-"""One client of the walk, and the rules that judge all that it receives.
+"""A simulated Redis client that checks all that it receives against a reference model.
+The model (the twin) records a new state after each committed change. A position is an index
+into that list of states. A failed check raises `PropertyViolated`, which fails the test run.
 
 Invariants:
     1. The reply to a write is the twin's reply at the write's position.
@@ -66,11 +68,17 @@ class Feature(Enum):
 
 
 def outcome_of(reply: Reply) -> RequestOutcome:
-    """Classify a reply. An error that no correct server gives counts as the operation's result."""
+    """Classify a reply as acknowledged, rejected (without effect) or of unknown outcome.
+
+    An unexpected error counts as the operation's result, so that the comparison with the twin
+    fails.
+    """
     if type(reply) is tuple and reply and isinstance(reply[0], ErrorReply):
         reply = reply[0]  # EXEC denies each command if the user has lost access since MULTI
-    is_refusal = isinstance(reply, ErrorReply) and any(part in reply.message for part in _REFUSALS)
-    return RequestOutcome.REJECTED if is_refusal else request_outcome_of(reply)
+    is_expected_error = isinstance(reply, ErrorReply) and any(
+        fragment in reply.message for fragment in _REFUSALS
+    )
+    return RequestOutcome.REJECTED if is_expected_error else request_outcome_of(reply)
 
 
 @attrs.define
@@ -82,9 +90,10 @@ class _Attempt:
     is_watched: bool = False
     committed_position: int = 0
     node_position: int = 0  # what the client's node had applied
-    outdated: Sequence[tuple[Request, Reply]] = ()  # cached, but changed at that node
+    # Cached reads whose results had changed at that node.
+    outdated: Sequence[tuple[Request, Reply]] = ()
     true_time_ms: int = 0  # a lower bound of the log's time; 0 if there is none
-    shard_map: ShardMap | None = None  # of the client's node
+    shard_map: ShardMap | None = None  # the shard map of the client's node
 
 
 class Client:
@@ -98,18 +107,19 @@ class Client:
         db_index: int,
         features: Sequence[Feature],
     ) -> None:
+        """Connect to `machine`, and send the commands that select the database and the features."""
         self.connection = Connection(cluster, machine, self._on_push)
         self.db_index = db_index
         self.features = features
         self.result_count = 0
         self._cluster, self._twin = cluster, twin
-        self._position = 0  # the oldest state that it can have seen last
-        self._position_by_key: dict[bytes, int] = {}  # of operations that a split overtook
+        self._position = 0  # the twin's position that the last operation read or wrote
+        self._position_by_key: dict[bytes, int] = {}  # the same, if a shard split meanwhile
         # A read of the watched key, and the replies that it may have had at the time of WATCH.
         self._watched: tuple[Request, Sequence[Reply]] | None = None
         self._cache: dict[Request, Reply] = {}
-        self._next_message: int | None = None  # an index into the twin's messages
-        self._subscribed_at: int | None = None  # the number of messages at that time
+        self._next_message: int | None = None  # the index of the next expected channel message
+        self._subscribed_at: int | None = None  # how many were published before SUBSCRIBE's reply
         needs_pushes = set(features) - {Feature.STALE_READS, Feature.GUEST}
         setup = [*([Feature.RESP3] if needs_pushes else []), *features]
         requests = [words(f"SELECT {db_index}")] if db_index else []
@@ -121,11 +131,13 @@ class Client:
 
     @property
     def can_send_more(self) -> bool:
+        """True if the connection is open, is not about to end, and has few unanswered calls."""
         connection = self.connection
         has_space = connection.pending_count < _PENDING_MAX
         return connection.is_open and not connection.is_leaving and has_space
 
     def _on_set_up(self, replies: Sequence[Reply]) -> None:
+        """Handle the replies to the setup commands: start sending, or close after an error."""
         if any(isinstance(reply, ErrorReply) for reply in replies):
             self.connection.close()
             return
@@ -144,7 +156,14 @@ class Client:
         is_retry: bool = False,
         is_watched: bool = False,
     ) -> None:
-        """Queue the requests of an operation. The order of a retry is not checked."""
+        """Queue the requests of an operation, and arrange for their replies to be checked.
+
+        Args:
+            operation: The operation that the requests perform.
+            requests: Its commands, wrapped in a transaction, script or session if it has one.
+            is_retry: It may repeat an earlier attempt, so its order is not checked.
+            is_watched: It is a transaction that follows `queue_watch`.
+        """
         attempt = _Attempt(operation, is_retry, is_watched)
         on_replies = partial(self._on_replies, attempt)
         self.connection.queue(Call(requests, on_replies, partial(self._on_sent, attempt)))
@@ -159,43 +178,57 @@ class Client:
         attempt, command = _Attempt(read), read.commands[0]
 
         def on_replies(replies: Sequence[Reply]) -> None:
+            """Record the replies that the read may have had when WATCH took effect."""
             states = self._twin.states[attempt.committed_position :]
-            values = [state.replies[self.db_index, command] for state in states]
-            while values and values[-1] != replies[0]:
-                values.pop()  # WATCH took effect no later than the read
-            is_current = watch.replies == [OK] and Feature.STALE_READS not in self.features
-            self._watched = (command, values) if is_current and values else None
+            possible_replies = [state.replies[self.db_index, command] for state in states]
+            while possible_replies and possible_replies[-1] != replies[0]:
+                possible_replies.pop()  # WATCH took effect no later than the read
+            is_checkable = watch.replies == [OK] and Feature.STALE_READS not in self.features
+            self._watched = (
+                (command, possible_replies) if is_checkable and possible_replies else None
+            )
 
         watch = Call([(b"WATCH", *read.keys)], on_sent=partial(self._on_sent, attempt))
         self.connection.queue(watch)
         self.connection.queue(Call(read.commands, on_replies))
 
     def _on_sent(self, attempt: _Attempt) -> None:
+        """Record in `attempt` the state at the time of sending, for checking the reply later."""
         incarnation = self.connection.machine.incarnation
-        applied = incarnation.status.last_applied if incarnation and incarnation.has_started else 0
+        applied_index = (
+            incarnation.status.last_applied if incarnation and incarnation.has_started else 0
+        )
         attempt.committed_position = self._twin.position
-        attempt.node_position = self._twin.position_at(applied)
+        attempt.node_position = self._twin.position_at(applied_index)
         later_states = self._twin.states[attempt.node_position :]
         attempt.outdated = [
-            (read, got)
-            for read, got in self._cache.items()
-            if all(state.replies[self.db_index, read] != got for state in later_states)
+            (read, cached_reply)
+            for read, cached_reply in self._cache.items()
+            if all(state.replies[self.db_index, read] != cached_reply for state in later_states)
         ]
         attempt.shard_map = self._shard_map
-        # A new leader may continue a little behind its predecessor.
+        # Only under the first leader is the time in the log close to the true time: a new leader's
+        # timestamps may lag a little behind its predecessor's.
         if self._cluster.checker_set.elections == 1 and self._twin.true_time_ms is not None:
             attempt.true_time_ms = self._twin.true_time_ms() - TIME_SLACK_MS
 
     @property
     def _shard_map(self) -> ShardMap | None:
+        """The shard map of the connected server, or None if it is down or has none."""
         incarnation = self.connection.machine.incarnation
         store = incarnation and incarnation.server.status.store
         return store.shard_map if store else None
 
     def _last_seen(self, operation: Operation) -> int:
+        """Return the twin's position that the client has reached for the operation's first key."""
         return max(self._position, self._position_by_key.get(operation.keys[0], 0))
 
     def _advance(self, attempt: _Attempt, position: int) -> None:
+        """Record that the client has seen the twin's state at `position`.
+
+        If a shard split while the attempt was under way, the order holds only for the attempt's
+        key.
+        """
         position = max(position, self._last_seen(attempt.operation))
         if attempt.shard_map == self._shard_map:
             self._position = position
@@ -205,9 +238,14 @@ class Client:
     # --- Judging replies ---
 
     def _on_replies(self, attempt: _Attempt, replies: Sequence[Reply]) -> None:
+        """Check the replies to an attempt against the twin, and cache the results of reads.
+
+        A rejected operation must never be applied. An unknown outcome, such as a timeout, permits
+        anything.
+        """
         operation, reply = attempt.operation, replies[-1]
-        for read, got in attempt.outdated:
-            if read in self._cache and self._cache[read] == got:
+        for read, cached_reply in attempt.outdated:
+            if read in self._cache and self._cache[read] == cached_reply:
                 raise self._violation(PUSHES_ARRIVE, operation, f"no invalidation of {read}")
         is_aborted = attempt.is_watched and (reply is None or reply is NULL_ARRAY)
         outcome = RequestOutcome.REJECTED if is_aborted else outcome_of(reply)
@@ -220,24 +258,31 @@ class Client:
         results = operation.results_in(reply)
         if type(results) is not tuple or len(results) != len(operation.commands):
             raise self._violation(REPLY_MATCHES_TWIN, operation, repr(reply))
-        seen = (self._check_write if operation.writes else self._check_read)(attempt, results)
-        self._check_watch(attempt, seen)
-        self._check_access(attempt, seen)
+        start_position = (self._check_write if operation.writes else self._check_read)(
+            attempt, results
+        )
+        self._check_watch(attempt, start_position)
+        self._check_access(attempt, start_position)
         self.result_count += 1
         if Feature.CACHE in self.features or Feature.BROADCAST_CACHE in self.features:
             self._remember(operation, results)
 
     def _check_write(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
-        """Check invariants 1 and 3, and return the position that the operation started from."""
+        """Check that a write is committed, has the twin's results, and keeps the client's order.
+
+        Return the position just before the write.
+        """
         operation, position = attempt.operation, attempt.operation.position
         if position is None:
             raise self._violation(ACKNOWLEDGED_SURVIVES, operation, f"{results}, but not committed")
-        for command, got, expected in zip(
+        for command, result, expected in zip(
             operation.commands, results, operation.results, strict=True
         ):
             # PUBLISH counts the subscribers of one node.
-            if got != expected and not (command[0] == b"PUBLISH" and type(got) is int):
-                raise self._violation(REPLY_MATCHES_TWIN, operation, f"{got!r}, not {expected!r}")
+            if result != expected and not (command[0] == b"PUBLISH" and type(result) is int):
+                raise self._violation(
+                    REPLY_MATCHES_TWIN, operation, f"{result!r}, not {expected!r}"
+                )
         if position <= self._last_seen(operation) and not attempt.is_retry:
             explanation = f"{results}, which precedes what the connection has sent before"
             raise self._violation(IN_CLIENT_ORDER, operation, explanation)
@@ -245,30 +290,39 @@ class Client:
         return position - 1
 
     def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
-        """Check invariants 2 and 3, and return the oldest position that explains the results."""
+        """Check that a read's results match a state of the twin that is recent enough.
+
+        The state must be no older than what the client has seen before and, unless it allows stale
+        reads, than what was committed at the time of sending. Return the oldest such position.
+        """
         operation, states = attempt.operation, self._twin.states
-        pairs = [*zip(operation.commands, results, strict=True)]
+        reads_and_results = [*zip(operation.commands, results, strict=True)]
 
-        def fits(position: int) -> bool:
+        def matches_results(position: int) -> bool:
             replies = states[position].replies
-            return all(replies[operation.db_index, read] == got for read, got in pairs)
+            return all(
+                replies[operation.db_index, read] == result for read, result in reads_and_results
+            )
 
-        floor = 0 if Feature.STALE_READS in self.features else attempt.committed_position
-        first = max(floor, self._last_seen(operation))
-        position = next(filter(fits, range(first, len(states))), None)
+        committed_min = 0 if Feature.STALE_READS in self.features else attempt.committed_position
+        oldest_allowed = max(committed_min, self._last_seen(operation))
+        position = next(filter(matches_results, range(oldest_allowed, len(states))), None)
         if position is not None:
-            self._check_expiry(attempt, filter(fits, range(position, len(states))))
+            self._check_expiry(attempt, filter(matches_results, range(position, len(states))))
             self._advance(attempt, position)
             return position
-        newest = next(filter(fits, reversed(range(len(states)))), None)
-        if newest is None:
+        newest_match = next(filter(matches_results, reversed(range(len(states)))), None)
+        if newest_match is None:
             raise self._violation(REPLY_MATCHES_TWIN, operation, f"{results}, which fits no state")
-        rule = READS_ARE_CURRENT if newest < floor else IN_CLIENT_ORDER
-        explanation = f"{results}, which was outdated by entry {states[newest + 1].index}"
+        rule = READS_ARE_CURRENT if newest_match < committed_min else IN_CLIENT_ORDER
+        explanation = f"{results}, which was outdated by entry {states[newest_match + 1].index}"
         raise self._violation(rule, operation, explanation)
 
     def _check_expiry(self, attempt: _Attempt, positions: Iterable[int]) -> None:
-        """Check invariant 7, given the positions that explain a read's results."""
+        """Check that a read has not returned a key that had expired when it was sent.
+
+        `positions` are those of the states that match its results. One without such a key suffices.
+        """
         operation = attempt.operation
         keys = [(operation.db_index, key) for key in operation.keys]
         for position in positions:
@@ -278,41 +332,62 @@ class Client:
         raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
 
     def _check_watch(self, attempt: _Attempt, position: int) -> None:
-        """Check invariant 4. A key that has its old value again counts as unchanged."""
+        """Check that the watched key was unchanged at `position`, where a transaction executed.
+
+        A key that has its old value again counts as unchanged.
+        """
         if attempt.is_watched and attempt.operation.writes and self._watched is not None:
-            read, values = self._watched
-            current = self._twin.states[position].replies[self.db_index, read]
-            if current not in values:
-                explanation = f"results, although {values[-1]!r} has become {current!r}"
+            read, replies_at_watch = self._watched
+            current_reply = self._twin.states[position].replies[self.db_index, read]
+            if current_reply not in replies_at_watch:
+                explanation = (
+                    f"results, although {replies_at_watch[-1]!r} has become {current_reply!r}"
+                )
                 raise self._violation(WATCH_ISOLATES, attempt.operation, explanation)
 
     def _check_access(self, attempt: _Attempt, position: int) -> None:
-        """Check invariant 5. A write was allowed when it was sent, a read also when it was done."""
+        """Check that a client with the ACL user `guest` had access for an operation that succeeded.
+
+        Access must exist in some state since the one that its server had at the time of sending.
+        For a read, that state must also be no older than `position`, the state that it saw.
+        """
         operation = attempt.operation
         if Feature.GUEST not in self.features:
             return
-        first = attempt.node_position if operation.writes else max(attempt.node_position, position)
-        if not any(state.admits_guest for state in self._twin.states[first:]):
+        oldest_position = (
+            attempt.node_position if operation.writes else max(attempt.node_position, position)
+        )
+        if not any(state.admits_guest for state in self._twin.states[oldest_position:]):
             raise self._violation(ACCESS_CONTROLLED, operation, "results, as the guest")
 
     def _violation(self, rule: str, operation: Operation, outcome: str) -> PropertyViolated:
+        """Return the error for an operation whose reply, described by `outcome`, breaks `rule`."""
         name = self.connection.machine.name
         return PropertyViolated(rule, f"{name} answers {operation} with {outcome:.400}", node=name)
 
     # --- Caches and subscriptions ---
 
     def _remember(self, operation: Operation, results: Sequence[Reply]) -> None:
-        """Cache the results of an operation that only reads."""
+        """Add the results of a read-only operation to the client-side cache."""
         if not operation.writes:
             self._cache.update(zip(operation.commands, results, strict=True))
 
     def _on_push(self, push: Sequence[Reply]) -> None:
+        """Handle a RESP3 push: apply a cache invalidation, or check a Pub/Sub message's order.
+
+        `push` is `(b"invalidate", keys)`, where null means all keys, or `(b"message", channel,
+        payload)`. The key of a cached read is `read[1]`.
+        """
         if push[0] == b"invalidate":
             keys = push[1] if isinstance(push[1], tuple) else [read[1] for read in self._cache]
-            self._cache = {read: got for read, got in self._cache.items() if read[1] not in keys}
+            self._cache = {
+                read: cached_reply
+                for read, cached_reply in self._cache.items()
+                if read[1] not in keys
+            }
             return
         messages, index = self._twin.messages, self._next_message
-        if index is None:  # it may begin with any message that precedes the confirmation
+        if index is None:  # the first message may be any up to the first after SUBSCRIBE's reply
             latest = len(messages) if self._subscribed_at is None else self._subscribed_at
             earlier = messages[: latest + 1]
             index = earlier.index(push[2]) if push[2] in earlier else latest
@@ -324,13 +399,13 @@ class Client:
 
     def missing_pushes(self) -> Sequence[str]:
         """Describe the invalidations and messages that the client has yet to receive."""
-        current, name = self._twin.states[-1].replies, self.connection.machine.name
+        current_replies, name = self._twin.states[-1].replies, self.connection.machine.name
         missing = [
-            f"a client of {name} has cached {got!r} for {b' '.join(read)!r}"
-            for read, got in self._cache.items()
-            if got != current[self.db_index, read]
+            f"a client of {name} has cached {cached_reply!r} for {b' '.join(read)!r}"
+            for read, cached_reply in self._cache.items()
+            if cached_reply != current_replies[self.db_index, read]
         ]
         if self._subscribed_at is not None:
-            unseen = self._twin.messages[self._next_message or self._subscribed_at :]
-            missing += [f"a subscriber at {name} lacks {message!r}" for message in unseen[:1]]
+            undelivered = self._twin.messages[self._next_message or self._subscribed_at :]
+            missing += [f"a subscriber at {name} lacks {message!r}" for message in undelivered[:1]]
         return missing if self.connection.is_open and not self.connection.is_leaving else ()

@@ -1,4 +1,6 @@
-"""All clients of a walk over key-value servers, and what they must have got in the end."""
+"""The simulated Redis clients of a random walk (a short randomized test run), and final checks.
+Their replies are compared with a reference model (the twin), which executes the committed log.
+"""
 
 from collections.abc import Callable, Sequence
 from random import Random
@@ -29,6 +31,8 @@ _PUSH_DELAY_MAX_US: Final = 5_000 * MS  # a client may stop reading for 1.5 s
 
 @attrs.define
 class _Session:
+    """A registered client session, in which the server deduplicates writes by sequence number."""
+
     id: int
     operations: list[Operation] = attrs.field(factory=list[Operation])  # numbered from 1
 
@@ -37,6 +41,11 @@ class Clients:
     """The clients, their operations, and the twin that follows the committed log."""
 
     def __init__(self, run: WalkedServers, *, trusts_clocks: bool) -> None:
+        """Draw the workload and the connection features from the seed, and observe the cluster.
+
+        With `trusts_clocks`, all simulated clocks are right, so expiry is checked against the true
+        time.
+        """
         self._trusts_clocks = trusts_clocks
         self._run, self._cluster = run, run.cluster
         self._rng = rng = stream(run.scenario.seed, "clients")
@@ -45,10 +54,10 @@ class Clients:
         self._operations: dict[bytes, Operation] = {}  # by token
         self._all: list[Client] = []
         self._active: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
-        features = [Feature.RESP3] if self._is_sharded else [*Feature]  # the others stay local
+        features = [Feature.RESP3] if self._is_sharded else [*Feature]  # others are per shard
         self._features = [feature for feature in features if not rng.randrange(3)]
         if self._workload.has_expiry and Feature.STALE_READS in self._features:
-            self._features.remove(Feature.STALE_READS)  # they hide keys before the log expires them
+            self._features.remove(Feature.STALE_READS)  # stale reads hide expired keys too early
         self._start_history(())
         self._cluster.checker_set.on_change = self._follow_log
         self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
@@ -56,12 +65,13 @@ class Clients:
 
     @property
     def has_guests(self) -> bool:
+        """True if some clients log in as the ACL user `guest`, whose permissions change."""
         return Feature.GUEST in self._features
 
     # --- Following the log ---
 
     def _start_history(self, entries: Sequence[Entry]) -> None:
-        """Start with a new twin, which has executed only these entries."""
+        """Reset the twin, the queue and the session, and replay `entries` into the new twin."""
         true_time_ms = self._true_time_ms if self._trusts_clocks else None
         self._twin = Twin(self._workload, self._operations.get, true_time_ms)
         self._logs = [LogReplay()]  # one for each shard, in the order of their creation
@@ -71,32 +81,39 @@ class Clients:
             self._twin.apply(entry, self._logs[0])
 
     def _true_time_ms(self) -> int:
+        """Return the current Unix time according to a simulated clock without any error."""
         return HostClock().unix_ms(self._cluster.scheduler.now)
 
     def _follow_log(self) -> None:
+        """Pass the newly committed entries of all shards to the twin.
+
+        The log of a new shard starts as a copy of its parent's log up to the split.
+        """
         shards = self._run.shards
         for shard in shards[len(self._logs) :]:
-            parent, index = [*shard.inherited.items()][-1]
-            self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:index]))
+            parent, split_index = [*shard.inherited.items()][-1]
+            self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:split_index]))
         for shard, log in zip(shards, self._logs, strict=True):
             self._catch_up(shard.checker_set, log)
 
     def _catch_up(self, checkers: Checkers, log: LogReplay) -> None:
-        """Pass the newly committed entries of one shard to the twin."""
-        last = checkers.committed_log.last
-        if last.index <= len(log.entries):
+        """Pass one shard's newly committed entries to the twin, from any node that has them all."""
+        last_committed = checkers.committed_log.last
+        if last_committed.index <= len(log.entries):
             return
         nodes = filter(None, (machine.incarnation for machine in self._cluster.machines))
         for node in nodes:
-            image = node.memory_log
-            is_source = node.connection_checker.checkers is checkers and image.contains(last)
-            if is_source and image.before_log.index <= len(log.entries):
-                for entry in image.entries_between(len(log.entries), last.index):
+            node_log = node.memory_log
+            has_last_committed = node.connection_checker.checkers is checkers and node_log.contains(
+                last_committed
+            )
+            if has_last_committed and node_log.before_log.index <= len(log.entries):
+                for entry in node_log.entries_between(len(log.entries), last_committed.index):
                     self._twin.apply(entry, log)
                 return
 
     def _on_forced_recovery(self, last_kept_index: Index) -> None:
-        """Disconnect all clients, and forget what happened after the entries that were kept."""
+        """Disconnect all clients and roll the twin back, after RAFT RECOVER discards entries."""
         self._cluster.reply_checker.on_forced_recovery(last_kept_index)
         for client in self._all:
             client.connection.close(abort=True)
@@ -108,25 +125,27 @@ class Clients:
 
     def choose(self, rng: Random, machine: ServerMachine) -> Client:
         """Choose a client, and replace it with one at `machine` if it cannot be used any more."""
-        slot = rng.randrange(len(self._active))
-        client = self._active[slot]
+        client_index = rng.randrange(len(self._active))
+        client = self._active[client_index]
         if client is None or not client.can_send_more:
             features = [feature for feature in self._features if rng.randrange(3)]
             if Feature.CACHE in features and Feature.BROADCAST_CACHE in features:
                 features.remove(Feature.BROADCAST_CACHE)
             db_index = rng.choice(self._workload.db_indexes)
-            client = self._active[slot] = self._connect(machine, db_index, features)
+            client = self._active[client_index] = self._connect(machine, db_index, features)
         return client
 
     def _connect(
         self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
     ) -> Client:
+        """Create a client that connects to `machine`, and register it for the final checks."""
         self._all.append(Client(self._cluster, machine, self._twin, db_index, features))
         return self._all[-1]
 
     def _draw(
         self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
     ) -> Operation:
+        """Draw a random operation for `client`, and register it so that the twin can find it."""
         # A guest could be allowed to publish, but denied the rest of the operation.
         may_publish = wrapping is not Wrapping.SESSION and Feature.GUEST not in client.features
         operation = self._workload.draw(
@@ -138,10 +157,15 @@ class Clients:
     def queue_operation(
         self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
     ) -> None:
+        """Queue a random operation. `writes` forces writes or reads; None allows both."""
         operation = self._draw(rng, client, wrapping, writes=writes)
         client.queue(operation, operation.requests(rng))
 
     def queue_watched_transaction(self, rng: Random, client: Client) -> None:
+        """Queue WATCH, a read of the watched key, and a random MULTI/EXEC transaction.
+
+        With shards, the read is drawn again until it has the transaction's key.
+        """
         read = self._draw(rng, client, Wrapping.PLAIN, writes=False)
         transaction = self._draw(rng, client, Wrapping.TRANSACTION)
         while self._is_sharded and read.keys[0] != transaction.keys[0]:
@@ -150,31 +174,40 @@ class Clients:
         client.queue(transaction, transaction.requests(rng), is_watched=True)
 
     def queue_in_session(self, rng: Random, client: Client) -> None:
-        """Register the walk's session, or send a new or an earlier write in it."""
+        """Queue a new or a repeated write in the shared session, which deduplicates writes.
+
+        If there is no session yet, queue its registration instead.
+        """
         session = self._session
         if Feature.GUEST in client.features:
             return  # a session belongs to one user
         if session is None:
-            slot = (b"FOR", self._workload.keys[0]) if self._is_sharded else ()
-            client.connection.queue(Call([(b"SESSION", b"REGISTER", *slot)], self._on_registered))
+            routing_args = (b"FOR", self._workload.keys[0]) if self._is_sharded else ()
+            client.connection.queue(
+                Call([(b"SESSION", b"REGISTER", *routing_args)], self._on_registered)
+            )
             return
-        recent = [each for each in session.operations[-3:] if each.db_index == client.db_index]
+        recent = [
+            earlier for earlier in session.operations[-3:] if earlier.db_index == client.db_index
+        ]
         is_retry = bool(recent) and bool(rng.randrange(2))
         if is_retry:
             operation = rng.choice(recent)
         else:
             operation = self._draw(rng, client, Wrapping.SESSION, writes=True)
             session.operations.append(operation)
-        number = session.operations.index(operation) + 1
-        prefix = (b"SESSION", b"PERFORM", b"%d" % session.id, b"%d" % number, b"1")
+        sequence_number = session.operations.index(operation) + 1
+        prefix = (b"SESSION", b"PERFORM", b"%d" % session.id, b"%d" % sequence_number, b"1")
         # Whichever attempt comes first in the log, the others get its reply.
         client.queue(operation, [(*prefix, *operation.commands[0])], is_retry=True)
 
     def _on_registered(self, replies: Sequence[Reply]) -> None:
+        """Store the new session if SESSION REGISTER has returned an id."""
         if isinstance(replies[0], int):
             self._session = _Session(replies[0])
 
     def queue_push_or_pop(self, rng: Random, client: Client) -> None:
+        """Queue a push to the job list or a blocking pop from it. The list is in database 0."""
         if client.db_index == 0:
             client.connection.queue(
                 self._queue.push() if rng.randrange(2) else self._queue.pop(rng)
@@ -183,7 +216,10 @@ class Clients:
     # --- The end ---
 
     def demand(self, machines: Sequence[ServerMachine], *, writes: bool = True) -> None:
-        """Send operations to the leaders among `machines`, or else to all, until one succeeds."""
+        """Run the simulation until a write (or else a read) succeeds; fail the run on a timeout.
+
+        Operations are sent repeatedly to the leaders among `machines`, or to all if none leads.
+        """
         clients: dict[str, Client] = {}
         rng, db_index = self._rng, self._workload.db_indexes[0]
 
@@ -204,40 +240,46 @@ class Clients:
         )
 
     def _repeat_until(
-        self, is_done: Callable[[], bool], act: Callable[[], None], text: str
+        self, is_done: Callable[[], bool], action: Callable[[], None], failure_message: str
     ) -> None:
-        scheduler, due_at = self._cluster.scheduler, 0
+        """Run the simulation until `is_done()`, and call `action` at regular intervals.
+
+        On a timeout, fail the run with `failure_message`.
+        """
+        scheduler, next_action_at = self._cluster.scheduler, 0
 
         def poll() -> bool:
-            nonlocal due_at
-            if not is_done() and scheduler.now >= due_at:
-                due_at = scheduler.now + _RETRY_US
-                act()
+            nonlocal next_action_at
+            if not is_done() and scheduler.now >= next_action_at:
+                next_action_at = scheduler.now + _RETRY_US
+                action()
             return is_done()
 
-        self._run.run_until(poll, text)
+        self._run.run_until(poll, failure_message)
 
     def await_replies(self) -> None:
         """Wait until every request is answered. Push elements for the blocked clients."""
-        feeders: list[Client] = []
+        pushers: list[Client] = []
 
-        def feed() -> None:
-            is_feeding = feeders and feeders[-1].connection.pending_count
+        def unblock_pops() -> None:
+            """Push one element through a leader if pops are waiting and the list is empty."""
+            is_pushing = pushers and pushers[-1].connection.pending_count
             leaders = self._run.leaders()
-            if self._queue.pops and leaders and not is_feeding and not self._remaining_jobs():
-                feeders.append(self._connect(self._rng.choice(leaders)))
-                feeders[-1].connection.queue(self._queue.push())
-                feeders[-1].connection.flush()
+            if self._queue.pops and leaders and not is_pushing and not self._remaining_jobs():
+                pushers.append(self._connect(self._rng.choice(leaders)))
+                pushers[-1].connection.queue(self._queue.push())
+                pushers[-1].connection.flush()
 
         for client in self._all:
             client.flush()
         self._repeat_until(
             lambda: not any(client.connection.pending_count for client in self._all),
-            feed,
+            unblock_pops,
             "requests are not answered",
         )
 
     def _remaining_jobs(self) -> Sequence[bytes]:
+        """Return the elements that are in the job list according to the committed logs."""
         return [job for log in self._logs for job in queue.remaining_in(log.machine)]
 
     def demand_service(self) -> None:
@@ -249,7 +291,10 @@ class Clients:
             )
 
     def check_settled(self, *, had_faults: bool) -> None:
-        """Check that caches and subscribers catch up, and that the queue has lost nothing."""
+        """Wait for all invalidations and Pub/Sub messages, check the job list, and disconnect.
+
+        Fail the run if one of them does not arrive, or if a job was lost or duplicated.
+        """
 
         def missing() -> Sequence[str]:
             return [text for client in self._all for text in client.missing_pushes()]

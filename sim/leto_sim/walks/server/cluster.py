@@ -1,4 +1,7 @@
-"""The servers of a walk: a server-level run whose fault phase is replaced by the walk's steps."""
+"""The simulated servers of a random walk (a short test run made of randomly chosen actions).
+These classes reuse the simulation of whole servers, but the walk injects the faults.
+`run_until(condition, message)` runs the simulation, and fails with `message` on a timeout.
+"""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -28,7 +31,13 @@ _EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY")
 
 
 class TurnRecorder(EventRecorder):
-    """An event recorder that also classifies each turn by its orders, and watches the log."""
+    """An event recorder that classifies each turn (one iteration of a server's event loop).
+    A turn's signature is the set of the kinds of I/O that the server requested in it.
+
+    Attributes:
+        last_process: The name of the process that took the last turn.
+        last_kind: The signature of that turn.
+    """
 
     def __init__(self, journal: Journal) -> None:
         super().__init__(journal)
@@ -36,25 +45,31 @@ class TurnRecorder(EventRecorder):
         self.last_kind: frozenset[object] = frozenset()
         self._kind: set[object] = set()
 
-    def on_order(self, process: Process, fact: world.Fact | world.Order) -> None:
-        self.on_fact(process, fact)
-        if type(fact) is world.DiskJob:
-            self._kind.update(map(type, fact.steps))
-        elif type(fact) is world.LogLine:
-            self._kind.add(fact.event)
-            if fact.level is world.LogLevel.ERROR and not fact.event.startswith(_EXPECTED_ERRORS):
-                raise PropertyViolated(NO_ERROR_LOGGED, f"{fact}", node=process.name)
+    def on_order(self, process: Process, order: world.Fact | world.Order) -> None:
+        """Record an order (an I/O request of the server), and add its kind to the turn's signature.
+
+        Raises:
+            PropertyViolated: The server logs an error that no injected fault explains.
+        """
+        self.on_fact(process, order)
+        if type(order) is world.DiskJob:
+            self._kind.update(map(type, order.steps))
+        elif type(order) is world.LogLine:
+            self._kind.add(order.event)
+            if order.level is world.LogLevel.ERROR and not order.event.startswith(_EXPECTED_ERRORS):
+                raise PropertyViolated(NO_ERROR_LOGGED, f"{order}", node=process.name)
         else:
-            self._kind.add(type(fact))
+            self._kind.add(type(order))
 
     def after_turn(self, process: Process) -> None:
+        """Publish the finished turn's process and signature, and start an empty signature."""
         self.last_process, self.last_kind = process.name, frozenset(self._kind)
         self._kind.clear()
         super().after_turn(process)
 
 
 class WalkedCluster(ServerLevelRun):
-    """The parts of a run that all walks over servers need."""
+    """A simulated cluster that a walk can form at its start and heal at its end."""
 
     server_operator: RecklessOperator
     _operator_kind = RecklessOperator
@@ -71,22 +86,25 @@ class WalkedCluster(ServerLevelRun):
         return [machine for machine in self.cluster.machines if machine.is_leader]
 
     def form(self) -> None:
+        """Run the simulation until all nodes have joined the cluster."""
         self.run_until(lambda: self.operator.is_idle, "no cluster is formed")
 
     def heal_only_quorum(self) -> bool:
-        """Sometimes heal a bare quorum, and break the others. Return whether that was done.
+        """Sometimes heal just a quorum, and keep the others faulty. Return whether that was done.
 
-        No node may join or leave from now on.
+        In either case, stop destroying quorums and upgrade any old node. No node may join or leave
+        from now on.
         """
         rng = stream(self.scenario.seed, "ending")
-        self.operator.lose_quorum(())
+        self.operator.lose_quorum(())  # no victims: cancel any pending loss of quorum
         self.cluster.upgrade()
         if names := self._choose_quorum(rng):
             self.nemesis.heal_quorum(names, rng)
         return bool(names)
 
     def heal(self) -> None:
-        self.operator.lose_quorum(())
+        """End all faults, upgrade any old node, and wait for a forced recovery to finish."""
+        self.operator.lose_quorum(())  # no victims: cancel any pending loss of quorum
         self.cluster.upgrade()
         self.nemesis.heal_all()
         self.run_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
@@ -107,6 +125,7 @@ class WalkedServers(WalkedCluster):
 
     @property
     def shards(self) -> Sequence[Shard]:
+        """The shards of the cluster: a single one, since this cluster never splits."""
         return [Shard("the only shard", self.cluster.checker_set)]
 
     def _run_final_checks(self) -> None:
@@ -135,6 +154,7 @@ class WalkedShards(WalkedServers, SplitRun):
         return self.cluster.shards
 
     def form(self) -> None:
+        """Run the simulation until all nodes, including those to be split off, have joined."""
         self.run_until(self._have_all_joined, "the nodes do not join")
 
     def begin_splitting(self) -> None:
@@ -144,6 +164,7 @@ class WalkedShards(WalkedServers, SplitRun):
             self.nemesis.start_plan()
 
     def heal(self) -> None:
+        """End all faults, and run the simulation until all planned splits have succeeded."""
         super().heal()
         self.begin_splitting()
         self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT is not answered OK")
@@ -160,6 +181,7 @@ class WalkedPrograms(WalkedCluster):
         self.history, self._clients = [], ()
 
     def start_programs(self) -> None:
+        """Start the programs' workloads, which `_start_clients` has postponed."""
         super()._start_clients()  # type: ignore[safe-super]  # a subclass's other base has it
 
     def finish(self) -> None:
@@ -179,5 +201,6 @@ class WalkedObjects(WalkedPrograms, ObjectRun):
     """Programs that replicate an object."""
 
     def _start_clients(self) -> None:
+        """Start no client yet, but set the reference model that the replicas must match."""
         super()._start_clients()
         self.cluster.checker_set.safety.set_reference(ReferenceObject)

@@ -1,4 +1,4 @@
-"""A client's connection to a server, which sends only when a step of the walk says so."""
+"""A simulated Redis client's connection, which queues requests until the test flushes them."""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -18,7 +18,7 @@ _HOST = "10.0.2.1"
 
 
 def words(text: str) -> Request:
-    """Split a command into its arguments."""
+    """Split a command line at its spaces, and return it as a request."""
     return tuple(text.encode().split())
 
 
@@ -42,17 +42,18 @@ class Connection:
         machine: ServerMachine,
         on_push: Callable[[Sequence[Reply]], None] = lambda _: None,
     ) -> None:
+        """Start connecting to `machine`. `on_push` receives the RESP3 push messages."""
         self.machine = machine
         self._network, self._scheduler = cluster.network, cluster.scheduler
         self._on_push = on_push
         self._sockets = Sockets(_HOST, self._on_fact)
-        self._end: ConnectionEnd | None = None  # None while dialling
+        self._end: ConnectionEnd | None = None  # this side's socket; None while connecting
         self._is_closed = False
-        self.is_leaving = False  # it will send nothing more
+        self.is_leaving = False  # set after QUIT or a half-close
         self._parser = ReplyParser()
         self._unsent: deque[Call] = deque()
         self._unanswered: deque[Call] = deque()  # includes the unsent calls
-        self._output = b""  # sent while dialling
+        self._output = b""  # encoded requests that wait for the connection
         self._network.dial(self._sockets, world.DialId(1), machine.client_address)
 
     @property
@@ -82,6 +83,7 @@ class Connection:
         self._transmit()
 
     def stop_reading(self, for_us: Micros) -> None:
+        """Stop reading from the socket for `for_us`, so that the server's output backs up."""
         if self._end is not None:
             self._network.pause(self._sockets, self._end.connection)
             self._scheduler.after(for_us, self._network.resume, self._sockets, self._end.connection)
@@ -102,11 +104,16 @@ class Connection:
             self._network.close(self._sockets, self._end.connection, abort=abort)
 
     def _transmit(self) -> None:
+        """Write the buffered output to the socket, if the connection is established."""
         if self._end is not None:
             self._network.transmit(self._sockets, self._end.connection, self._output)
             self._output = b""
 
     def _on_fact(self, fact: world.Fact) -> None:
+        """Handle a network event (`fact`): received bytes, or the connection's start or end.
+
+        Fail the run if the server sends a malformed reply.
+        """
         match fact:
             case world.BytesReceived(data=data):
                 self._parser.feed(data)
@@ -126,6 +133,10 @@ class Connection:
                 pass
 
     def _on_reply(self, reply: Reply) -> None:
+        """Pass on a push message, or add a reply to the oldest call and finish it if complete.
+
+        Fail the run if no request is waiting for a reply.
+        """
         if isinstance(reply, Push) and is_push(reply):
             self._on_push(reply.members)
             return
@@ -137,5 +148,6 @@ class Connection:
             self._unanswered.popleft().on_replies(call.replies)
 
     def _violation(self, explanation: str) -> PropertyViolated:
+        """Return the error for a breach of the rule that each request gets exactly one reply."""
         name = self.machine.name
         return PropertyViolated(ONE_REPLY, f"{name} {explanation}", node=name)

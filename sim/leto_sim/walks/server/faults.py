@@ -1,8 +1,10 @@
-"""What all walks over servers have in common: the pace, the operator's actions and the faults.
+"""The faults and operator commands of random walks (short randomized test runs) over servers.
+Each step of a walk calls one randomly chosen `@action` method, and then runs the cluster for
+a few turns (iterations of a server's event loop). `share` is the fraction of the seeds that
+use an action, and `weight` its relative frequency.
 
-Each step sends a few requests, gives an operator's command or injects one fault, and then lets the
-cluster run. It most likely stops after a turn of a kind that this walk has seldom seen, and the
-next fault most likely hits the server that took that turn.
+A step most likely ends after a turn of a kind that this walk has seldom seen, and the next fault
+most likely hits the server that took that turn.
 """
 
 from collections import Counter
@@ -29,12 +31,16 @@ _MACHINES_MAX: Final = 5
 
 
 class ClusterWalk(Walk):
-    """The base class of the walks over servers, with the operator's actions and the faults."""
+    """The base class of the walks over servers, with the operator's actions and the faults.
+    The seed selects a mode: a calm walk has no faults; one that loses data destroys disks, and
+    changes the membership only when that is safe; a reckless one changes it at any time.
+    """
 
     node_counts = (1, 2, *[3] * 9, 4)
     step_counts = (40, 80, 120)
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, run: WalkedCluster) -> None:
+        """Attach to the simulated cluster of `run`, and read the walk's mode from the scenario."""
         super().__init__(scenario, system, traced=run.journal.is_traced)
         self._run = run
         self._cluster, self._nemesis, self._operator = run.cluster, run.nemesis, run.server_operator
@@ -44,11 +50,11 @@ class ClusterWalk(Walk):
         self._is_calm = bool(scenario.option("is_calm"))
         self._loses_data = bool(scenario.option("loses_data"))
         # A node of an older release and a new shard need a membership that the simulator controls.
-        is_special = run.cluster.scenario.older_level or run.cluster.scenario.divisions
-        self._is_reckless = not (self._is_calm or self._loses_data or is_special)
+        needs_stable_members = run.cluster.scenario.older_level or run.cluster.scenario.divisions
+        self._is_reckless = not (self._is_calm or self._loses_data or needs_stable_members)
 
     def start(self) -> None:
-        """In most walks, let all nodes join first."""
+        """Let all nodes join, unless the walk starts without that, and enable leases if chosen."""
         if not (self.scenario.option("starts_unformed") and self._is_reckless):
             self._run.form()
         if lease_us := self.scenario.option("lease_us"):
@@ -56,20 +62,24 @@ class ClusterWalk(Walk):
                 self._operator.send(leader, f"RAFT LEASE {lease_us // MS}")
 
     def take(self, step: Step, rng: Random) -> None:
-        """Perform the step's action, and let the cluster run until something rare happens."""
+        """Perform the step's action, and then run the cluster for a random number of turns.
+
+        The rarer a kind of turn has been so far, the more likely the step ends right after it.
+        """
         super().take(step, rng)
-        curiosity = rng.choice((0, 0.2, 0.5, 1, 1))
-        for _ in range(_EVENTS_PER_STEP_MAX if curiosity else 0):
+        stop_bias = rng.choice((0, 0.2, 0.5, 1, 1))
+        for _ in range(_EVENTS_PER_STEP_MAX if stop_bias else 0):
             self._next_turn()
             self._seen[self._turns.last_kind] += 1
-            if rng.random() < curiosity * (0.1 + 0.5 / self._seen[self._turns.last_kind]):
+            if rng.random() < stop_bias * (0.1 + 0.5 / self._seen[self._turns.last_kind]):
                 return
 
     def _next_turn(self) -> None:
-        events = self.journal.events
+        """Run the scheduler until the journal records an event, for a bounded number of calls."""
+        event_count_before = self.journal.events
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
             self.scheduler.step()
-            if self.journal.events != events:
+            if self.journal.events != event_count_before:
                 return
 
     # --- Choosing machines ---
@@ -88,6 +98,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.6, weight=2)
     def wait(self, rng: Random) -> None:
+        """Let the cluster run for a random duration, but for a bounded number of turns."""
         until = self.scheduler.now + draw_duration_us(rng)
         for _ in range(2 * _EVENTS_PER_STEP_MAX):
             if self.scheduler.now < until:
@@ -96,19 +107,23 @@ class ClusterWalk(Walk):
     # --- The operator ---
 
     def _administer(self, rng: Random, command: str) -> None:
+        """Send an administrative command to a random server, unless the walk has no faults."""
         if not self._is_calm:
             self._operator.send(self._server(rng), command)
 
     @action(share=0.3)
     def snapshot(self, rng: Random) -> None:
+        """Tell a random server to take a snapshot."""
         self._operator.send(self._victim(rng), "SNAPSHOT")
 
     @action(share=0.3)
     def transfer(self, rng: Random) -> None:
+        """Request a leadership transfer to a random node, or to one that the leader chooses."""
         self._administer(rng, f"RAFT TRANSFER {rng.choice((self._victim(rng).name, ''))}")
 
     @action(share=0.2)
     def change_role(self, rng: Random) -> None:
+        """Make a random node a voter or a learner, or change its election priority."""
         name, priority = self._victim(rng).name, rng.randrange(3)
         changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
         if self._is_reckless:
@@ -116,6 +131,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.25, weight=0.5)
     def remove_node(self, rng: Random) -> None:
+        """Remove a random node from the cluster, or destroy its disk if the walk may lose data."""
         if self._loses_data:
             self._inject(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
         elif self._is_reckless:
@@ -123,6 +139,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.15, weight=0.5)
     def add_node(self, rng: Random) -> None:
+        """Start a new node that joins the cluster, if the walk's mode allows membership changes."""
         if self._loses_data:
             self._inject_fault(faults.AddNode())
         elif len(self._cluster.machines) < _MACHINES_MAX and self._is_reckless:
@@ -131,12 +148,16 @@ class ClusterWalk(Walk):
 
     @action(share=0.2, weight=0.5)
     def move_node(self, rng: Random) -> None:
+        """Restart a random server at a new address, in walks that may lose data."""
         if self._loses_data:
             self._inject(rng, faults.MoveServer, _downtime_us(rng))
 
     @action(share=0.3, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
-        """Destroy a quorum for good. The operator then sends RAFT RECOVER."""
+        """Destroy a quorum permanently, in walks that may lose data.
+
+        The operator then sends RAFT RECOVER to the survivors.
+        """
         count = len(self._cluster.machines)
         if self._loses_data:
             victims = tuple(rng.sample(range(count), count))
@@ -144,6 +165,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.1, weight=0.5)
     def recover_needlessly(self, rng: Random) -> None:
+        """Send RAFT RECOVER to a node that still has a leader, and so must reject it."""
         if self._loses_data:
             self._inject(rng, faults.AttemptNeedlessRecovery)
 
@@ -152,22 +174,33 @@ class ClusterWalk(Walk):
     def _inject(
         self, rng: Random, fault: Callable[..., faults.ServerFault], *fields: object
     ) -> None:
-        """Inject one of the server level's faults. Its first field is the victim."""
+        """Inject a fault at a random machine, unless the walk has no faults.
+
+        The fault is built from that machine's index, followed by `fields`.
+        """
         self._inject_fault(fault(self._cluster.machines.index(self._victim(rng)), *fields))
 
     def _inject_fault(self, fault: faults.ServerFault) -> None:
+        """Log and inject a fault, unless the walk has no faults."""
         if not self._is_calm:
             self._nemesis.log_and_inject(fault)
 
     def _draw_links(self, rng: Random) -> tuple[int, int]:
-        """Return the bit masks of one machine, and of all or some of the others."""
+        """Draw the two sides of a network fault, as bit masks of machine indexes, in random order.
+
+        One side is a single machine, and the other is all or some of the rest.
+        """
         machines = self._cluster.machines
-        everyone, one = (1 << len(machines)) - 1, 1 << machines.index(self._victim(rng))
-        masks = one, everyone & ~one & rng.choice((everyone, rng.getrandbits(len(machines))))
+        all_mask, victim_mask = (1 << len(machines)) - 1, 1 << machines.index(self._victim(rng))
+        masks = (
+            victim_mask,
+            all_mask & ~victim_mask & rng.choice((all_mask, rng.getrandbits(len(machines)))),
+        )
         return masks if rng.randrange(2) else masks[::-1]
 
     @action(share=0.55, weight=1.5)
     def cut_links(self, rng: Random) -> None:
+        """Partition one machine from some others for a while, sometimes in one direction only."""
         is_one_way = not rng.randrange(3)
         self._inject_fault(
             faults.CutLinks(*self._draw_links(rng), is_one_way, draw_duration_us(rng))
@@ -175,6 +208,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.3)
     def stall_links(self, rng: Random) -> None:
+        """Delay all traffic between one machine and some others for a while."""
         self._inject_fault(faults.ClogLinks(*self._draw_links(rng), draw_duration_us(rng)))
 
     @action(share=0.3)
@@ -183,10 +217,12 @@ class ClusterWalk(Walk):
 
     @action(share=0.4, weight=0.7)
     def crash(self, rng: Random) -> None:
+        """Kill a random server's process or cut its machine's power. It restarts later."""
         self._inject(rng, rng.choice((faults.Crash, faults.CutPower)), _downtime_us(rng))
 
     @action(share=0.1, weight=0.3)
     def cut_all_power(self, rng: Random) -> None:
+        """Cut the power of all machines at once, unless the walk has no faults."""
         if not self._is_calm:
             self._cut_all_power(_downtime_us(rng))
 
@@ -196,14 +232,17 @@ class ClusterWalk(Walk):
 
     @action(share=0.15, weight=0.7)
     def shut_down(self, rng: Random) -> None:
+        """Stop a random server gracefully, and restart it."""
         self._inject(rng, faults.StopServer, 0)
 
     @action(share=0.2)
     def pause(self, rng: Random) -> None:
+        """Freeze a random server's process for a while."""
         self._inject(rng, faults.Pause, draw_duration_us(rng))
 
     @action(share=0.15)
     def slow_down(self, rng: Random) -> None:
+        """Slow down a random server for a while."""
         self._inject(rng, faults.SlowDown, rng.choice((MS, 10 * MS)), draw_duration_us(rng))
 
     @action(share=0.4)
@@ -212,20 +251,24 @@ class ClusterWalk(Walk):
 
     @action(share=0.2)
     def fill_disk(self, rng: Random) -> None:
+        """Make a random server's disk full for a while."""
         self._inject(rng, faults.FillDisk, draw_duration_us(rng), bool(rng.randrange(2)))
 
     @action(share=0.1, weight=0.5)
     def fail_disk(self, rng: Random) -> None:
+        """Make an operation on a random server's disk fail with an I/O error."""
         self._inject(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
 
     @action(share=0.4, weight=0.5)
     def damage_disk(self, rng: Random) -> None:
+        """Corrupt the stored data of a random server, in walks that may lose data."""
         if self._loses_data:
             damage = rng.choice([*faults.DiskDamage])
             self._inject(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
 
     @action(share=1)
     def set_clock(self, rng: Random) -> None:
+        """Make a random machine's wall clock jump forwards or backwards, if the walk allows it."""
         if self.scenario.option("has_bad_clocks"):
             by_ms = rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000))
             self._inject(rng, faults.JumpClock, by_ms)
@@ -239,6 +282,7 @@ class ClusterWalk(Walk):
     # --- Inspection ---
 
     def result(self, error: PropertyViolated | None = None) -> RunResult:
+        """Return the run's result. After an `error`, record the interrupted turn first."""
         if error is not None:
             self._turns.flush_partial_event()
         return attrs.evolve(self._run.result(error), level=self.level)
@@ -256,4 +300,5 @@ def draw_duration_us(rng: Random) -> Micros:
 
 
 def _downtime_us(rng: Random) -> Micros:
+    """Draw how long a machine stays down: an immediate restart, or a fault's usual duration."""
     return rng.choice((1, draw_duration_us(rng)))

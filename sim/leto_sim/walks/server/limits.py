@@ -1,4 +1,6 @@
-"""The limits and options of the walk over servers, and the server-level scenario that has them."""
+"""The limits and options that a seed chooses for a random walk (a short randomized test run).
+This module also converts them to a `ServerScenario`, which configures the simulated servers.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeAlias
@@ -139,10 +141,10 @@ PROGRAM_LIMITS: Final[_Choices] = {
 
 
 def server_scenario(walk: WalkScenario) -> ServerScenario:
-    """Return the server-level scenario, without faults, that has the walk's limits."""
-    reply_within_us = walk.option("server.reply_within_us", Limits().reply_within_us)
+    """Return the configuration of the simulated servers, with the walk's limits and no faults."""
+    reply_timeout_us = walk.option("server.reply_within_us", Limits().reply_within_us)
     limits = Limits(
-        leader_wait_us=reply_within_us * 3 // 4,
+        leader_wait_us=reply_timeout_us * 3 // 4,
         link_ping_interval_us=4 * HEARTBEAT_US,
         dial_backoff_min_us=HEARTBEAT_US // 5,
         dial_backoff_max_us=4 * HEARTBEAT_US,
@@ -151,9 +153,12 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
     )
     network = StreamConditions(cut_chance=0.2 * walk.option("splits_packets"))
     rng = stream(walk.seed, "clocks")
-    # The older node never leads, so the others must be a quorum. Its release had no secrets.
+    # `older_level` is the command level (the version of the log entries' behaviour) of one node
+    # that runs an older release, or 0. That node never leads, so the others must be a quorum. Its
+    # release had no cluster secret.
     older_level = walk.option("older_level") if walk.nodes >= _NODES_WITH_OLDER_MIN else 0
-    # A node that a reckless operator has removed could find the list of all nodes outdated.
+    # With `joins_all`, each node gets the list of all nodes to join. That needs the careful
+    # operator of `loses_data`: otherwise a removed node could find the list outdated.
     may_join_all = walk.option("loses_data") and walk.nodes > 1 and not older_level
     return ServerScenario(
         seed=walk.seed,
@@ -178,11 +183,11 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
 
 
 def sharded_scenario(walk: WalkScenario) -> ServerScenario:
-    """Return the scenario with its splits. A second split divides the first shard again."""
-    count = walk.option("splitting_nodes", 1)
+    """Return the servers' configuration with one or two planned splits of the first shard."""
+    new_shard_size = walk.option("splitting_nodes", 1)
     first_slot = walk.option("first_slot", SLOT_COUNT // 2)
     splits = (
-        PlannedSplit(first_slot=first_slot, nodes=tuple(range(count))),
-        PlannedSplit(first_slot=first_slot // 2, nodes=(count,)),
+        PlannedSplit(first_slot=first_slot, nodes=tuple(range(new_shard_size))),
+        PlannedSplit(first_slot=first_slot // 2, nodes=(new_shard_size,)),
     )
     return attrs.evolve(server_scenario(walk), divisions=splits[: 1 + walk.option("splits_again")])

@@ -1,8 +1,8 @@
-"""The commands that the clients of one walk send, and the ways in which they wrap them.
+"""The random Redis operations that simulated clients send in one randomized test run.
+An operation is a few commands that take effect atomically. Its unique token appears in all of
+its writes, so that the reference model (the twin) can find it in the log.
 
-An operation is a few commands that take effect atomically. Each has a unique token, which appears
-in all of its writes, so that the twin can find it in the log. The commands have the same replies in
-RESP2, RESP3 and Lua. The `kv-walk` covers all other commands.
+The commands have the same replies in RESP2, RESP3 and Lua. The `kv-walk` covers all other commands.
 """
 
 from collections.abc import Mapping, Sequence
@@ -40,6 +40,8 @@ _SCRIPT_SHA: Final = sha1(_SCRIPT, usedforsecurity=False).hexdigest().encode()
 
 
 class Wrapping(Enum):
+    """The way to send an operation: bare, in MULTI/EXEC, in a Lua script, or in a session."""
+
     PLAIN = "plain"
     TRANSACTION = "transaction"
     SCRIPT = "script"
@@ -48,9 +50,8 @@ class Wrapping(Enum):
 
 @attrs.define(eq=False, kw_only=True)
 class Operation:
-    """Commands that take effect atomically, and what is known about their fate.
-
-    A position is the number of a state of the twin.
+    """Commands that take effect atomically, and what is known about their outcome.
+    A position is an index into the twin's list of states.
     """
 
     token: bytes
@@ -68,51 +69,74 @@ class Operation:
         return f"{self.wrapping.value} {self.token.decode()} {text!r:.200}"
 
     def requests(self, rng: Random) -> Sequence[Request]:
-        """Return the requests that perform the commands, without a session's prefix."""
+        """Return the requests that perform the commands: bare, in MULTI/EXEC, or as a script call.
+
+        The script gets the token, and then each command preceded by its length. For a session, the
+        caller adds the prefix.
+        """
         if self.wrapping is Wrapping.TRANSACTION:
             return (words("MULTI"), *self.commands, words("EXEC"))
         if self.wrapping is not Wrapping.SCRIPT:
             return self.commands
         suffix = b"" if self.writes else rng.choice((b"", b"_RO"))
-        name, script = rng.choice(
+        eval_command, script = rng.choice(
             ((b"EVAL", _SCRIPT), (b"EVAL", _SCRIPT), (b"EVALSHA", _SCRIPT_SHA))
         )
-        arguments = [part for each in self.commands for part in (b"%d" % len(each), *each)]
+        arguments = [arg for command in self.commands for arg in (b"%d" % len(command), *command)]
         keys = (b"%d" % len(self.keys), *self.keys)
-        return ((name + suffix, script, *keys, self.token, *arguments),)
+        return ((eval_command + suffix, script, *keys, self.token, *arguments),)
 
     def results_in(self, reply: Reply) -> Reply:
-        """Return the replies to the single commands, given the reply to the last request."""
+        """Return the replies to the individual commands, given the reply to the last request.
+
+        A script's reply starts with the operation's token, which is removed.
+        """
         if self.wrapping is Wrapping.SCRIPT and type(reply) is tuple and reply[:1] == (self.token,):
             return reply[1:]
         return reply if self.wrapping is Wrapping.TRANSACTION else (reply,)
 
 
 class Workload:
-    """The few keys of one walk, and a source of operations on them.
+    """The few keys of one test run, and a source of random operations on them.
 
     With `is_sharded`, an operation stays within one hash slot, and nothing depends on a single log:
     there are no expiry times, messages or further databases.
+
+    Attributes:
+        db_indexes: The databases in use.
+        keys: The keys that can be read, which excludes the Pub/Sub channel.
+        reads: Every read command that an operation may contain.
+        has_expiry: Whether some key is written with an expiry time.
     """
 
     def __init__(self, rng: Random, *, is_sharded: bool) -> None:
-        types = [*_COMMANDS][: -2 if is_sharded else None]
-        drawn = [rng.choice(types[:-1]), *rng.choices(types, k=rng.choice((0, 1, 2)) + is_sharded)]
+        """Draw a few keys with their types, the size of the values, and the fraction of reads.
+
+        Each key is named after its type and has its own hash tag, as in `{a}list`. The last two
+        types of `_COMMANDS`, expiring keys and the channel, are left out with shards. The first key
+        is never the channel.
+        """
+        allowed_types = [*_COMMANDS][: -2 if is_sharded else None]
+        key_types = [
+            rng.choice(allowed_types[:-1]),
+            *rng.choices(allowed_types, k=rng.choice((0, 1, 2)) + is_sharded),
+        ]
         self._types = {
-            b"{%c}%b" % (tag, name.encode()): name for tag, name in enumerate(drawn, ord("a"))
+            b"{%c}%b" % (tag, key_type.encode()): key_type
+            for tag, key_type in enumerate(key_types, ord("a"))
         }
         self._is_sharded = is_sharded
         self._padding = b"." * rng.choice((0, 0, 0, 100))
         self._read_share = rng.choice((0.2, 0.5, 0.7))
         self._numbers = count(1)
         self.db_indexes = (0,) if is_sharded else rng.choice(((0,), (0,), (0,), (1,), (0, 1)))
-        self.keys = [key for key, name in self._types.items() if _COMMANDS[name][0]]
+        self.keys = [key for key, key_type in self._types.items() if _COMMANDS[key_type][0]]
         self.reads = [
             self._fill(read, key, b"")
             for key in self.keys
             for read in _COMMANDS[self._types[key]][0]
         ]
-        self.has_expiry = "expiring" in drawn
+        self.has_expiry = "expiring" in key_types
 
     def draw(
         self,
@@ -123,16 +147,28 @@ class Workload:
         writes: bool | None = None,
         may_publish: bool,
     ) -> Operation:
-        """Draw an operation. `writes` forces all of its commands to be writes, or reads."""
+        """Draw an operation of one command, or of up to three for a transaction or a script.
+
+        `writes` forces all of its commands to be writes (True) or reads (False). `may_publish`
+        allows PUBLISH as a write. With shards, all commands use the same key.
+        """
         token = b"<#%d>" % next(self._numbers)
-        size = rng.randint(1, 3) if wrapping in (Wrapping.TRANSACTION, Wrapping.SCRIPT) else 1
-        kinds = [rng.random() > self._read_share if writes is None else writes for _ in range(size)]
-        keys = [rng.choice([*self._types] if kind and may_publish else self.keys) for kind in kinds]
+        command_count = (
+            rng.randint(1, 3) if wrapping in (Wrapping.TRANSACTION, Wrapping.SCRIPT) else 1
+        )
+        write_flags = [
+            rng.random() > self._read_share if writes is None else writes
+            for _ in range(command_count)
+        ]
+        keys = [
+            rng.choice([*self._types] if is_write and may_publish else self.keys)
+            for is_write in write_flags
+        ]
         if self._is_sharded:
-            keys = (self.keys if wrapping is Wrapping.SESSION else keys)[:1] * size
+            keys = (self.keys if wrapping is Wrapping.SESSION else keys)[:1] * command_count
         commands = [
-            self._fill(rng.choice(_COMMANDS[self._types[key]][kind]), key, token)
-            for key, kind in zip(keys, kinds, strict=True)
+            self._fill(rng.choice(_COMMANDS[self._types[key]][is_write]), key, token)
+            for key, is_write in zip(keys, write_flags, strict=True)
         ]
         return Operation(
             token=token,
@@ -140,10 +176,20 @@ class Workload:
             commands=commands,
             keys=keys,
             wrapping=wrapping,
-            writes=any(kinds),
+            writes=any(write_flags),
         )
 
     def _fill(self, template: str, key: bytes, token: bytes) -> Request:
+        """Return the request for a command template, with its placeholders replaced.
+
+        `k` is the key, `k2` a missing key in the same hash slot, `v` a value that contains the
+        operation's token, and `vv` many values.
+        """
         value = token + self._padding
-        values = {b"k": (key,), b"k2": (key + token,), b"v": (value,), b"vv": (token,) * _MANY}
-        return tuple(part for word in words(template) for part in values.get(word, (word,)))
+        replacements = {
+            b"k": (key,),
+            b"k2": (key + token,),
+            b"v": (value,),
+            b"vv": (token,) * _MANY,
+        }
+        return tuple(arg for word in words(template) for arg in replacements.get(word, (word,)))

@@ -1,4 +1,4 @@
-"""An operator who sends any administrative command at any time, to any node."""
+"""A simulated administrator who sends any administrative command at any time, to any node."""
 
 from collections.abc import Callable, Sequence
 
@@ -25,6 +25,7 @@ class RecklessOperator(ServerOperator):
 
     @property
     def has_no_pending_change(self) -> bool:
+        """True if no command of the operator awaits its reply. Also drops finished connections."""
         self._connections = [each for each in self._connections if each.pending_count]
         return super().has_no_pending_change and not self._connections
 
@@ -63,18 +64,29 @@ class RecklessOperator(ServerOperator):
         self._connections.append(connection)
 
     def remove(self, machine: ServerMachine, via: ServerMachine) -> None:
+        """Send LEAVE to the server `via` to remove `machine`, and expect that machine to exit."""
         self._leave_requested.add(machine.name)
         self.send(via, f"LEAVE {machine.name}")
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
+        """Handle a server's exit. If it was removed on request, wipe it and let it join again.
+
+        Fail the run if it exits as removed while it is still a committed member.
+        """
         if machine.name not in self._leave_requested or REMOVED_MESSAGE not in stop.message:
             super()._on_stop(machine, stop)
             return
         cluster = self._cluster
-        committed = cluster.checker_set.configurations.last_committed()
-        if committed and machine.node_id and committed.member(machine.node_id):
+        committed_configuration = cluster.checker_set.configurations.last_committed()
+        if (
+            committed_configuration
+            and machine.node_id
+            and committed_configuration.member(machine.node_id)
+        ):
             explanation = f"{machine.name} is a member, and exits: {stop.message}"
             raise PropertyViolated(NO_UNEXPECTED_EXIT, explanation, node=machine.name)
-        others = [other.client_address for other in cluster.machines if other is not machine]
-        cluster.wipe(machine, ",".join(others))
+        join_addresses = [
+            other.client_address for other in cluster.machines if other is not machine
+        ]
+        cluster.wipe(machine, ",".join(join_addresses))
         cluster.start(machine)

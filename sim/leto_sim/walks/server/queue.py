@@ -1,6 +1,7 @@
-"""A list that clients push to and pop from with blocking commands.
+"""A checker for a Redis list that simulated clients use as a job queue, with blocking pops.
 
-The twin does not predict these replies, because a server may try a pop many times, and undo it.
+The reference model does not predict these replies, because a server may try a pop many times, and
+undo it.
 
 Invariants:
     1. No element is delivered twice, and none whose push was rejected.
@@ -31,12 +32,13 @@ class Queue:
     """The record of what was pushed and popped."""
 
     def __init__(self) -> None:
-        self.pops: list[Call] = []  # those without a certain outcome
+        self.pops: list[Call] = []  # the pops whose outcome is still unknown
         self._pushes: dict[bytes, RequestOutcome] = {}
-        self._transmitted: set[bytes] = set()  # by a server
-        self._received = Counter[bytes]()  # by a client
+        self._transmitted: set[bytes] = set()  # the jobs that a server has sent in a reply
+        self._received = Counter[bytes]()  # how often clients have received each job
 
     def push(self) -> Call:
+        """Return a call that pushes a unique job and records the outcome. The caller sends it."""
         job = b"%b%d" % (_PREFIX, len(self._pushes))
         self._pushes[job] = RequestOutcome.OPEN
 
@@ -46,6 +48,10 @@ class Queue:
         return Call([(b"RPUSH", KEY, job)], on_replies)
 
     def pop(self, rng: Random) -> Call:
+        """Return a call with a random blocking pop, which records its job. The caller sends it.
+
+        Its reply fails the run unless it is an error, a timeout or exactly one job.
+        """
         timeout_s = rng.choice((0.02, 0.3, 0))
         request = words(rng.choice(_POPS).format(key=KEY.decode(), s=timeout_s))
 
@@ -68,7 +74,11 @@ class Queue:
             self._transmitted.update(_jobs_in(reply))
 
     def check(self, remaining: Sequence[bytes], *, had_faults: bool) -> None:
-        """Check the invariants, given the elements that are still in the list."""
+        """Fail the run if a job was duplicated, lost, or exists although its push was rejected.
+
+        `remaining` are the jobs still in the list. After faults, each pop with an unknown outcome
+        may have lost one job.
+        """
         counts = self._received + Counter(remaining)
         for job, count in counts.items():
             if count > (self._pushes.get(job) is not RequestOutcome.REJECTED):
@@ -86,11 +96,12 @@ class Queue:
 
 
 def _jobs_in(reply: Reply) -> Sequence[bytes]:
+    """Return the job names that appear anywhere in a possibly nested reply."""
     parts = flatten_reply(reply)
     return [part for part in parts if isinstance(part, bytes) and part.startswith(_PREFIX)]
 
 
 def remaining_in(machine: KeyValueMachine) -> Sequence[bytes]:
-    """Return the elements that the machine has in the list."""
+    """Return the jobs that are in the list in this state machine."""
     reply = machine.read((b"LRANGE", KEY, b"0", b"-1"), 0)
     return _jobs_in(decode_reply(encode_reply(reply, RESP2)))

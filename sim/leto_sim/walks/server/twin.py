@@ -1,8 +1,9 @@
-"""The plain state machine that predicts the reply to each operation.
+"""The twin: a reference model that predicts the reply to each operation of simulated clients.
+It executes the operations in the order of the committed log, and after each change records
+the replies to all possible reads as a new state. A position is an index into those states.
 
-The twin takes only the order of the operations from the committed log. It executes the commands as
-the client has sent them, one by one, and never sees a script, a transaction, a session or a
-snapshot. After each change, it records the replies to all reads of the walk as a new state.
+The twin executes the commands as the client has sent them, one by one, and never sees a script, a
+transaction, a session or a snapshot.
 
 Invariants:
     1. An operation takes effect at most once, and never after a reply has rejected it.
@@ -52,24 +53,28 @@ class LogReplay:
     """
 
     def __init__(self, inherited: Sequence[Entry] = ()) -> None:
+        """Start with the entries that the shard has inherited from its parent at a split."""
         self.entries: list[Entry] = []  # from index 1
         self.machine = KeyValueMachine()
         for entry in inherited:
             self.append(entry)
 
     def append(self, entry: Entry) -> Sequence[tuple[Request, Reply]]:
-        """Apply the next entry, and return its requests with their replies."""
+        """Apply the next entry at the leader's timestamp in it; return its requests and replies."""
         self.entries.append(entry)
         if not isinstance(entry.payload, Command):
             return ()
         data, machine = entry.payload.data, self.machine
         machine.begin_entry(entry.id.index)
         run_to_end(machine.advance_time(stamp_of(data)))
-        return [(each, machine.apply(each, stamp_of(data))) for each in client_requests_in(data)]
+        return [
+            (request, machine.apply(request, stamp_of(data)))
+            for request in client_requests_in(data)
+        ]
 
 
 class Twin:
-    """The states that the committed operations lead to. A state's number is its position."""
+    """The reference model, with the list of states that the committed operations have led to."""
 
     def __init__(
         self,
@@ -77,6 +82,13 @@ class Twin:
         find_operation: Callable[[bytes], Operation | None],
         true_time_ms: Callable[[], int] | None,
     ) -> None:
+        """Start with one state, that of an empty database.
+
+        Args:
+            workload: The keys and the reads that each state records.
+            find_operation: Returns the operation that has the given unique token.
+            true_time_ms: Returns the true Unix time; None if some simulated clocks are wrong.
+        """
         self.states: list[State] = []
         self.messages: list[bytes] = []  # all that were published
         self.true_time_ms = true_time_ms  # None if some clocks are wrong
@@ -89,6 +101,7 @@ class Twin:
 
     @property
     def position(self) -> int:
+        """The position of the newest state."""
         return len(self.states) - 1
 
     def position_at(self, index: Index) -> int:
@@ -96,13 +109,18 @@ class Twin:
         return bisect_right(self.states, index, key=lambda state: state.index) - 1
 
     def apply(self, entry: Entry, log: LogReplay) -> None:
-        """Append a committed entry to its shard's log, and execute the operations in it."""
-        logged, index = log.append(entry), entry.id.index
+        """Append a committed entry to its shard's log, and execute the operations in it.
+
+        Requests that failed or were aborted are skipped. Internal requests change the command level
+        (the version of the commands' behaviour), the clock or the ACL users. A client's operation
+        is recognized by the unique token in its arguments.
+        """
+        requests_and_replies, index = log.append(entry), entry.id.index
         if not isinstance(entry.payload, Command):
             return
         self._stamp_ms = max(self._stamp_ms, stamp_of(entry.payload.data))
         self._advance_time(index)
-        for request, reply in logged:
+        for request, reply in requests_and_replies:
             if isinstance(reply, ErrorReply) or reply is NULL_ARRAY:
                 continue
             if request[0] == DATABASE and request[2] in (LEVEL, CLOCK):
@@ -116,9 +134,14 @@ class Twin:
                 self._execute(self._find_operation(token.group()), index)
 
     def _advance_time(self, index: Index) -> None:
-        key_count = self._machine.key_count
+        """Advance the model's clock to the latest timestamp in the log, as of entry `index`.
+
+        Record a new state if keys have expired. Fail the run if that clock is ahead of the true
+        time.
+        """
+        key_count_before = self._machine.key_count
         run_to_end(self._machine.advance_time(self._stamp_ms))
-        if self._machine.key_count != key_count:
+        if self._machine.key_count != key_count_before:
             self._record_state(index)
         if self.true_time_ms is not None:
             ahead_ms = self._machine.unix_ms - self.true_time_ms()
@@ -126,6 +149,11 @@ class Twin:
                 raise PropertyViolated(EXPIRES_IN_TIME, f"entry {index} is {ahead_ms} ms ahead")
 
     def _execute(self, operation: Operation | None, index: Index) -> None:
+        """Execute a write found in entry `index`, and store its results and position in it.
+
+        Fail the run if it was rejected earlier, or was already executed and is not a retry in a
+        session.
+        """
         if operation is None or not operation.writes:
             return
         if operation.position is not None:
@@ -137,7 +165,7 @@ class Twin:
             raise PropertyViolated(REFUSED_NEVER_APPLIED, explanation)
         self.messages += [command[2] for command in operation.commands if command[0] == b"PUBLISH"]
         operation.results = [
-            self._reply_to(operation.db_index, each) for each in operation.commands
+            self._reply_to(operation.db_index, command) for command in operation.commands
         ]
         self._record_state(index)
         operation.position = self.position
@@ -150,6 +178,7 @@ class Twin:
         )
 
     def _record_state(self, index: Index) -> None:
+        """Append a state with the current reply to every read, as of log entry `index`."""
         replies = {
             (db_index, read): self._reply_to(db_index, read)
             for db_index in self._workload.db_indexes

@@ -1,4 +1,7 @@
-"""The walks over key-value servers, over shards, and over servers that programs embed."""
+"""Random walks (short randomized test runs) over key-value servers, shards and embedded servers.
+Each step of a walk calls one randomly chosen `@action` method. `share` is the fraction of the
+seeds that use an action, and `weight` its relative frequency.
+"""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -54,13 +57,18 @@ class ServerWalk(ClusterWalk):
         return WalkedServers(server_scenario(scenario), traced=traced)
 
     def start(self) -> None:
+        """Form the cluster, and create the ACL user `guest` if some clients log in as it."""
         super().start()
         for leader in self._run.leaders() if self._clients.has_guests else ():
             rules = f"on >password +@all allchannels {GRANT.decode()}"
             self._operator.send(leader, f"ACL SETUSER guest {rules}")
 
     def finish(self) -> None:
-        """Heal everything. Then all requests must be answered, and every node must serve."""
+        """Heal all faults, and run the final checks, each of which can fail the run.
+
+        All requests must be answered, every node must serve, and the nodes' data must match the
+        reference model. Some walks first check that a bare quorum makes progress.
+        """
         run, clients = self._run, self._clients
         if self._loses_data and not self._has_limited_memory and run.heal_only_quorum():
             clients.demand(self._cluster.machines)
@@ -84,11 +92,15 @@ class ServerWalk(ClusterWalk):
 
     # --- Clients ---
 
-    def _send(self, rng: Random, queue: Callable[[Random, Client], None]) -> None:
-        """Let a client queue requests. It may keep some of them until its next step."""
+    def _send(self, rng: Random, queue_requests: Callable[[Random, Client], None]) -> None:
+        """Choose a client, call `queue_requests` for it a few times, and send the requests.
+
+        The client may hold some back until it is chosen again, and may disconnect right after
+        sending.
+        """
         client = self._clients.choose(rng, self._server(rng))
         for _ in range(rng.choice((1, 1, 2, 3, 6))):
-            queue(rng, client)
+            queue_requests(rng, client)
         client.flush(keep=rng.choice((0, 0, 0, 1, 1, 100)))
         if rng.randrange(100) < self.scenario.option("hang_up_percent"):
             client.connection.close()
@@ -111,14 +123,18 @@ class ServerWalk(ClusterWalk):
 
     @action(share=0.3, weight=6)
     def send_in_session(self, rng: Random) -> None:
+        """Send writes in a client session, some of them retries that must be deduplicated."""
         self._send(rng, self._clients.queue_in_session)
 
     @action(share=0.3, weight=8)
     def push_or_pop(self, rng: Random) -> None:
+        """Send pushes to the shared job list, and blocking pops from it."""
         self._send(rng, self._clients.queue_push_or_pop)
 
     @action(share=0.2, weight=3)
     def send_other_commands(self, rng: Random) -> None:
+        """Send miscellaneous commands, such as INFO, whose replies' content is not checked."""
+
         def queue(rng: Random, client: Client) -> None:
             client.connection.queue(Call([words(rng.choice(_OTHER_COMMANDS))]))
 
@@ -126,16 +142,19 @@ class ServerWalk(ClusterWalk):
 
     @action(share=0.4, weight=2)
     def hang_up(self, rng: Random) -> None:
+        """Close or reset a random client's connection, without waiting for its replies."""
         client = self._clients.choose(rng, self._server(rng))
         client.connection.close(abort=bool(rng.randrange(2)))
 
     @action(share=0.2)
     def stop_reading(self, rng: Random) -> None:
+        """Let a random client stop reading its replies for a while."""
         client = self._clients.choose(rng, self._server(rng))
         client.connection.stop_reading(draw_duration_us(rng))
 
     @action(share=0.3)
     def leave(self, rng: Random) -> None:
+        """Let a random client end its connection gracefully, with QUIT or a half-close."""
         client = self._clients.choose(rng, self._server(rng))
         if client.is_ready:
             client.connection.leave(quits=bool(rng.randrange(2)))
@@ -144,16 +163,19 @@ class ServerWalk(ClusterWalk):
 
     @action(share=0.05)
     def compare(self, rng: Random) -> None:
+        """Send RAFT COMPARE, which makes the nodes compare their data."""
         self._operator.send(self._server(rng), "RAFT COMPARE")
 
     @action(share=1, weight=3)
     def change_user(self, rng: Random) -> None:
+        """Grant or revoke the `guest` user's access to all keys, if some clients log in as it."""
         if self._clients.has_guests:
             rule = rng.choice((GRANT.decode(), "resetkeys"))
             self._operator.send(self._server(rng), f"ACL SETUSER guest {rule}")
 
     @action(share=0.1)
     def limit_memory(self, rng: Random) -> None:
+        """Set `maxmemory` to a tiny value or to 0 (no limit), unless the cluster is to be split."""
         if not self._cluster.scenario.divisions:  # each shard has its own limit
             self._has_limited_memory = True
             self._operator.send(
@@ -162,7 +184,10 @@ class ServerWalk(ClusterWalk):
 
     @action(share=0.6, weight=0.5)
     def upgrade(self, rng: Random) -> None:
-        """Restart the node of an older release with the current one, or allow the new commands."""
+        """Send RAFT UPGRADE, which enables the new commands, if a node started on an older release.
+
+        Half of the time, restart that node with the current release first.
+        """
         if self._cluster.scenario.older_level:
             if rng.randrange(2):
                 self._cluster.upgrade()
@@ -182,10 +207,12 @@ class ShardWalk(ServerWalk):
 
     @action(share=1, weight=4)
     def split(self, _rng: Random) -> None:
+        """Start the planned shard splits, unless they have been started."""
         self._run.begin_splitting()
 
     @action(share=0.3)
     def change_splitting_node(self, rng: Random) -> None:
+        """Try to promote or remove a node that is meant for a new shard, to disturb the split."""
         name = rng.choice(self._run.cluster.extra_machines).name
         command = rng.choice((("RAFT", "ROLE", name, "VOTER"), ("LEAVE", name)))
         self._inject_fault(faults.SendCommand(command))
@@ -200,6 +227,7 @@ class ProgramWalk(ClusterWalk):
     _run: WalkedPrograms
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Create a cluster that replicates an object or a state machine, as the seed chooses."""
         settings = server_scenario(scenario)
         run: WalkedPrograms
         if scenario.option("replicates_object") and not system.has_user_machine:
