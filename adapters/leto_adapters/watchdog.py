@@ -26,6 +26,8 @@ CHECKS_PER_TIMEOUT: Final = 20
 
 EXIT_STALLED: Final = 70
 
+_STDERR_FD: Final = 2  # `sys.stderr` may have been replaced by an object without a descriptor
+
 
 class Watchdog:
     """A monitor of the running event loop, active until it is closed.
@@ -56,7 +58,7 @@ class Watchdog:
         # On SIGPROF, `faulthandler` prints all stacks without the GIL, and then chains to the
         # default action, which ends the process.
         signal.signal(signal.SIGPROF, signal.SIG_DFL)
-        faulthandler.register(signal.SIGPROF, chain=True)
+        faulthandler.register(signal.SIGPROF, file=_STDERR_FD, chain=True)
         self._thread.start()
 
     def close(self) -> None:
