@@ -67,9 +67,9 @@ class Connection(asyncio.Protocol):
         "_is_lingering",
         "_is_paused",
         "_keepalive_s",
-        "_on_fact",
         "_on_opened",
         "_pending_output",
+        "_post_event",
         "id",
         "transport",
     )
@@ -92,7 +92,7 @@ class Connection(asyncio.Protocol):
         """
         self.id = connection_id
         self._on_opened = on_opened
-        self._on_fact = on_fact
+        self._post_event = on_fact
         self._keepalive_s = keepalive_s
         self._is_client = is_client
         self._has_input_ended = False
@@ -122,13 +122,13 @@ class Connection(asyncio.Protocol):
         if len(data) >= LARGE_READ_BYTES and self._is_open:
             self.transport.pause_reading()
             asyncio.get_running_loop().call_soon(self._resume_reading)
-        self._on_fact(BytesReceived(self.id, data))
+        self._post_event(BytesReceived(self.id, data))
 
     def eof_received(self) -> bool:
         """Handle a half-close: keep a client's connection open for replies, and close others."""
         self._has_input_ended = True
         if self._is_client:
-            self._on_fact(InputEnded(self.id))
+            self._post_event(InputEnded(self.id))
             return True
         return False
 
@@ -137,11 +137,11 @@ class Connection(asyncio.Protocol):
         if self._pending_output:
             self._send_next_chunk()
         else:
-            self._on_fact(OutputBacklog(self.id, 0))
+            self._post_event(OutputBacklog(self.id, 0))
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report that the connection has closed, with a reason for the log."""
-        self._on_fact(ConnectionClosed(self.id, str(exc) if exc else "closed"))
+        self._post_event(ConnectionClosed(self.id, str(exc) if exc else "closed"))
 
     def cork(self) -> None:
         """Set TCP_CORK, so that the final output is sent together with the FIN.
@@ -169,7 +169,7 @@ class Connection(asyncio.Protocol):
         if self._pending_output:
             unsent_bytes += sum(map(len, self._pending_output))
         if unsent_bytes:
-            self._on_fact(OutputBacklog(self.id, unsent_bytes))
+            self._post_event(OutputBacklog(self.id, unsent_bytes))
 
     def perform(self, action: ConnectionOrder) -> None:
         """Perform the server's action: pause reading, resume reading, or close the connection."""
@@ -216,7 +216,7 @@ class Connection(asyncio.Protocol):
         if self._pending_output:
             asyncio.get_running_loop().call_soon(self._send_next_chunk)
         else:
-            self._on_fact(OutputBacklog(self.id, 0))
+            self._post_event(OutputBacklog(self.id, 0))
 
     def _flush_pending_output(self) -> None:
         """Hand all pending chunks to the transport, which sends them before it closes."""

@@ -96,17 +96,17 @@ class DroppingHandler(QueueHandler):
     def __init__(self, queue: "Queue[logging.LogRecord | None]") -> None:
         super().__init__(queue)
         self._lines = queue
-        self._dropped = 0
+        self._dropped_count = 0
 
     def enqueue(self, record: logging.LogRecord) -> None:
         """Queue a record, preceded by a warning if earlier ones were dropped."""
         try:
-            if self._dropped:
-                self._lines.put_nowait(_dropped_lines_record(self._dropped))
-                self._dropped = 0
+            if self._dropped_count:
+                self._lines.put_nowait(_dropped_lines_record(self._dropped_count))
+                self._dropped_count = 0
             self._lines.put_nowait(record)
         except Full:
-            self._dropped += 1
+            self._dropped_count += 1
 
 
 def _dropped_lines_record(count: int) -> logging.LogRecord:

@@ -49,7 +49,7 @@ from leto_adapters.resources import memory_bytes
 from leto_adapters.tls import AcceptedStream, HandshakeQueue
 from leto_adapters.turns import RareOrder, TurnRunner
 
-_ROUNDS_TO_CLOSE = 4  # loop iterations to accept, create, report and close a connection
+_ITERATIONS_TO_CLOSE = 4  # loop iterations to accept, create, report and close a connection
 LINGERING_MAX = 64  # the most connections in a lingering close at one time
 DRAIN_TIMEOUT_S = 0.5  # time to send the last replies after the program stops
 
@@ -86,7 +86,7 @@ class Runtime:
         self._has_closed = False
         self._connection_ids = map(ConnectionId, itertools.count(1))
         self._dials: dict[DialId, asyncio.Task[None]] = {}
-        self._turns = TurnRunner(
+        self._turn_runner = TurnRunner(
             program,
             self._loop,
             directory.descriptor,
@@ -122,7 +122,7 @@ class Runtime:
 
     def post_fact(self, fact: Fact) -> None:
         """Queue an event, which the program gets in the next iteration of the event loop."""
-        self._turns.post_fact(fact)
+        self._turn_runner.post_fact(fact)
 
     # --- actions -------------------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class Runtime:
             case LogLine():
                 logs.write(action)
             case Stop():
-                self._turns.stop()
+                self._turn_runner.stop()
                 self._stop_future.set_result(action)
             case _:
                 assert_never(action)
@@ -176,7 +176,7 @@ class Runtime:
         return Connection(
             next(self._connection_ids),
             on_opened,
-            self._on_connection_fact,
+            self._on_connection_event,
             keepalive_s=self._keepalive_s,
             is_client=is_client,
         )
@@ -201,7 +201,7 @@ class Runtime:
                 connection.close(abort=True)
                 connection.connection_lost(failure)
 
-    def _on_connection_fact(self, event: Fact) -> None:
+    def _on_connection_event(self, event: Fact) -> None:
         """Post a connection's event to the program, and unregister the connection if it closed."""
         if isinstance(event, ConnectionClosed):
             if self._connections.pop(event.connection, None) is None:
@@ -215,7 +215,7 @@ class Runtime:
     def _fail(self, error: Exception) -> None:
         """Stop the program, and make `run` raise `error`."""
         if not self._stop_future.done():
-            self._turns.stop()
+            self._turn_runner.stop()
             self._stop_future.set_exception(error)
 
     def _on_unhandled(
@@ -243,7 +243,7 @@ class Runtime:
 
     async def _close_everything(self) -> None:
         """Close all connections and the disk; after a clean stop, first drain pending output."""
-        self._turns.stop()
+        self._turn_runner.stop()
         for task in list(self._dials.values()):
             task.cancel()
         has_stopped_cleanly = (
@@ -258,9 +258,9 @@ class Runtime:
         self._has_closed = True
         for connection in self._connections.values():
             connection.close(abort=True)
-        self._turns.close_disk()
+        self._turn_runner.close_disk()
         # asyncio needs a few more iterations to close sockets, including just-accepted ones.
-        for _ in range(_ROUNDS_TO_CLOSE):
+        for _ in range(_ITERATIONS_TO_CLOSE):
             await asyncio.sleep(0)
 
     async def _drain_connections(self) -> None:

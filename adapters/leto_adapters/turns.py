@@ -75,7 +75,7 @@ class TurnRunner:
         self._connections = connections
         self._perform = perform
         self._fail = fail
-        self._facts: list[Fact] = []  # queued for the next turn
+        self._queued_events: list[Fact] = []  # queued for the next turn
         self._is_turn_scheduled = False
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
@@ -84,7 +84,7 @@ class TurnRunner:
 
     def post_fact(self, fact: Fact) -> None:
         """Queue an event, and schedule a turn if none is scheduled."""
-        self._facts.append(fact)
+        self._queued_events.append(fact)
         if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
             self._loop.call_soon(self._run_turn)
@@ -108,10 +108,10 @@ class TurnRunner:
         self._is_turn_scheduled = False
         try:
             while (outcome := self._disk.pop_outcome()) is not None:
-                self._facts.append(outcome)
-            if not self._facts or self._is_stopped:
+                self._queued_events.append(outcome)
+            if not self._queued_events or self._is_stopped:
                 return
-            events, self._facts = self._facts, []
+            events, self._queued_events = self._queued_events, []
             started_at = clock.monotonic_us()
             for action in self._handle_all(events, started_at, clock.unix_ms()):
                 if isinstance(action, Transmit):

@@ -408,7 +408,9 @@ def drop_unsupported_rules(rules: Sequence[bytes], command_level: int) -> tuple[
         return tuple(rules)  # applying them reports the error
     kept: list[bytes] = []
     for rule in merged:
-        words = [word for word in _words_of(rule) if not _is_unsupported(word, command_level)]
+        words = [
+            word for word in _split_selector_rules(rule) if not _is_unsupported(word, command_level)
+        ]
         kept += [b"(%b)" % b" ".join(words)] if rule[:1] == b"(" else words
     return tuple(kept)
 
@@ -435,12 +437,16 @@ def command_level_of_rules(rules: Sequence[bytes]) -> int:
     A node cannot load a user whose rules name a command that it does not know.
     """
     merged = _merge_selector_rules(rules)
-    words = [] if isinstance(merged, ErrorReply) else chain.from_iterable(map(_words_of, merged))
+    words = (
+        []
+        if isinstance(merged, ErrorReply)
+        else chain.from_iterable(map(_split_selector_rules, merged))
+    )
     levels = [command.known_level for command in map(_command_named_by, words) if command]
     return max([CONTROL_COMMANDS_LEVEL, *levels])
 
 
-def _words_of(rule: bytes) -> list[bytes]:
+def _split_selector_rules(rule: bytes) -> list[bytes]:
     """Return the rules inside a selector, or else the rule itself."""
     return rule[1:-1].split() if rule[:1] == b"(" else [rule]
 

@@ -160,7 +160,7 @@ class KeyValueMachine(KeyValueState):
 
         The caller must finish the steps of an `Incremental` before it applies anything else.
         """
-        keyspace = self._databases.first
+        keyspace = self._databases.database_0
         if stamp_ms + self.correction_ms > keyspace.stamp_ms:
             self._databases.advance_time(stamp_ms + self.correction_ms)
         if self.shard_map is not None and (rejection := self.shard_map.check(request)):
@@ -222,7 +222,7 @@ class KeyValueMachine(KeyValueState):
         if command.function is not None:
             return chunked.execute(command, keyspace, request, self.unix_ms)
         if command.group == "scripting":
-            execute = self._write_executor(wrapped)
+            execute = self._build_nested_executor(wrapped)
             mode = ScriptMode.LEGACY if self._recorder is None else ScriptMode.RECORD
             return self._run_script(db_index, command, request, self.unix_ms, execute, mode)
         if request[0].upper() in _PUBLISH_COMMANDS:
@@ -237,12 +237,12 @@ class KeyValueMachine(KeyValueState):
         return session_reply(
             self.session_table(),
             strip_routing_key(request, self.command_level),
-            partial(_execute_without_pausing, self._write_executor(wrapped), db_index),
+            partial(_execute_without_pausing, self._build_nested_executor(wrapped), db_index),
             sender_of(wrapped),
             self.command_level,
         )
 
-    def _write_executor(self, request: Request) -> Execute:
+    def _build_nested_executor(self, request: Request) -> Execute:
         """Build the function that executes the inner commands of a logged script or SESSION
         request.
 
@@ -405,7 +405,7 @@ class KeyValueMachine(KeyValueState):
                 assert command.kind is Kind.READ or command.kind_of(request) is Kind.READ, (
                     _NOT_A_READ_MESSAGE
                 )
-                reply = command.function(self._databases.first, request, unix_ms)
+                reply = command.function(self._databases.database_0, request, unix_ms)
             else:
                 db_index, request = split_database(request)
                 reply = self._read(db_index, request, unix_ms)

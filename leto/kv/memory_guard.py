@@ -21,7 +21,7 @@ from leto.kv.requests.envelope import split_database, unwrap_envelope
 from leto.kv.requests.transactions import TRANSACTION, decode_requests
 from leto.kv.state import KeyValueState
 from leto.kv.storage.collection import Collection
-from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY, Meter
+from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY, ResourceMeter
 from leto.resp import ErrorReply, Reply, Request
 
 ENTRY_TOO_SLOW: Final = ErrorReply(
@@ -39,7 +39,7 @@ _MEMBER_GROUPS: Final = frozenset({"geo", "set", "sorted-set"})
 _MEMBER_EXPANSION_MAX: Final = 5
 
 
-def needs_trial(meter: Meter, request: Request, *, is_queued: bool = False) -> bool:
+def needs_trial(meter: ResourceMeter, request: Request, *, is_queued: bool = False) -> bool:
     """Return whether a write, or a transaction with writes, can need far more memory than its size.
 
     `is_queued` means that the request is part of such a transaction, where even reads run on every
@@ -85,7 +85,7 @@ class MemoryGuard:
         self._work_left = _ENTRY_WORK_MAX
         self._old_data_bytes = self._old_work = 0  # of the fork, when the current trial began
 
-    def release_replies(self) -> None:
+    def reset_reply_budget(self) -> None:
         """Reset the budget for temporary memory, because the replies so far are no longer held.
 
         Call this between requests, but not within a transaction.
@@ -143,7 +143,7 @@ class MemoryGuard:
             meter.refusal = NEEDS_TOO_MUCH_MEMORY
         if meter.refusal is None:
             meter.temporary_bytes_left = self._temporary_bytes_left
-            call_or_error_reply(meter.keep_reply, reply)
+            call_or_error_reply(meter.reserve_for_reply, reply)
             self._temporary_bytes_left = meter.temporary_bytes_left
         self._work_left -= meter.work_done - self._old_work
         meter.temporary_bytes_left = None

@@ -48,7 +48,7 @@ from leto.kv.requests.envelope import (
     unwrap_envelope,
     user_in,
 )
-from leto.kv.requests.sessions import parse_session_position
+from leto.kv.requests.sessions import parse_session_numbers
 from leto.kv.requests.transactions import TRANSACTION, decode_requests
 from leto.kv.sharding.slots import slot_of_request, slot_of_transaction
 from leto.kv.storage.admission import Admission
@@ -138,7 +138,7 @@ class ScriptEffects:
         may_postpone = may_postpone and self._machine.command_level >= PARTIAL_BATCHES_LEVEL
         rewritten: list[Request] = []
         for request in requests:
-            self._guard.release_replies()
+            self._guard.reset_reply_budget()
             self._may_postpone = may_postpone and self._bytes_left < self._bytes_max
             resolved = yield from self._resolve_request(request, growth_error)
             if self.is_partial:
@@ -392,7 +392,7 @@ def _session_args(request: Request, command_level: int) -> Request:
     command = command_for(inner)
     if isinstance(command, ErrorReply) or command.name != "session":
         return ()
-    if isinstance(parse_session_position(inner), ErrorReply):
+    if isinstance(parse_session_numbers(inner), ErrorReply):
         return ()
     user = user_in(request) if command_level >= SESSION_OWNERS_LEVEL else None
     return inner[2:5] if user is None else (*inner[2:5], user)

@@ -19,7 +19,7 @@ from leto.kv.requests.sessions import apply_effects_in_session
 from leto.kv.requests.transactions import decode_requests
 from leto.kv.state import KeyValueState
 from leto.kv.storage.databases import Databases, ScriptRecord
-from leto.kv.storage.meter import Meter
+from leto.kv.storage.meter import ResourceMeter
 from leto.kv.storage.prng import Prng
 from leto.resp import ErrorReply, Reply, Request, decode_reply
 from leto.steps import Incremental, Steps, run_steps, run_to_end
@@ -71,12 +71,12 @@ class ScriptRecorder:
             return errors.DUMP_TOO_BIG_FOR_SCRIPT
         if command.name == "session":
             return self._execute_session(execute, db_index, request)
-        if not record.has_space_for(request):
+        if not record.check_space_for(request):
             return errors.script_limit_exceeded(record.exceeded_reason)
         reply = execute(db_index, request)
         if not isinstance(reply, ErrorReply):
             record.add(db_index, request)
-            meter.check_data(self._databases.memory_bytes)
+            meter.update_data_size(self._databases.memory_bytes)
         return reply
 
     def _read(
@@ -92,7 +92,7 @@ class ScriptRecorder:
         if command.function is None:
             return execute(db_index, request)
         try:
-            return command.function(keyspace, request, self._databases.first.stamp_ms)
+            return command.function(keyspace, request, self._databases.database_0.stamp_ms)
         except CommandError as error:
             return error.reply
 
@@ -108,7 +108,7 @@ class ScriptRecorder:
         reply = execute(db_index, request)
         self._is_in_session = False
         self._record.add(db_index, request)
-        self._databases.meter.check_data(self._databases.memory_bytes)
+        self._databases.meter.update_data_size(self._databases.memory_bytes)
         return reply
 
 
@@ -143,7 +143,9 @@ def _reply_after(steps: Steps[None], encoded_reply: bytes) -> Steps[Reply]:
     return decode_reply(encoded_reply)
 
 
-def _replay_in_steps(meter: Meter, replay: Callable[[Request], None], writes: bytes) -> Steps[None]:
+def _replay_in_steps(
+    meter: ResourceMeter, replay: Callable[[Request], None], writes: bytes
+) -> Steps[None]:
     """Replay a script's encoded writes, and yield after each batch of arguments or of work."""
     arg_count = 0  # since the last yield
     for request in decode_requests(writes):

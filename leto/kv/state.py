@@ -146,7 +146,7 @@ class KeyValueState:
     @property
     def unix_ms(self) -> int:
         """The log's current Unix time in milliseconds, which determines when keys expire."""
-        return self._databases.first.stamp_ms
+        return self._databases.database_0.stamp_ms
 
     @property
     def next_expiry_ms(self) -> int | None:
@@ -343,7 +343,7 @@ class KeyValueState:
         except SnapshotUnreadable:
             self._abandon_restore()
             raise
-        self._databases.first.sweep()  # free some of the old state that `begin_restore` cleared
+        self._databases.database_0.sweep()  # free some of the old state that `begin_restore` cleared
 
     def finish_restore(self) -> None:
         """Complete the restore, reload the state that is derived from it, and call the hooks.

@@ -100,7 +100,7 @@ def _read_all(
             if isinstance(reply_or_steps, Incremental)
             else reply_or_steps
         )
-        memory_error = call_or_error_reply(meter.keep_reply, reply)
+        memory_error = call_or_error_reply(meter.reserve_for_reply, reply)
         replies.append(reply if memory_error is None else memory_error)
     if on_progress is not None:
         on_progress(requests, -1)

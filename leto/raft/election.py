@@ -293,7 +293,7 @@ def pre_vote_rejection_reason(state: State, message: PreVote) -> Reason:
         return Reason.TERM_OVER
     if message.needs_space:
         return Reason.LOG_BEHIND if state.has_disk_space else Reason.NO_ROOM
-    return _bound_reason(state) or Reason.LOG_BEHIND
+    return _reason_not_to_vote(state) or Reason.LOG_BEHIND
 
 
 def vote_rejection_reason(state: State, candidate: NodeId, message: RequestVote) -> Reason:
@@ -307,10 +307,10 @@ def vote_rejection_reason(state: State, candidate: NodeId, message: RequestVote)
 
 def ignored_vote_reason(state: State) -> Reason:
     """Return why a RequestVote from a newer term was ignored, for tracing."""
-    return _bound_reason(state) or Reason.FOLLOWS_A_LEADER
+    return _reason_not_to_vote(state) or Reason.FOLLOWS_A_LEADER
 
 
-def _bound_reason(state: State) -> Reason | None:
+def _reason_not_to_vote(state: State) -> Reason | None:
     """Return why this node may not vote: a lease promise or a live leader. None if it may."""
     if state.now < state.promised_until:
         return Reason.PROMISED

@@ -91,7 +91,7 @@ def check_disk_space(state: State, leader: Leader) -> Refusal | None:
     return Refusal.DISKS_FULL if is_lacking else None
 
 
-def _is_freeing_space(state: State, leader: Leader) -> bool:
+def _refresh_is_freeing_space(state: State, leader: Leader) -> bool:
     """Return whether full followers may use their reserved disk space for new entries.
 
     They may while the leader accepts only commands that free space. If space is available again,
@@ -181,7 +181,10 @@ def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
         if progress.probe is None and (
             not progress.is_disk_full
             or _is_next_entry_internal(state, progress)
-            or (progress.next_index <= state.log.last.index and _is_freeing_space(state, leader))
+            or (
+                progress.next_index <= state.log.last.index
+                and _refresh_is_freeing_space(state, leader)
+            )
         ):
             _send_next_entries(state, leader, progress)
     else:
@@ -207,7 +210,7 @@ def _read_entries(state: State, leader: Leader, progress: Progress) -> None:
     if (
         progress.pending_read_id
         or not may_send
-        or (progress.is_disk_full and not _is_freeing_space(state, leader))
+        or (progress.is_disk_full and not _refresh_is_freeing_space(state, leader))
     ):
         return
     request = ReadEntries(
@@ -317,7 +320,9 @@ def _send_append(
 ) -> None:
     """Send an AppendEntries, reusing the previous message object if it would be identical."""
     message, lease_us = leader.last_append, state.configurations.effective.lease_us
-    frees_space = leader.is_freeing_space and bool(entries) and _is_freeing_space(state, leader)
+    frees_space = (
+        leader.is_freeing_space and bool(entries) and _refresh_is_freeing_space(state, leader)
+    )
     if (
         message is None
         or message.prev is not prev

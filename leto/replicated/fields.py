@@ -34,7 +34,7 @@ from leto.replicated.values import (
     check_immutable,
     codec_of,
     describe_unknown_type,
-    is_level_independent,
+    is_encoding_independent,
     substitute_type_variables,
 )
 
@@ -66,16 +66,16 @@ class Field:
         `stored` is the value that `old_field`, this field's definition at the old level, held.
         """
         converted = self.empty_value(undo_log)
-        if old_field.is_level_independent:
+        if old_field.is_encoding_independent:
             return self.fill(converted, shallow_copy(stored))
         for chunk in old_field.encode_chunks(shallow_copy(stored)):
             converted = self.add_chunk(converted, from_bytes(to_bytes(chunk)))
         return converted
 
     @property
-    def is_level_independent(self) -> bool:
+    def is_encoding_independent(self) -> bool:
         """True if the field's values need no conversion when the encoding's version changes."""
-        return is_level_independent(self.codec.kind)
+        return is_encoding_independent(self.codec.kind)
 
     def empty_value(self, _undo_log: UndoLog) -> object:
         """Return the value to which `add_chunk` adds the first chunk."""
@@ -133,9 +133,9 @@ class DictField(Field):
         return stored
 
     @property
-    def is_level_independent(self) -> bool:
+    def is_encoding_independent(self) -> bool:
         """True if neither keys nor values need conversion when the encoding's version changes."""
-        return is_level_independent(self.key.kind) and super().is_level_independent
+        return is_encoding_independent(self.key.kind) and super().is_encoding_independent
 
 
 @attrs.frozen(kw_only=True)

@@ -176,7 +176,7 @@ def check_immutable(annotation: Type) -> str | None:
     return next(filter(None, map(check_immutable, type_args)), None)
 
 
-def is_level_independent(annotation: Type) -> bool:
+def is_encoding_independent(annotation: Type) -> bool:
     """Return whether values of a type decode identically under the old and the current encoding.
 
     Such values need no conversion when the cluster switches encodings. This is false if the type
@@ -189,7 +189,7 @@ def is_level_independent(annotation: Type) -> bool:
         and annotation not in (*_SUBCLASSABLE_SCALARS, bool)
     ):
         return False
-    return all(map(is_level_independent, get_args(annotation)))
+    return all(map(is_encoding_independent, get_args(annotation)))
 
 
 def _is_frozen(dataclass_type: Type) -> bool:

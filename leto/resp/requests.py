@@ -108,13 +108,13 @@ class RequestParser(StreamParser):
         if self._large_bulk is not None:
             return self._unread_bytes + self._argument_bytes
         # `_unread_bytes` is inlined here, because this runs for every chunk that arrives.
-        return len(self._buffer) - self._offset + self._fed_bytes + self._argument_bytes
+        return len(self._buffer) - self._offset + self._unjoined_bytes + self._argument_bytes
 
     def take(self, limit: int) -> list[Request]:
         """Parse and return up to `limit` complete requests, in order."""
         requests: list[Request] = []
         self.last_raw_requests = b""
-        if (self._fed or self._needed_bytes) and not self._join_fed_chunks():
+        if (self._unjoined_chunks or self._needed_bytes) and not self._join_fed_chunks():
             return requests
         if self._remaining_arguments and not self._parse_slow_path(requests):
             return requests

@@ -19,8 +19,10 @@ class StreamParser:
     def __init__(self, line_bytes_max: int) -> None:
         self.error: str | None = None  # the first protocol error; nothing is parsed after it
         self._line_bytes_max = line_bytes_max
-        self._fed: list[bytes] = []  # chunks that have not been joined to the buffer yet
-        self._fed_bytes = 0
+        self._unjoined_chunks: list[
+            bytes
+        ] = []  # chunks that have not been joined to the buffer yet
+        self._unjoined_bytes = 0
         self._buffer = b""
         self._offset = 0  # the position of the first unparsed byte in the buffer
         self._needed_bytes = 0  # parsing cannot continue until there are this many unread bytes
@@ -35,9 +37,9 @@ class StreamParser:
             data = self._large_bulk.consume(data)
             if not data:
                 return
-        if self._fed or self._offset < len(self._buffer):
-            self._fed.append(data)
-            self._fed_bytes += len(data)
+        if self._unjoined_chunks or self._offset < len(self._buffer):
+            self._unjoined_chunks.append(data)
+            self._unjoined_bytes += len(data)
         else:
             self._buffer, self._offset = data, 0
 
@@ -45,7 +47,7 @@ class StreamParser:
     def _unread_bytes(self) -> int:
         """The number of bytes that were fed and have not been consumed yet."""
         large_bulk_bytes = self._large_bulk.received_bytes if self._large_bulk is not None else 0
-        return large_bulk_bytes + len(self._buffer) - self._offset + self._fed_bytes
+        return large_bulk_bytes + len(self._buffer) - self._offset + self._unjoined_bytes
 
     @property
     def is_inside_bulk(self) -> bool:
@@ -60,12 +62,12 @@ class StreamParser:
         """
         if self._needed_bytes and self._unread_bytes < self._needed_bytes:
             return False
-        if self._fed:
+        if self._unjoined_chunks:
             if self._offset < len(self._buffer):
-                self._fed.insert(0, self._buffer[self._offset :])
-            self._buffer = b"".join(self._fed)
-            self._offset = self._fed_bytes = 0
-            self._fed.clear()
+                self._unjoined_chunks.insert(0, self._buffer[self._offset :])
+            self._buffer = b"".join(self._unjoined_chunks)
+            self._offset = self._unjoined_bytes = 0
+            self._unjoined_chunks.clear()
         self._needed_bytes = 0
         return True
 

@@ -295,7 +295,7 @@ class ServerLoop(LogListener):
         """Start a graceful shutdown: reject new requests and transfer leadership."""
         if self._stop_timer.deadline is not None:
             return  # a repeated request must not extend the shutdown deadline
-        self._turn.info("stopping", reason=reason)
+        self._turn.log_info("stopping", reason=reason)
         self._reject_all()
         self._stop_timer.set_in(self._host.settings.limits.stop_within_us)
         if self._member is not None:

@@ -16,7 +16,7 @@ from typing import Final
 
 NAMES_MAX: Final = 100_000  # the most idempotency keys that are kept
 NAME_TTL_MS: Final = 7 * 86_400_000  # how long an idempotency key is kept
-_SWEPT_PER_CALL: Final = 2  # more than one, so that keys expire faster than they are added
+_EVICTIONS_PER_CALL_MAX: Final = 2  # more than one, so that keys expire faster than they are added
 
 
 class NamedAnswers:
@@ -40,7 +40,7 @@ class NamedAnswers:
             The result of the first call with this key, or None if it was cancelled.
         """
         if name not in self._results:
-            self._remember(name, stamp_ms, do())
+            self._cache_result(name, stamp_ms, do())
         return self._results[name][1]
 
     def settle(self, name: str, stamp_ms: int) -> bytes | None:
@@ -64,13 +64,13 @@ class NamedAnswers:
         """
         return self._results[name][1]
 
-    def _remember(self, name: str, stamp_ms: int, result: bytes | None) -> None:
+    def _cache_result(self, idempotency_key: str, stamp_ms: int, result: bytes | None) -> None:
         """Cache a call's result under its idempotency key, after evicting a few of the oldest keys.
 
         A key is evicted if it is older than its time to live (`NAME_TTL_MS`), or if the cache has
         reached its capacity (`NAMES_MAX` keys).
         """
-        for _ in range(_SWEPT_PER_CALL):
+        for _ in range(_EVICTIONS_PER_CALL_MAX):
             oldest_key = next(iter(self._results), None)
             if oldest_key is None:
                 break
@@ -78,7 +78,7 @@ class NamedAnswers:
             if not is_expired and len(self._results) < NAMES_MAX:
                 break
             del self._results[oldest_key]
-        self._results[name] = stamp_ms, result
+        self._results[idempotency_key] = stamp_ms, result
 
     # --- snapshots -----------------------------------------------------------------------
 

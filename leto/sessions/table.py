@@ -119,7 +119,7 @@ class SessionTable:
         self._ttl_ms = ttl_ms
         self._sessions_max = sessions_max
         self._stamp_ms = 0
-        self._registered = 0
+        self._registered_count = 0
         self._generation = 0
         self._sessions: OrderedDict[int, LiveSession] = OrderedDict()  # invariant 2
         # Tables that `restore` has replaced, which are freed gradually.
@@ -175,14 +175,14 @@ class SessionTable:
         """
         if len(self._sessions) >= self._sessions_max:
             self._drop_oldest()
-        self._registered += 1
-        session_id = self._registered
+        self._registered_count += 1
+        session_id = self._registered_count
         self._add(LiveSession(session_id, self._stamp_ms, self._generation, owner=owner))
         return session_id
 
     def number_from(self, first_id: int) -> None:
         """Give future sessions ids of at least `first_id`, leaving lower ids to another table."""
-        self._registered = max(self._registered, first_id - 1)
+        self._registered_count = max(self._registered_count, first_id - 1)
 
     def close(self, session_id: int, *, user: bytes | None = None) -> Verdict:
         """Close a session, and discard its cached results.
@@ -253,7 +253,7 @@ class SessionTable:
     def fork(self) -> "SessionTable":
         """Return a temporary copy-on-write copy. Discard it before this table changes again."""
         fork = SessionTable(ttl_ms=self._ttl_ms, sessions_max=self._sessions_max)
-        fork._stamp_ms, fork._registered = self._stamp_ms, self._registered
+        fork._stamp_ms, fork._registered_count = self._stamp_ms, self._registered_count
         fork._generation = self._generation + 1  # so it copies each session that it changes
         fork._sessions = self._sessions.copy()
         return fork
@@ -264,7 +264,7 @@ class SessionTable:
         sessions = list(self._sessions.values())
         del sessions[: self._expired_count(sessions)]
         return FrozenSessions(
-            stamp_ms=self._stamp_ms, registered=self._registered, sessions=sessions
+            stamp_ms=self._stamp_ms, registered=self._registered_count, sessions=sessions
         )
 
     def clear(self) -> None:
@@ -282,7 +282,7 @@ class SessionTable:
         self._sessions = OrderedDict()
         self._result_count = self._result_bytes = self._owner_bytes = 0
         self._stamp_ms = stamp_ms
-        self._registered = registered
+        self._registered_count = registered
 
     def restore_session(
         self, session_id: int, active_ms: int, waiting_from: int, *, owner: bytes | None = None

@@ -150,15 +150,15 @@ class SegmentReader:
         self.furthest_synced = NOWHERE
         self.last_sequence = 0
         self._buffer = bytearray()
-        self._start = begin  # the segment offset of the buffer's first byte
-        self._end = begin
+        self._buffer_start_offset = begin  # the segment offset of the buffer's first byte
+        self._good_end_offset = begin
         self._skip_bytes = 0  # the rest of a record that the scan skips, not yet fed
         self._seen_sequence = 0  # the highest sequence number that the scan has seen
 
     @property
     def end(self) -> Position:
         """The position after the last good frame."""
-        return Position(self.segment, self._end)
+        return Position(self.segment, self._good_end_offset)
 
     def feed(self, data: bytes) -> list[Frame]:
         """Consume the next bytes of the segment, and return the frames they complete. O(bytes)."""
@@ -170,7 +170,7 @@ class SegmentReader:
             if frame is None:
                 break
             frames.append(frame)
-            consumed = self._end - self._start
+            consumed = self._good_end_offset - self._buffer_start_offset
         self._drop(consumed)
         if self.error is not None:
             self._scan_sync_marks()
@@ -186,7 +186,7 @@ class SegmentReader:
         """Clear the error and expect input from `end` again, to follow a segment that has grown."""
         self.error, self.is_blank = None, False
         self._buffer.clear()
-        self._start, self._skip_bytes = self._end, 0
+        self._buffer_start_offset, self._skip_bytes = self._good_end_offset, 0
 
     def _next_frame(self, offset: int) -> Frame | None:
         """Parse the frame at `offset` in the buffer; return None if it is incomplete or bad.
@@ -211,8 +211,8 @@ class SegmentReader:
         record = self._parse_record(header, body)
         if record is None:
             return None
-        frame = Frame(header.sequence, self._end, header.synced, record)
-        self._end += end - offset
+        frame = Frame(header.sequence, self._good_end_offset, header.synced, record)
+        self._good_end_offset += end - offset
         self.last_sequence = header.sequence
         self.furthest_synced = max(self.furthest_synced, header.synced)
         return frame
@@ -226,7 +226,7 @@ class SegmentReader:
         self.error = error
         first_bytes = bytes(self._buffer[offset : offset + len(_MAGIC)])
         torn_prefixes = (_MAGIC[:count] + END_MARKER for count in range(1, len(_MAGIC) + 1))
-        self.is_not_a_log = self._end == 0 and not any(
+        self.is_not_a_log = self._good_end_offset == 0 and not any(
             prefix.startswith(first_bytes) for prefix in torn_prefixes
         )
 
@@ -286,4 +286,4 @@ class SegmentReader:
     def _drop(self, count: int) -> None:
         """Remove the first `count` bytes from the buffer."""
         del self._buffer[:count]
-        self._start += count
+        self._buffer_start_offset += count

@@ -99,9 +99,9 @@ class WriteAheadLog:
         self._entry_positions = recovered.entry_positions
         self._sequence = recovered.last_sequence + _INCARNATION_SEQUENCE_GAP
         self._end = recovered.end
-        self._synced = recovered.end  # `Opened.steps` syncs this before any other write
+        self._durable_position = recovered.end  # `Opened.steps` syncs this before any other write
         self._segment_bytes = segment_bytes
-        self._frame_bytes = 0  # the size of the last frame
+        self._last_frame_bytes = 0  # the size of the last frame
         self._file_bytes = 0  # the size of the current segment's file
         self._next_segment_bytes = (
             recovered.next_segment_bytes
@@ -180,7 +180,7 @@ class WriteAheadLog:
             and self._end.offset >= _ROLL_MIN_BYTES
         ):
             steps += self._roll_segment()
-            self._synced = self._end  # the steps above sync it before any deletion runs
+            self._durable_position = self._end  # the steps above sync it before any deletion runs
         next_file = segment_name(self._end.segment + 1)
         if not has_space and self._next_segment_bytes:  # free the space of a recycled file
             self._next_segment_bytes = 0
@@ -225,7 +225,7 @@ class WriteAheadLog:
         if (
             start - self._end.offset >= chunk_bytes // (2 if is_idle else 4)
             or start >= self._segment_bytes
-            or self._frame_bytes > chunk_bytes // 4
+            or self._last_frame_bytes > chunk_bytes // 4
         ):
             return ()
         self._file_bytes += chunk_bytes
@@ -244,11 +244,13 @@ class WriteAheadLog:
 
     def synced(self, end: Position) -> None:
         """Record that the log is durable up to `end`, an earlier value of the `end` property."""
-        self._synced = max(self._synced, end)
+        self._durable_position = max(self._durable_position, end)
 
     def _is_superseded(self, segment: Segment, before_log: Index) -> bool:
         """Return whether a segment can be deleted: it is compacted, and a later one is durable."""
-        return segment.number < self._synced.segment and segment.highest_index <= before_log
+        return (
+            segment.number < self._durable_position.segment and segment.highest_index <= before_log
+        )
 
     def _append(self, record: Record) -> tuple[Step, ...]:
         """Return the steps that append and sync a record, in a new segment if this one is full."""
@@ -294,7 +296,7 @@ class WriteAheadLog:
         )
         self._entry_positions.close_segment(self._end)
         # All later frames are written after the old segment has been synced.
-        self._synced = max(self._synced, self._end)
+        self._durable_position = max(self._durable_position, self._end)
         self._segments.append(Segment(segment))
         self._end = Position(segment, 0)
         frames = [self._encode_next_frame(record) for record in (self._head, *records)]
@@ -311,9 +313,11 @@ class WriteAheadLog:
     def _encode_next_frame(self, record: Record, suffix: bytes = b"") -> Body:
         """Encode a record as the next frame, followed by `suffix`, and advance `end`."""
         self._sequence += 1
-        data = encode_frame(self._end.segment, self._sequence, self._synced, record, suffix)
-        self._frame_bytes = len(data) - len(suffix)
-        self._end = Position(self._end.segment, self._end.offset + self._frame_bytes)
+        data = encode_frame(
+            self._end.segment, self._sequence, self._durable_position, record, suffix
+        )
+        self._last_frame_bytes = len(data) - len(suffix)
+        self._end = Position(self._end.segment, self._end.offset + self._last_frame_bytes)
         return data
 
     def _track_write(self, write: Write) -> None:
@@ -329,7 +333,7 @@ class WriteAheadLog:
             newest = self._segments[-1]
             newest.highest_index = max(newest.highest_index, self._last_index)
         self._entry_positions.record_write(
-            write, self._end.segment, self._end.offset - self._frame_bytes
+            write, self._end.segment, self._end.offset - self._last_frame_bytes
         )
         if write.snapshot is not None:
             self._last_index = max(self._last_index, write.snapshot.before_log.index)

@@ -126,9 +126,9 @@ _HAS_CLUSTER: Final = 8
 def encode_record(record: Record) -> Parts:
     """Encode a record as the body of a frame."""
     if isinstance(record, Write):
-        return _put_write(record)
+        return _encode_write(record)
     if isinstance(record, SegmentHead):
-        return _put_head(record)
+        return _encode_head(record)
     return [U8.pack(_CLUSTER), U64.pack(record.cluster_id)]
 
 
@@ -149,7 +149,7 @@ def decode_record(body: bytes) -> Record:
     raise MalformedError(f"records of kind {kind} are unknown here")
 
 
-def _put_write(write: Write) -> Parts:
+def _encode_write(write: Write) -> Parts:
     """Return the encoding of a `Write` record. Flags say which optional fields are present."""
     flags = (
         _HAS_HARD_STATE * (write.hard_state is not None)
@@ -181,7 +181,7 @@ def _read_write(reader: Reader) -> Write:
     )
 
 
-def _put_head(head: SegmentHead) -> Parts:
+def _encode_head(head: SegmentHead) -> Parts:
     """Encode a `SegmentHead` record."""
     fixed_fields = _HEAD_NUMBERS.pack(
         head.identity.node_id,

@@ -114,7 +114,7 @@ class Recovery:
         self._chunk_bytes = chunk_bytes
         segment_numbers = (segment_number(name) for name in self._files)
         self._segment_numbers = sorted(number for number in segment_numbers if number is not None)
-        self._to_read = iter(self._segment_numbers)
+        self._unread_segments = iter(self._segment_numbers)
         self._chain = SegmentChain()
         self._reader = SegmentReader(0)
         self._size_bytes = self._offset = 0
@@ -160,7 +160,7 @@ class Recovery:
 
     def _open_next_segment(self) -> None:
         """Start reading the next non-empty segment, or finish with the log if there is none."""
-        for segment in self._to_read:
+        for segment in self._unread_segments:
             self._size_bytes = self._files[segment_name(segment)]
             self._reader, self._offset = SegmentReader(segment), 0
             if self._size_bytes > 0:

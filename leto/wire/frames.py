@@ -30,7 +30,7 @@ _MAGIC: Final = int.from_bytes(FRAME_MAGIC)
 # Magic, type, body size: the checksum also covers these.
 _CHECKSUMMED_HEADER: Final = Struct(">HHI")
 _HEADER: Final = Struct(">HHII")  # the same fields, followed by the checksum
-_NO_TYPES: Final[Mapping[int, int]] = {}
+_NO_LONG_STRING_OFFSETS: Final[Mapping[int, int]] = {}
 _CHECKSUMMED_HEADER_BYTES: Final = _CHECKSUMMED_HEADER.size
 _HEADER_BYTES: Final = _HEADER.size
 
@@ -131,7 +131,7 @@ class FrameReader:
     def __init__(
         self,
         body_bytes_max: int = FRAME_BYTES_MAX,
-        long_at: Mapping[int, int] = _NO_TYPES,
+        long_at: Mapping[int, int] = _NO_LONG_STRING_OFFSETS,
     ) -> None:
         self._body_bytes_max = body_bytes_max
         self._long_at = long_at

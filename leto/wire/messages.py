@@ -144,7 +144,7 @@ _INSTALL_RESPONSE: Final = Struct(">QQQQ")  # term, transfer, next offset, match
 _READ_INDEX_RESPONSE: Final = Struct(">QQBQ")  # term, read id, whether there is an index, index
 
 
-def _put_append(message: AppendEntries) -> Parts:
+def _encode_append(message: AppendEntries) -> Parts:
     """Encode an `AppendEntries` as a frame body."""
     prev = message.prev
     fields = (message.term, message.round, prev.term, prev.index, message.leader_commit)
@@ -169,7 +169,7 @@ def _read_append(reader: Reader) -> AppendEntries:
     )
 
 
-def _put_append_response(message: AppendEntriesResponse) -> Parts:
+def _encode_append_response(message: AppendEntriesResponse) -> Parts:
     """Encode an `AppendEntriesResponse` as a frame body."""
     conflict = message.conflict
     fields = (message.term, message.round, message.match_index, conflict is not None)
@@ -198,7 +198,7 @@ def _read_conflict(reader: Reader) -> Conflict:
     return Conflict(rejected=read_entry_id(reader), hint=read_entry_id(reader))
 
 
-def _put_pre_vote(message: PreVote) -> Parts:
+def _encode_pre_vote(message: PreVote) -> Parts:
     """Encode a `PreVote` as a frame body."""
     term_and_round = _ROUND.pack(message.term, message.round)
     return [term_and_round, entry_id_bytes(message.last), U8.pack(message.needs_space)]
@@ -213,7 +213,7 @@ def _read_pre_vote(reader: Reader) -> PreVote:
     )
 
 
-def _put_pre_vote_response(message: PreVoteResponse) -> Parts:
+def _encode_pre_vote_response(message: PreVoteResponse) -> Parts:
     """Encode a `PreVoteResponse` as a frame body."""
     return [_ROUND_FLAG.pack(message.term, message.round, message.vote_granted)]
 
@@ -224,7 +224,7 @@ def _read_pre_vote_response(reader: Reader) -> PreVoteResponse:
     return PreVoteResponse(term=validate_counter(term), round=round_, vote_granted=granted != 0)
 
 
-def _put_request_vote(message: RequestVote) -> Parts:
+def _encode_request_vote(message: RequestVote) -> Parts:
     """Encode a `RequestVote` as a frame body."""
     return [_TERM_FLAG.pack(message.term, message.is_transfer), entry_id_bytes(message.last)]
 
@@ -238,7 +238,7 @@ def _read_request_vote(reader: Reader) -> RequestVote:
     )
 
 
-def _put_timeout_now(message: TimeoutNow) -> Parts:
+def _encode_timeout_now(message: TimeoutNow) -> Parts:
     """Encode a `TimeoutNow` as a frame body."""
     return [_TERM_FLAG.pack(message.term, message.needs_space)]
 
@@ -249,7 +249,7 @@ def _read_timeout_now(reader: Reader) -> TimeoutNow:
     return TimeoutNow(term=validate_counter(term), needs_space=needs_space != 0)
 
 
-def _put_vote_response(message: RequestVoteResponse) -> Parts:
+def _encode_vote_response(message: RequestVoteResponse) -> Parts:
     """Encode a `RequestVoteResponse` as a frame body."""
     return [_TERM_FLAG.pack(message.term, message.vote_granted)]
 
@@ -260,7 +260,7 @@ def _read_vote_response(reader: Reader) -> RequestVoteResponse:
     return RequestVoteResponse(term=validate_counter(term), vote_granted=granted != 0)
 
 
-def _put_install(message: InstallSnapshot) -> Parts:
+def _encode_install_snapshot(message: InstallSnapshot) -> Parts:
     """Encode an `InstallSnapshot` as a frame body."""
     parts: Parts = [_INSTALL.pack(message.term, message.transfer, message.offset)]
     put_snapshot_mark(parts, message.snapshot)
@@ -279,7 +279,7 @@ def _read_install(reader: Reader) -> InstallSnapshot:
     )
 
 
-def _put_install_response(message: InstallSnapshotResponse) -> Parts:
+def _encode_install_snapshot_response(message: InstallSnapshotResponse) -> Parts:
     """Encode an `InstallSnapshotResponse` as a frame body."""
     fields = (message.term, message.transfer, message.next_offset, message.match_index)
     return [_INSTALL_RESPONSE.pack(*fields)]
@@ -296,7 +296,7 @@ def _read_install_response(reader: Reader) -> InstallSnapshotResponse:
     )
 
 
-def _put_read_index(message: ReadIndex) -> Parts:
+def _encode_read_index(message: ReadIndex) -> Parts:
     """Encode a `ReadIndex` request as a frame body."""
     return [_ROUND.pack(message.term, message.read_id)]
 
@@ -307,7 +307,7 @@ def _read_read_index(reader: Reader) -> ReadIndex:
     return ReadIndex(term=validate_counter(term), read_id=read_id)
 
 
-def _put_read_index_response(message: ReadIndexResponse) -> Parts:
+def _encode_read_index_response(message: ReadIndexResponse) -> Parts:
     """Encode a `ReadIndexResponse` as a frame body, with a flag for whether it has an index."""
     index = message.index
     return [_READ_INDEX_RESPONSE.pack(message.term, message.read_id, index is not None, index or 0)]
@@ -364,17 +364,19 @@ _CODECS: Final = (
     _make_codec(7, ForwardedAdminCommand, put_admin_command, read_admin_command),
     _make_codec(8, AdminCommandResponse, put_admin_response, read_admin_response),
     _make_codec(9, CheckMessage, put_check_message, read_check_message),
-    _make_codec(16, AppendEntries, _put_append, _read_append),
-    _make_codec(17, AppendEntriesResponse, _put_append_response, _read_append_response),
-    _make_codec(18, PreVote, _put_pre_vote, _read_pre_vote),
-    _make_codec(19, PreVoteResponse, _put_pre_vote_response, _read_pre_vote_response),
-    _make_codec(20, RequestVote, _put_request_vote, _read_request_vote),
-    _make_codec(21, RequestVoteResponse, _put_vote_response, _read_vote_response),
-    _make_codec(22, InstallSnapshot, _put_install, _read_install),
-    _make_codec(23, InstallSnapshotResponse, _put_install_response, _read_install_response),
-    _make_codec(24, ReadIndex, _put_read_index, _read_read_index),
-    _make_codec(25, ReadIndexResponse, _put_read_index_response, _read_read_index_response),
-    _make_codec(26, TimeoutNow, _put_timeout_now, _read_timeout_now),
+    _make_codec(16, AppendEntries, _encode_append, _read_append),
+    _make_codec(17, AppendEntriesResponse, _encode_append_response, _read_append_response),
+    _make_codec(18, PreVote, _encode_pre_vote, _read_pre_vote),
+    _make_codec(19, PreVoteResponse, _encode_pre_vote_response, _read_pre_vote_response),
+    _make_codec(20, RequestVote, _encode_request_vote, _read_request_vote),
+    _make_codec(21, RequestVoteResponse, _encode_vote_response, _read_vote_response),
+    _make_codec(22, InstallSnapshot, _encode_install_snapshot, _read_install),
+    _make_codec(
+        23, InstallSnapshotResponse, _encode_install_snapshot_response, _read_install_response
+    ),
+    _make_codec(24, ReadIndex, _encode_read_index, _read_read_index),
+    _make_codec(25, ReadIndexResponse, _encode_read_index_response, _read_read_index_response),
+    _make_codec(26, TimeoutNow, _encode_timeout_now, _read_timeout_now),
 )
 _CODEC_BY_FRAME_TYPE: Final = {codec.frame_type: codec for codec in _CODECS}
 _CODEC_BY_CLASS: Final[dict[type[object], _MessageCodec]] = {

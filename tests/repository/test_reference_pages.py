@@ -131,11 +131,11 @@ def warnings_in(tree):
     for node in ast.walk(tree):
         match node:
             case ast.Call(
-                func=ast.Attribute(attr="warn" | "error"), args=[ast.Constant(str(text))]
+                func=ast.Attribute(attr="log_warning" | "log_error"), args=[ast.Constant(str(text))]
             ):
                 yield text
             case ast.Call(
-                func=ast.Attribute(attr="warn" | "error"),
+                func=ast.Attribute(attr="log_warning" | "log_error"),
                 args=[ast.JoinedStr([ast.Constant(str(text)), *_])],
             ):
                 yield text

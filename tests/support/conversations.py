@@ -107,7 +107,7 @@ class LastingWords(RequestGenerator):
 
     def __init__(self, rng, dumps):
         super().__init__(rng, lambda: 20_000_000_000_000, (KEY_PREFIX,))
-        self.learned["dump"] = rng.choice(dumps)
+        self.values_from_replies["dump"] = rng.choice(dumps)
         self._generators |= {
             "seconds": lambda: rng.choice((b"100000000", b"200000000", b"300000000", b"0")),
             "ms": lambda: rng.choice((b"100000000000", b"200000000000", b"300000000000")),

@@ -32,8 +32,11 @@ class StatusHistory:
     def __init__(self, server: ServerStatus) -> None:
         """Start with empty histories, and remember the current counters as the first baseline."""
         self._server = server
-        self._requests = server.clients.statistics.request_count
-        self._commits, self._commit_us = server.commit_latency.count, server.commit_latency.total_us
+        self._last_request_count = server.clients.statistics.request_count
+        self._last_commit_count, self._last_commit_total_us = (
+            server.commit_latency.count,
+            server.commit_latency.total_us,
+        )
         self.requests_per_s: deque[float] = deque(maxlen=SAMPLES_MAX)
         self.commit_ms: deque[float | None] = deque(maxlen=SAMPLES_MAX)
         self.elections: deque[dict[str, int | str]] = deque(maxlen=ELECTIONS_MAX)
@@ -43,12 +46,18 @@ class StatusHistory:
         server = self._server
         requests, commits = server.clients.statistics.request_count, server.commit_latency
         # The difference is negative after CONFIG RESETSTAT.
-        self.requests_per_s.append(max(0, requests - self._requests) / SAMPLE_INTERVAL_S)
-        new_commits = commits.count - self._commits
+        self.requests_per_s.append(max(0, requests - self._last_request_count) / SAMPLE_INTERVAL_S)
+        new_commits = commits.count - self._last_commit_count
         self.commit_ms.append(
-            (commits.total_us - self._commit_us) / new_commits / 1000 if new_commits > 0 else None
+            (commits.total_us - self._last_commit_total_us) / new_commits / 1000
+            if new_commits > 0
+            else None
         )
-        self._requests, self._commits, self._commit_us = requests, commits.count, commits.total_us
+        self._last_request_count, self._last_commit_count, self._last_commit_total_us = (
+            requests,
+            commits.count,
+            commits.total_us,
+        )
         self._record_election(unix_ms)
 
     def _record_election(self, unix_ms: int) -> None:

@@ -44,7 +44,9 @@ class DumpWriter:
     def __init__(self, target: Target, report: Report) -> None:
         self._target = target
         self._report = report
-        self._strings: list[bytes] = []  # alternating keys and values for the next MSET
+        self._buffered_keys_and_values: list[
+            bytes
+        ] = []  # alternating keys and values for the next MSET
         self._database = 0  # the database of the buffered strings
 
     def write(self, item: Item) -> None:
@@ -80,15 +82,18 @@ class DumpWriter:
         if database != self._database:
             self.flush()
             self._database = database
-        self._strings += keys_and_values
-        size_bytes = sum(map(len, self._strings))
+        self._buffered_keys_and_values += keys_and_values
+        size_bytes = sum(map(len, self._buffered_keys_and_values))
         keys_per_mset = min(
-            MSET_KEYS_MAX, MSET_BYTES_MAX * len(self._strings) // (2 * size_bytes + 1) + 1
+            MSET_KEYS_MAX,
+            MSET_BYTES_MAX * len(self._buffered_keys_and_values) // (2 * size_bytes + 1) + 1,
         )
-        for end in range(2 * keys_per_mset, len(self._strings) + 1, 2 * keys_per_mset):
-            self._write_mset(self._strings[end - 2 * keys_per_mset : end])
-        self._strings = self._strings[
-            len(self._strings) // (2 * keys_per_mset) * 2 * keys_per_mset :
+        for end in range(
+            2 * keys_per_mset, len(self._buffered_keys_and_values) + 1, 2 * keys_per_mset
+        ):
+            self._write_mset(self._buffered_keys_and_values[end - 2 * keys_per_mset : end])
+        self._buffered_keys_and_values = self._buffered_keys_and_values[
+            len(self._buffered_keys_and_values) // (2 * keys_per_mset) * 2 * keys_per_mset :
         ]
 
     def _write_mset(self, keys_and_values: list[bytes]) -> None:
@@ -96,9 +101,9 @@ class DumpWriter:
 
     def flush(self) -> None:
         """Write the strings that are still buffered."""
-        if self._strings:
-            self._write_mset(self._strings)
-            self._strings = []
+        if self._buffered_keys_and_values:
+            self._write_mset(self._buffered_keys_and_values)
+            self._buffered_keys_and_values = []
 
 
 def commands_for(key: Key) -> Iterator[Request]:

@@ -105,7 +105,7 @@ class LiveImport:
             self._copy_writes()
             backlog_bytes = sum([source.spool.unread_bytes for source in self._sources])
             should_switch = switch_requested.is_set() and backlog_bytes < _SWITCH_BACKLOG_MAX_BYTES
-            if len(layout.slots) > 1 and self._has_layout_changed(layout, force=should_switch):
+            if len(layout.slots) > 1 and self._poll_for_layout_change(layout, force=should_switch):
                 self._report.print_message(
                     "the slots of the Redis Cluster have moved: all is copied once more"
                 )
@@ -115,7 +115,7 @@ class LiveImport:
                 if self._switch():
                     return True
 
-    def _has_layout_changed(self, layout: Layout, *, force: bool) -> bool:
+    def _poll_for_layout_change(self, layout: Layout, *, force: bool) -> bool:
         """Return whether the source's hash slots have moved.
 
         Unless forced, check only periodically.
@@ -187,7 +187,7 @@ class LiveImport:
             with ExitStack() as exit_stack:
                 with _abort_switch_on_failure():
                     servers = [find_master(source.server) for source in self._sources]
-                    if not self._is_safe_to_pause(servers):
+                    if not self._check_sentinels_allow_pause(servers):
                         return False
                     self._copy_users()
                     masters = [
@@ -206,7 +206,7 @@ class LiveImport:
             return False
         return True
 
-    def _is_safe_to_pause(self, servers: Sequence[Server]) -> bool:
+    def _check_sentinels_allow_pause(self, servers: Sequence[Server]) -> bool:
         """Return whether pausing the servers cannot trigger a Sentinel failover.
 
         Otherwise, print the commands that prevent one. If they were already printed, return True:

@@ -62,7 +62,7 @@ _SUBSCRIBE_REQUEST_ID: Final = _U64.pack(0)  # ids of real requests start at 1
 _POLL_INTERVAL_S: Final = 0.1  # how often to check for a new leader or new members
 _CHUNK_BYTES: Final = 64 << 10
 # After this long, an unresolved result mismatch counts as this process's fault, not the leader's.
-_VERDICT_TIMEOUT_S: Final = 5.0
+_MISMATCH_TIMEOUT_S: Final = 5.0
 # A worker with more unread output is disconnected, and restarts from a snapshot.
 _BACKLOG_MAX_BYTES: Final = 64 << 20
 
@@ -113,7 +113,7 @@ class WorkerConnection:
     _writer: asyncio.StreamWriter
     # Frames that must wait until the snapshot has been sent; None afterwards.
     _buffered_frames: list[bytes] | None = attrs.field(factory=list[bytes])
-    _programs: Mapping[str, int | None] | None = None
+    _sent_program_versions: Mapping[str, int | None] | None = None
     _status_task: asyncio.Task[None] | None = None  # sends N frames once the worker subscribes
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
@@ -169,8 +169,8 @@ class WorkerConnection:
         """Send the worker each node's program version, if the versions have changed."""
         own_version = {self._node.name: self._machine.commands.version}
         versions = {**self._node.program.program_versions, **own_version}
-        if versions != self._programs:
-            self._programs = versions
+        if versions != self._sent_program_versions:
+            self._sent_program_versions = versions
             self._send(encode_frame(b"P", json.dumps(versions).encode()))
 
     async def _send_status_updates(self) -> None:
@@ -231,7 +231,7 @@ class RemoteNode(NodeHandle[Any]):
         self._last_request_id = 0
         self._pending_writes: dict[int, tuple[Request, Callable[[Reply], None]]] = {}
         self._pending_reads: dict[int, Callable[[str], None]] = {}
-        self._verdict_deadline = 0.0
+        self._mismatch_deadline = 0.0
         machine.result_checksum.on_mismatch = self._on_result_mismatch
 
     def __getattr__(self, name: str) -> object:
@@ -314,7 +314,7 @@ class RemoteNode(NodeHandle[Any]):
                 self._machine.begin(decode_request(payload[_U64.size :]), entry_timestamp_ms)
                 if (
                     self._machine.result_checksum.has_unresolved_mismatch
-                    and self._loop.time() > self._verdict_deadline
+                    and self._loop.time() > self._mismatch_deadline
                 ):
                     self._machine.result_checksum.raise_if_unresolved()
             case b"P":
@@ -330,7 +330,7 @@ class RemoteNode(NodeHandle[Any]):
         Meanwhile, the nodes vote on which result is correct.
         """
         if not self._machine.result_checksum.has_unresolved_mismatch:
-            self._verdict_deadline = self._loop.time() + _VERDICT_TIMEOUT_S
+            self._mismatch_deadline = self._loop.time() + _MISMATCH_TIMEOUT_S
 
     def _on_response(self, frame_type: bytes, payload: bytes) -> None:
         """Complete the pending read (frame type L) or write (R) that this response belongs to.

@@ -11,7 +11,7 @@ from itertools import chain
 from typing import Final
 
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.storage.meter import Meter
+from leto.kv.storage.meter import ResourceMeter
 from leto.resp import IncrementalAggregate, Reply
 from leto.steps import ELEMENTS_AT_ONCE, Element, Incremental, Result, Steps, iter_chunks, run_steps
 
@@ -89,17 +89,19 @@ def reserve_sample(keyspace: Keyspace, count: int, element_count: int) -> int:
 def _prepare_steps(keyspace: Keyspace, count: int) -> None:
     """Check that `count` elements are not too many, and protect the values from later writes."""
     keyspace.check_input(_ELEMENT_BYTES * count)
-    keyspace.protect_values()
+    keyspace.start_new_generation()
 
 
 def _join_parts(
-    meter: Meter, parts: Iterator[list[Element]], make_reply: Callable[[tuple[Element, ...]], Reply]
+    meter: ResourceMeter,
+    parts: Iterator[list[Element]],
+    make_reply: Callable[[tuple[Element, ...]], Reply],
 ) -> Steps[Reply]:
     """Collect the elements of all parts, one part in each step, and build a reply from them."""
     elements: list[Element] = []
     for part in parts:
         if meter.temporary_bytes_left is not None:
-            meter.keep_reply(make_reply(tuple(part)))
+            meter.reserve_for_reply(make_reply(tuple(part)))
         elements += part
         yield
     return make_reply(tuple(elements))

@@ -28,7 +28,7 @@ EXPIRY_PAUSE_MS_MAX: Final = 3_600_000  # the longest pause that one HOLDEXPIRY 
     "FLUSHALL [ASYNC | SYNC]", "write @keyspace @dangerous; 1.0.0", "Delete all keys", level=1
 ).with_databases
 def flushall(databases: Databases, _db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
-    if not _is_flush_mode(arguments):
+    if not _has_valid_flush_args(arguments):
         return errors.SYNTAX
     databases.on_flush("FLUSHALL", sum([keyspace.key_count for keyspace in databases]))
     databases.clear()
@@ -125,7 +125,7 @@ def move(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int
     level=1,
 ).with_databases
 def flushdb(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
-    if not _is_flush_mode(arguments):
+    if not _has_valid_flush_args(arguments):
         return errors.SYNTAX
     if db_index < DATABASE_COUNT:  # the internal databases of scripts are not reported
         databases.on_flush(f"FLUSHDB {db_index}", databases[db_index].key_count)
@@ -141,7 +141,7 @@ def _copy_value(keyspace: Keyspace, value: Value) -> Value:
     return value.copy()
 
 
-def _is_flush_mode(arguments: Request) -> bool:
+def _has_valid_flush_args(arguments: Request) -> bool:
     """Return whether FLUSHDB or FLUSHALL has valid arguments: none, ASYNC or SYNC."""
     return [arg.upper() for arg in arguments[1:]] in ([], [b"ASYNC"], [b"SYNC"])
 

@@ -20,7 +20,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.storage.meter import Meter
+from leto.kv.storage.meter import ResourceMeter
 from leto.resp import ErrorReply
 
 PATTERN_BYTES_MAX: Final = 4096
@@ -30,7 +30,7 @@ PATTERNS_BYTES_MAX: Final = 512 * 1024
 """The limit on the total length of the patterns in one command."""
 
 COMPILE_WORK_PER_BYTE: Final = 10
-"""The units of work (see `Meter`) for compiling one byte of a pattern."""
+"""The units of work (see `ResourceMeter`) for compiling one byte of a pattern."""
 
 COST_PER_WORK_UNIT: Final = 50
 """The `Glob.cost_per_byte` that equals one unit of work."""
@@ -80,7 +80,9 @@ def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
     return tuple(filter(compile_glob(pattern).matches, keys))
 
 
-def filter_and_charge(meter: Meter, pattern: bytes, keys: Collection[bytes]) -> tuple[bytes, ...]:
+def filter_and_charge(
+    meter: ResourceMeter, pattern: bytes, keys: Collection[bytes]
+) -> tuple[bytes, ...]:
     """Filter keys like `filter_by_glob`, and count the work towards the end of the step."""
     if len(pattern) <= PATTERN_BYTES_MAX:
         cost_per_byte = compile_glob(pattern).cost_per_byte

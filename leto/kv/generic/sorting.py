@@ -79,7 +79,7 @@ def sort(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incre
             keyspace.put(destination, stored)
         return len(elements)
 
-    return run_stepwise(keyspace, sort_and_store(), _reserve(keyspace, value, options))
+    return run_stepwise(keyspace, sort_and_store(), _reserve_sort_memory(keyspace, value, options))
 
 
 @command(
@@ -91,13 +91,13 @@ def sort_ro(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     options, value = read_options(arguments), keyspace.get(arguments[1])
     if not isinstance(value, _Sortable | None):
         return errors.WRONG_TYPE
-    count = _reserve(keyspace, value, options)
+    count = _reserve_sort_memory(keyspace, value, options)
     # Patterns must see a stable view between steps.
     lookup_keyspace = keyspace if count <= ELEMENTS_AT_ONCE else keyspace.view()
     return run_stepwise(keyspace, _sort(lookup_keyspace, value, options), count)
 
 
-def _reserve(keyspace: Keyspace, value: _Sortable | None, options: Options) -> int:
+def _reserve_sort_memory(keyspace: Keyspace, value: _Sortable | None, options: Options) -> int:
     """Reserve the temporary memory for sorting, and return the number of elements and lookups."""
     count = 0 if value is None else len(value)
     limit = options.get_int("count", -1)
@@ -214,6 +214,6 @@ class _Pattern:
             return value.fields.get(self.field) if isinstance(value, Hash) else None
         if isinstance(value, PagedString):
             joined = keyspace.copy_range(value, 0, len(value))
-            keyspace.meter.keep_reply(joined)
+            keyspace.meter.reserve_for_reply(joined)
             return joined
         return value if isinstance(value, bytes) else None

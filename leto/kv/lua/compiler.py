@@ -59,7 +59,7 @@ class _SlownessDetector:
         self._last_us = clock()
         self._excess_us = 0
 
-    def is_too_slow(self) -> bool:
+    def count_piece_and_check_limit(self) -> bool:
         """Add the last piece's time beyond its allowance to a running total, and check the limits.
 
         Return True if that total is too high, or if other clients have waited for `TIME_MAX_US`.
@@ -97,7 +97,7 @@ def compile_to_bytecode(
             return code
         # No allocation may fail while lupa passes the arguments: see `interpreter`.
         lua.set_max_memory(0)
-        is_too_slow = _SlownessDetector(clock).is_too_slow
+        is_too_slow = _SlownessDetector(clock).count_piece_and_check_limit
         run_compiler = lua.execute(
             lupa_loader.read_lua_file("compile.lua"), source, name, PIECE_BYTES, is_too_slow
         )

@@ -29,7 +29,7 @@ from leto.resp import Double, MapReply, PairsReply, Push, Reply, SetReply
 CALL_STEPS: Final = 500  # charged for each command, whatever work it does
 
 
-def _named(name: str, function: Callable[..., Value]) -> Function:
+def _with_legacy_name(name: str, function: Callable[..., Value]) -> Function:
     """Give a lambda the name that its function had in earlier releases.
 
     A script that passes the wrong number of arguments gets Python's own error message, which shows
@@ -53,10 +53,10 @@ def _bit(_lua: LuaContext) -> Library:
     current = bits.bit_operations(_truncate)
 
     def unary(function: Function) -> Function:
-        return _named("bit.<locals>.<lambda>", lambda number: function(number))
+        return _with_legacy_name("bit.<locals>.<lambda>", lambda number: function(number))
 
     def shift(function: Function) -> Function:
-        return _named(
+        return _with_legacy_name(
             "bit.<locals>.shift.<locals>.<lambda>",
             lambda number, count: function(number, count),
         )
@@ -68,7 +68,7 @@ def _bit(_lua: LuaContext) -> Library:
             name: shift(current[name])
             for name in (b"lshift", b"rshift", b"arshift", b"rol", b"ror")
         },
-        b"tohex": _named(
+        b"tohex": _with_legacy_name(
             "bit.<locals>.hexadecimal",
             lambda number, digits=8: bits.to_hex(_truncate(number), _truncate(digits) or 8),
         ),
@@ -88,15 +88,15 @@ class _JsonCodec(JsonCodec):
 def _cjson(lua: LuaContext) -> Library:
     """Build a `cjson` library without `new` and `encode_sparse_array`."""
     codec = _JsonCodec(lua, lua.json_settings)
-    configure = _named(
+    configure = _with_legacy_name(
         "_Settings.choose", lambda self, name, value=None: self.configure(name, value)
     )
     return {
-        b"encode": _named(
+        b"encode": _with_legacy_name(
             "cjson.<locals>.encode",
             lambda value, depth=0: codec.encode(value, depth),
         ),
-        b"decode": _named("cjson.<locals>.decode", lambda text: codec.decode(text)),
+        b"decode": _with_legacy_name("cjson.<locals>.decode", lambda text: codec.decode(text)),
         b"null": lua.null,
         **{name: partial(configure, codec, name) for name in SETTINGS},
     }
@@ -116,13 +116,13 @@ def _cmsgpack(lua: LuaContext) -> Library:
 
     return {
         b"pack": lambda *values: codec.encode_values(values),
-        b"unpack": _named(
+        b"unpack": _with_legacy_name(
             "_unpacking.<locals>.<lambda>", lambda data: unpack(data, cmsgpack.UNLIMITED, 0)[1:]
         ),
-        b"unpack_one": _named(
+        b"unpack_one": _with_legacy_name(
             "_unpacking.<locals>.<lambda>", lambda data, offset=0: unpack(data, 1, offset)
         ),
-        b"unpack_limit": _named(
+        b"unpack_limit": _with_legacy_name(
             "_unpacking.<locals>.unpack_limit",
             lambda data, limit, offset=0: unpack(data, limit, offset),
         ),
@@ -155,14 +155,14 @@ class _StructCodec(StructCodec):
 def _struct(lua: LuaContext) -> Library:
     """Build the `struct` library of earlier releases."""
     codec = _StructCodec(lua)
-    pack = _named("_struct_pack", lambda codec, form, *values: codec.pack(form, *values))
-    unpack = _named(
+    pack = _with_legacy_name("_struct_pack", lambda codec, form, *values: codec.pack(form, *values))
+    unpack = _with_legacy_name(
         "_struct_unpack", lambda codec, form, data, position=1: codec.unpack(form, data, position)
     )
     return {
         b"pack": partial(pack, codec),
         b"unpack": partial(unpack, codec),
-        b"size": _named("struct_.<locals>.<lambda>", lambda form: codec.size(form)),
+        b"size": _with_legacy_name("struct_.<locals>.<lambda>", lambda form: codec.size(form)),
     }
 
 

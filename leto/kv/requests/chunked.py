@@ -115,7 +115,7 @@ def _execute_in_chunks(
         if isinstance(reply, ErrorReply):  # only the first chunk can fail
             return reply
         if command.name == "mget" and keyspace.meter.has_paged_strings:
-            keyspace.meter.keep_reply(reply)  # it has joined their pages
+            keyspace.meter.reserve_for_reply(reply)  # it has joined their pages
         replies.append(reply)
         yield
     if keyspace.get(request[1]) is None:

@@ -115,7 +115,7 @@ def strip_routing_key(arguments: Request, command_level: int) -> Request:
     return arguments[:-2] if has_key and _OPTION_LEVELS.allows(b"FOR", command_level) else arguments
 
 
-def parse_session_position(arguments: Request) -> tuple[int, int, int] | ErrorReply:
+def parse_session_numbers(arguments: Request) -> tuple[int, int, int] | ErrorReply:
     """Validate SESSION PERFORM, and return its session id, sequence number and waiting-from.
 
     Waiting-from is the lowest sequence number whose reply the client still needs. Return an error
@@ -136,7 +136,7 @@ def parse_session_position(arguments: Request) -> tuple[int, int, int] | ErrorRe
 
 def _perform(table: SessionTable, arguments: Request, execute: Execute, user: bytes) -> Reply:
     """Execute SESSION PERFORM: run the inner command, or return its cached reply on a retry."""
-    session_numbers = parse_session_position(arguments)
+    session_numbers = parse_session_numbers(arguments)
     if isinstance(session_numbers, ErrorReply):
         return session_numbers
     request = session_inner_request(arguments)
@@ -167,7 +167,7 @@ def apply_effects_in_session(
 ) -> Reply:
     """Apply a script's effects by calling `apply_writes`, unless its session already has.
 
-    `session_args` are the three numbers from `parse_session_position`, followed by the user unless
+    `session_args` are the three numbers from `parse_session_numbers`, followed by the user unless
     that is the default user. `reply` is the script's encoded reply. See `leto.kv.script_effects`.
     """
     session_id, sequence_number, waiting_from = map(int, session_args[:3])

@@ -10,6 +10,8 @@ Reading order:
 - `buckets`: the container for hashes and sets.
 - `chunked_list`: the container for lists.
 - `cow_sorted_list`: the container for sorted sets and expiry times.
+- `paged_string`: the container for long strings that are edited.
+- `meter`: counts the work of commands, and limits the memory that they allocate.
 - `undo`: an undo log.
 - `snapshot`: the snapshot format.
 - `frozen_state`: a frozen view with digests, for consistency checks.

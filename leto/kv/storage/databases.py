@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 from leto.kv.requests.envelope import in_database
 from leto.kv.storage.admission import Admission  # noqa: TC001 - mypyc needs the class
 from leto.kv.storage.keyspace import DirtyKeys, FrozenKeyspace, Keyspace, KeyspaceState
-from leto.kv.storage.meter import Meter
+from leto.kv.storage.meter import ResourceMeter
 from leto.kv.storage.undo import UndoLog
 from leto.resp import Request
 from leto.steps import Steps
@@ -82,7 +82,7 @@ class ScriptRecord:
         self.steps, self.exceeded_reason, self.is_open = 0, "", True
         self._requests, self._bytes_left = [], bytes_max
 
-    def has_space_for(self, request: Request) -> bool:
+    def check_space_for(self, request: Request) -> bool:
         """Return whether a write fits in the log entry. If not, mark the limit as exceeded."""
         if request_size_bytes(request) > self._bytes_left:
             self.set_exceeded(ENTRY_FULL_REASON)
@@ -133,16 +133,18 @@ class Databases:
     Database 0 always exists, and the others are created on first use.
     """
 
-    def __init__(self, first: Keyspace | None = None, meter: Meter | None = None) -> None:
+    def __init__(
+        self, database_0: Keyspace | None = None, meter: ResourceMeter | None = None
+    ) -> None:
         """Start with only database 0, which is the given keyspace or else an empty one.
 
         `meter` counts the CPU work of commands and limits their memory, for all keyspaces together.
         The default is a new one without limits.
         """
         # Database 0, which nearly every command uses.
-        self.first = Keyspace() if first is None else first
-        self._keyspaces = {0: self.first}
-        self.meter = self.first.meter = Meter() if meter is None else meter
+        self.database_0 = Keyspace() if database_0 is None else database_0
+        self._keyspaces = {0: self.database_0}
+        self.meter = self.database_0.meter = ResourceMeter() if meter is None else meter
         self._undo: UndoLog | None = None  # set inside `undoable`, while changes may be rolled back
         self._dirty_keys: DirtyKeys | None = None  # the modified keys, while they are tracked
         self._command_level = 1  # the cluster-wide feature version; a new log starts at the lowest
@@ -162,14 +164,14 @@ class Databases:
         if keyspace is None:
             assert 0 <= db_index <= SHARD_MAP_DB, f"there is no database {db_index}"
             keyspace = self._keyspaces[db_index] = Keyspace()
-            keyspace.restore_state(self.first.stamp_ms, _initial_state(db_index))
+            keyspace.restore_state(self.database_0.stamp_ms, _initial_state(db_index))
             keyspace.command_level = self._command_level
-            keyspace.entry_index = self.first.entry_index
+            keyspace.entry_index = self.database_0.entry_index
             keyspace.undo, keyspace.meter = self._undo, self.meter
             if db_index < DATABASE_COUNT:
                 keyspace.dirty_keys = self._dirty_keys
-                keyspace.pause_expiry(self.first.expiry_paused_until_ms)
-                keyspace.key_filter = self.first.key_filter
+                keyspace.pause_expiry(self.database_0.expiry_paused_until_ms)
+                keyspace.key_filter = self.database_0.key_filter
         return keyspace
 
     def begin_entry(self, index: int) -> None:
@@ -182,7 +184,7 @@ class Databases:
 
         The fork may be changed, but must be discarded before the original changes again.
         """
-        fork = self._copy(Keyspace.fork, Meter())
+        fork = self._copy(Keyspace.fork, ResourceMeter())
         fork.meter.has_paged_strings = self.meter.has_paged_strings
         fork.script_record = ScriptRecord()
         return fork
@@ -191,9 +193,11 @@ class Databases:
         """Return a copy-on-write copy for reading, which later changes do not affect."""
         return self._copy(Keyspace.view, self.meter.copy())
 
-    def _copy(self, copy_keyspace: Callable[[Keyspace], Keyspace], meter: Meter) -> "Databases":
+    def _copy(
+        self, copy_keyspace: Callable[[Keyspace], Keyspace], meter: ResourceMeter
+    ) -> "Databases":
         """Return a copy of all databases, each made by `copy_keyspace`, that shares `meter`."""
-        copy = Databases(copy_keyspace(self.first), meter)
+        copy = Databases(copy_keyspace(self.database_0), meter)
         for db_index, keyspace in self._keyspaces.items():
             if db_index:
                 copied = copy._keyspaces[db_index] = copy_keyspace(keyspace)
@@ -241,7 +245,7 @@ class Databases:
     def next_expiry_ms(self) -> int | None:
         """The earliest time at which a key or element expires, or None if none will."""
         if len(self._keyspaces) == 1:
-            return self.first.next_expiry_ms
+            return self.database_0.next_expiry_ms
         times = [keyspace.next_expiry_ms for keyspace in self._keyspaces.values()]
         return min((time for time in times if time is not None), default=None)
 
@@ -316,7 +320,7 @@ class Databases:
             swapped.ready_keys = swapped.blocking_keys.copy()
         if self._dirty_keys is not None:
             self._dirty_keys[None] = None  # the key None means that every key has changed
-        self.first = self._keyspaces[0]
+        self.database_0 = self._keyspaces[0]
         if self._undo is not None:
             self._undo.add(partial(self.swap, db_index, other_index))
 

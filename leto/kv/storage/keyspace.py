@@ -39,7 +39,7 @@ from leto.kv import errors
 from leto.kv.storage.collection import Collection, Value
 from leto.kv.storage.expiry_index import ExpiryIndex
 from leto.kv.storage.lazy_free import LazyFreeQueue
-from leto.kv.storage.meter import COPIED_BYTES_PER_WORK_UNIT, Meter
+from leto.kv.storage.meter import COPIED_BYTES_PER_WORK_UNIT, ResourceMeter
 from leto.kv.storage.paged_string import (
     FLAT_BYTES_MAX,
     STRING_TYPES,
@@ -198,7 +198,9 @@ class Keyspace:
         self._key_count = 0  # includes expired keys that have not been swept
         self._stored_bytes = 0
         self._lazy_free = LazyFreeQueue()
-        self.meter = Meter()  # replaced by `Databases` with the one that all keyspaces share
+        self.meter = (
+            ResourceMeter()
+        )  # replaced by `Databases` with the one that all keyspaces share
         self.change_count = 0  # the counter for collection versions below command level 4
         self.prng = Prng()
         self.entry_index = 0  # the log entry that is being applied; set by `Databases`
@@ -404,7 +406,7 @@ class Keyspace:
             for _ in range(1 + size_bytes // _GROWTH_BYTES_PER_FREE_STEP):
                 self._lazy_free.free_elements()
 
-    def protect_values(self) -> None:
+    def start_new_generation(self) -> None:
         """Start a new generation, so that later writes copy the values that were fetched so far."""
         self._generation += 1
 
@@ -808,7 +810,7 @@ class Keyspace:
         bucket = self._writable_bucket(key)
         self._pop_from_bucket(bucket, key)
         if value is not None:
-            self._lazy_free.withdraw(value)
+            self._lazy_free.cancel_free(value)
             self._store(bucket, key, value)
             if expires_at_ms is not None:
                 bucket.expires_at_ms[key] = expires_at_ms

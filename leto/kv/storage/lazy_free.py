@@ -29,7 +29,7 @@ class LazyFreeQueue:
         self._collections.append(collection)
         self._recount()
 
-    def withdraw(self, value: Value) -> None:
+    def cancel_free(self, value: Value) -> None:
         """Take a value out of the queue, because its deletion is being undone."""
         self._collections = [other for other in self._collections if other is not value]
         self._recount()

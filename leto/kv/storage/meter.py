@@ -41,7 +41,7 @@ class Headroom(NamedTuple):
     temporary_bytes: int = 1 << 62
 
 
-class Meter:
+class ResourceMeter:
     """The CPU work counter and the memory limits that all databases of a machine share.
     No memory limit is enforced while `temporary_bytes_left` is None. `refusal` holds the error for
     the last limit that was exceeded.
@@ -60,16 +60,16 @@ class Meter:
     def __init__(self) -> None:
         self.work_done = 0
         self.is_step_full = False
-        self._step_end = WORK_PER_STEP
+        self._step_end_work = WORK_PER_STEP
         self.temporary_bytes_left: int | None = None
         self.data_bytes_max = 0
         self.growth_bytes_left = 0
         self.refusal: ErrorReply | None = None
         self.has_paged_strings = False
 
-    def copy(self) -> "Meter":
+    def copy(self) -> "ResourceMeter":
         """Return a meter with the current limits for reads, for work that continues later."""
-        copy = Meter()
+        copy = ResourceMeter()
         copy.temporary_bytes_left = self.temporary_bytes_left
         copy.has_paged_strings = self.has_paged_strings
         return copy
@@ -77,7 +77,7 @@ class Meter:
     def charge(self, work: int) -> None:
         """Add units of work (about 50 ns each), and set `is_step_full` if it is time to pause."""
         self.work_done += work
-        if self.work_done >= self._step_end:
+        if self.work_done >= self._step_end_work:
             self.is_step_full = True
 
     def shorten_step(self, work: int) -> None:
@@ -85,15 +85,15 @@ class Meter:
 
         This is for work that must not make a script fail: an upper bound, or what varies by node.
         """
-        self._step_end -= work
-        if self.work_done >= self._step_end:
+        self._step_end_work -= work
+        if self.work_done >= self._step_end_work:
             self.is_step_full = True
 
     def end_step(self) -> None:
         """Start to count the work of the next step. Call this before yielding."""
-        self.is_step_full, self._step_end = False, self.work_done + WORK_PER_STEP
+        self.is_step_full, self._step_end_work = False, self.work_done + WORK_PER_STEP
 
-    def check_data(self, data_bytes: int) -> None:
+    def update_data_size(self, data_bytes: int) -> None:
         """Recompute how much the data may still grow, and set `refusal` if it is over the limit."""
         self.growth_bytes_left = self.data_bytes_max - data_bytes
         if self.temporary_bytes_left is not None and self.growth_bytes_left < 0:
@@ -103,15 +103,15 @@ class Meter:
         """Reserve memory for data that the command will store, or raise `CommandError`."""
         if self.temporary_bytes_left is not None and size_bytes > 0:
             if size_bytes > self.growth_bytes_left:
-                self._refuse(NEEDS_TOO_MUCH_MEMORY)
+                self._raise_refusal(NEEDS_TOO_MUCH_MEMORY)
             self.growth_bytes_left -= size_bytes
 
     def reserve_temporary(self, size_bytes: int) -> None:
         """Raise `CommandError` if a reply or temporary value would not fit. Nothing is deducted."""
         if self.temporary_bytes_left is not None and size_bytes > self.temporary_bytes_left:
-            self._refuse(NEEDS_TOO_MUCH_MEMORY)
+            self._raise_refusal(NEEDS_TOO_MUCH_MEMORY)
 
-    def keep_reply(self, reply: Reply) -> None:
+    def reserve_for_reply(self, reply: Reply) -> None:
         """Deduct a reply that is kept until its transaction ends, or raise `CommandError`."""
         if self.temporary_bytes_left is not None:
             size_bytes = reply_memory_bytes(reply)
@@ -122,9 +122,9 @@ class Meter:
         """Raise `CommandError` if a command would read far more than its database holds."""
         bytes_max = _INPUT_BYTES_MIN + _INPUT_REPEATS_MAX * database_bytes
         if self.temporary_bytes_left is not None and size_bytes > bytes_max:
-            self._refuse(REPEATS_TOO_MUCH)
+            self._raise_refusal(REPEATS_TOO_MUCH)
 
-    def _refuse(self, error: ErrorReply) -> NoReturn:
+    def _raise_refusal(self, error: ErrorReply) -> NoReturn:
         self.refusal = error
         raise CommandError(error)
 

@@ -46,7 +46,7 @@ class PagedString:
             yield page if size_bytes == PAGE_BYTES else page[offset : offset + size_bytes]
             start += size_bytes
 
-    def overwritten(self, offset: int, data: bytes) -> "PagedString":
+    def with_overwrite(self, offset: int, data: bytes) -> "PagedString":
         """Return a copy with `data` written at `offset`, padded with zeros if needed."""
         end = offset + len(data)
         groups = list(self._groups)
@@ -88,9 +88,9 @@ def overwrite_range(value: String, offset: int, data: bytes) -> String:
     A long `bytes` value is copied into pages first, which happens only once.
     """
     if isinstance(value, PagedString):
-        return value.overwritten(offset, data)
+        return value.with_overwrite(offset, data)
     if max(len(value), offset + len(data)) > FLAT_BYTES_MAX:
-        return PagedString().overwritten(0, value).overwritten(offset, data)
+        return PagedString().with_overwrite(0, value).with_overwrite(offset, data)
     return value[:offset].ljust(offset, b"\0") + data + value[offset + len(data) :]
 
 

@@ -187,7 +187,7 @@ class SnapshotReader:
         self._databases = databases
         self._session_table = table
         self._sessions_reader: SessionsReader | None = None  # set while the sessions are being read
-        self._keyspace = databases.first  # the database that receives the next entries
+        self._keyspace = databases.database_0  # the database that receives the next entries
         self._stamp_ms = 0
         # The entries left in the current database; None until the header is read.
         self._remaining_entries: int | None = None
@@ -347,7 +347,7 @@ class SnapshotReader:
     def _read_pages(self, string: _PartialString, data: bytes, offset: int) -> int:
         """Append the available bytes to a long string, and store it when it is complete."""
         part = data[offset : offset + string.remaining_bytes]
-        string.value = string.value.overwritten(len(string.value), part)
+        string.value = string.value.with_overwrite(len(string.value), part)
         string.remaining_bytes -= len(part)
         if not string.remaining_bytes:
             self._keyspace.put(string.key, string.value)

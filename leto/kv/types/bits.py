@@ -27,7 +27,7 @@ from leto.kv.storage.paged_string import (
     overwrite_range,
     read_range,
 )
-from leto.kv.types.strings import VALUE_BYTES_MAX, prepare_edit, write_range
+from leto.kv.types.strings import VALUE_BYTES_MAX, account_for_edit, write_range
 from leto.levels import REDIS_8_LEVEL
 from leto.resp import Reply, Request, parse_integer
 from leto.steps import Incremental, Steps, run_steps
@@ -342,7 +342,7 @@ def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     if not write_ends:
         return tuple([operation.field.read(value) for operation in operations])
     size_bytes = (max(write_ends) + 7) // 8
-    prepare_edit(keyspace, value, size_bytes)
+    account_for_edit(keyspace, value, size_bytes)
     keyspace.charge_work(_WORK_PER_FIELD * len(write_ends))
     if size_bytes > len(value):
         value = overwrite_range(value, size_bytes - 1, b"\0")

@@ -297,11 +297,11 @@ def setrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 def write_range(keyspace: Keyspace, key: bytes, old: String, offset: int, part: bytes) -> None:
     """Write `part` at `offset` of a key's string `old`, which is padded with zeros if needed."""
-    prepare_edit(keyspace, old, offset)
+    account_for_edit(keyspace, old, offset)
     keyspace.replace(key, overwrite_range(old, offset, part))
 
 
-def prepare_edit(keyspace: Keyspace, value: String, offset: int) -> None:
+def account_for_edit(keyspace: Keyspace, value: String, offset: int) -> None:
     """Account for an edit of `value` at `offset`, or raise `CommandError` if memory is short.
 
     Reserve memory for the zero padding up to `offset`, and charge the work of copying the string.

@@ -22,7 +22,7 @@ LAG_MAX: Final = 1_000  # log entries; about half a second in a busy cluster
 DISK_FULL_WARNING_US: Final = 3 * 86_400_000_000
 CERTIFICATE_WARNING_DAYS: Final = 21
 CLOCK_SKEW_WARNING_MS: Final = 1_000  # well above the error that a delayed ping causes
-MEMORY_SHARE_MAX: Final = 0.9
+MEMORY_WARNING_FRACTION: Final = 0.9
 
 CHECK_INTERVAL_US: Final = 10_000_000
 REPEAT_INTERVAL_US: Final = 3_600_000_000
@@ -62,12 +62,15 @@ def _node_warnings(server: ServerStatus) -> dict[str, str]:
         )
     data_bytes, data_max_bytes = server.machine.memory_bytes, server.runtime_config.memory_max_bytes
     usage = server.process_usage() if server.process_usage is not None else None
-    if MEMORY_SHARE_MAX * data_max_bytes < data_bytes < data_max_bytes:
+    if MEMORY_WARNING_FRACTION * data_max_bytes < data_bytes < data_max_bytes:
         warnings["memory_runs_out"] = (
             f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory, and at 100 %"
             f" the node refuses writes: {memory_remedy(is_limit_derived=server.runtime_config.derives_memory_max)}"
         )
-    elif usage is not None and usage.resident_bytes > MEMORY_SHARE_MAX * usage.memory_max_bytes > 0:
+    elif (
+        usage is not None
+        and usage.resident_bytes > MEMORY_WARNING_FRACTION * usage.memory_max_bytes > 0
+    ):
         warnings["memory_runs_out"] = (
             f"{name} uses {100 * usage.resident_bytes // usage.memory_max_bytes} % of its memory limit:"
             " delete keys, or raise the limit"
@@ -249,10 +252,10 @@ class HealthLog:
         warnings = health_warnings(self._server)
         for name in [name for name in self._next_log_at if name not in warnings]:
             if self._next_log_at.pop(name) > now:
-                self._turn.info("over: " + name.replace("_", " "))
+                self._turn.log_info("over: " + name.replace("_", " "))
         for name, text in warnings.items():
             if name not in self._next_log_at:
                 self._next_log_at[name] = now  # log it at the next check, if the problem persists
             elif now >= self._next_log_at[name]:
                 self._next_log_at[name] = now + REPEAT_INTERVAL_US
-                self._turn.warn(text)
+                self._turn.log_warning(text)

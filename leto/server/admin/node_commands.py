@@ -141,9 +141,9 @@ class NodeCommands:
                 clients, access_control, connection, request
             ),
             "config": lambda _, request: config_reply(status, request),
-            "hello": self._hello,
+            "hello": self._serve_hello,
             "info": lambda _, request: info(status, request[1:]),
-            "lastsave": self._last_save,
+            "lastsave": self._serve_lastsave,
             "psync": lambda *_: _PSYNC_UNSUPPORTED,
             "pubsub": lambda _, request: clients.pubsub.pubsub_reply(request),  # used inside MULTI
             "replconf": lambda *_: OK,  # `redis-cli --rdb` announces its capabilities
@@ -151,9 +151,9 @@ class NodeCommands:
             "memory|doctor": lambda *_: memory_doctor(status),
             "memory|stats": lambda *_: memory_stats(status),
             "role": lambda *_: role(status),
-            "time": self._time,
+            "time": self._serve_time,
             "lolwut": lambda *_: Verbatim(f"Redis ver. {REDIS_VERSION}\n".encode()),
-            **dict.fromkeys(["replicaof", "slaveof"], self._replicaof),
+            **dict.fromkeys(["replicaof", "slaveof"], self._serve_replicaof),
             "waitaof": lambda _, request: admission.check_write() or waitaof(status, request),
             "wait": lambda _, request: admission.check_write() or wait(status, request),
         }
@@ -186,25 +186,25 @@ class NodeCommands:
 
     # --- commands that reply immediately ---
 
-    def _hello(self, connection: ClientConnection, request: Request) -> Reply:
+    def _serve_hello(self, connection: ClientConnection, request: Request) -> Reply:
         """Serve HELLO, reporting the role `master` if this node is the leader."""
         member = self._status.member
         is_leader = member is not None and member.raft_driver.is_leading
         return hello(connection, request, self._status.access_control, is_leader=is_leader)
 
-    def _replicaof(self, _connection: ClientConnection, request: Request) -> Reply:
+    def _serve_replicaof(self, _connection: ClientConnection, request: Request) -> Reply:
         """Serve REPLICAOF: NO ONE succeeds on the leader, and everything else is rejected."""
         if [arg.upper() for arg in request[1:]] != [b"NO", b"ONE"]:
             return _REPLICAOF_UNSUPPORTED
         member = self._status.member
         return OK if member is not None and member.raft_driver.is_leading else _NOT_PROMOTED
 
-    def _last_save(self, _connection: ClientConnection, _request: Request) -> Reply:
+    def _serve_lastsave(self, _connection: ClientConnection, _request: Request) -> Reply:
         """Serve LASTSAVE: return the Unix time of the last snapshot, in seconds."""
         cluster_view = self._status.cluster_view
         return errors.LOADING if cluster_view is None else cluster_view.storage.saved_at_ms // 1000
 
-    def _time(self, _connection: ClientConnection, _request: Request) -> Reply:
+    def _serve_time(self, _connection: ClientConnection, _request: Request) -> Reply:
         """Serve TIME: return the replicated clock's Unix time as seconds and microseconds."""
         seconds, milliseconds = divmod(self._status.log_clock.unix_time_ms(), 1000)
         return b"%d" % seconds, b"%d" % (milliseconds * 1000)

@@ -294,7 +294,7 @@ class AccessControl:
         old_users, self.users = self.users, self._load_users()
         if self.bootstrap_password and self.bootstrap_password not in self.default_user.passwords:
             self.bootstrap_password = b""
-            self._turn.warn("-requirepass is not the password of this cluster, which counts")
+            self._turn.log_warning("-requirepass is not the password of this cluster, which counts")
         for connection in list(self._connected.values()):
             identity = connection.identity
             user = self.users.get(identity.name)

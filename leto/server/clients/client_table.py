@@ -68,7 +68,7 @@ class ClientTable(ConnectionOwner):
         self._buffered_bytes_by_client: dict[ClientConnection, int] = {}
         # Bytes of large replies that were sent in turn `_sent_in_turn`. The I/O layer has not yet
         # reported how many of them are still buffered.
-        self._sent_bytes = 0
+        self._reserved_reply_bytes = 0
         self._sent_in_turn = 0
         self._large_parse_turn = 0  # the last turn in which a large request was parsed
         self.flush_queue: list[ClientConnection] = []
@@ -169,14 +169,16 @@ class ClientTable(ConnectionOwner):
         """Log a client's protocol violation, at most once per second for all clients."""
         if self._turn.now >= self._next_protocol_warning_at:
             self._next_protocol_warning_at = self._turn.now + _PROTOCOL_WARNING_INTERVAL_US
-            self._turn.warn(
+            self._turn.log_warning(
                 "client left the protocol", client=connection.remote_address, reason=violation
             )
 
     def disconnect(self, connection: ClientConnection, reason: str | None) -> None:
         """Close a connection and drop its pending replies. With a `reason`, log it and abort."""
         if reason is not None:
-            self._turn.warn("client dropped", client=connection.remote_address, reason=reason)
+            self._turn.log_warning(
+                "client dropped", client=connection.remote_address, reason=reason
+            )
         connection.drop_pending()
         self.remove(connection)
         self.connection_table.close(connection.id, abort=reason is not None)
@@ -245,12 +247,12 @@ class ClientTable(ConnectionOwner):
         A reply of any size fits if nothing else is buffered.
         """
         if self._sent_in_turn != self._turn.number:
-            self._sent_in_turn, self._sent_bytes = self._turn.number, 0
-        is_alone = not (self.memory.buffered_bytes or self._sent_bytes)
-        if not is_alone and self._sent_bytes + reply_bytes > self.memory.free_bytes:
+            self._sent_in_turn, self._reserved_reply_bytes = self._turn.number, 0
+        is_alone = not (self.memory.buffered_bytes or self._reserved_reply_bytes)
+        if not is_alone and self._reserved_reply_bytes + reply_bytes > self.memory.free_bytes:
             self.memory_rejection_count += 1
             return False
-        self._sent_bytes += reply_bytes
+        self._reserved_reply_bytes += reply_bytes
         return True
 
     # --- internals ---
@@ -261,7 +263,7 @@ class ClientTable(ConnectionOwner):
         if self._turn.now >= self._next_maxclients_warning_at:
             self._next_maxclients_warning_at = self._turn.now + _MAXCLIENTS_WARNING_INTERVAL_US
             clients_max = self._runtime_config.clients_max
-            self._turn.warn(
+            self._turn.log_warning(
                 "clients are refused",
                 client=connection.remote_address,
                 maxclients=clients_max,

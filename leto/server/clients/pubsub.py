@@ -164,7 +164,7 @@ class PubSub:
             return
         subscribed = connection.subscriptions.get(kind, {})
         new_names = [name for name in dict.fromkeys(request[1:]) if name not in subscribed]
-        globs = self._compile(new_names) if kind is SubscriptionKind.PATTERN else {}
+        globs = self._compile_patterns(new_names) if kind is SubscriptionKind.PATTERN else {}
         size_bytes = sum([_subscription_bytes(name, globs.get(name)) for name in new_names])
         if not connection.memory.try_add(StateKind.SUBSCRIPTIONS, size_bytes):
             connection.reply(STATE_MEMORY_EXCEEDED)
@@ -179,7 +179,7 @@ class PubSub:
             self.subscribers[kind].setdefault(name, {})[connection] = None
             _send_confirmation(connection, kind, "subscribe", name)
 
-    def _compile(self, patterns: list[bytes]) -> dict[bytes, Glob]:
+    def _compile_patterns(self, patterns: list[bytes]) -> dict[bytes, Glob]:
         """Compile patterns, reusing those to which other clients already subscribe."""
         compiled = self._compiled_patterns
         return {pattern: compiled.get(pattern) or compile_glob(pattern) for pattern in patterns}

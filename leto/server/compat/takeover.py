@@ -48,6 +48,6 @@ class Takeover:
         self._not_before = self._host.turn.now + _RETRY_US
         if reason:
             remedy = "upgrade the leader, or have this node lead"
-            self._host.turn.warn(
+            self._host.turn.log_warning(
                 "the leader takes no writes from here", reason=reason, remedy=remedy
             )

@@ -154,7 +154,7 @@ class PeerDialer:
             and not self._is_up(route.node_id)
         ):
             route.logged_error = reason
-            self._turn.warn(
+            self._turn.log_warning(
                 "peer unreachable", peer=route.name, address=route.address, reason=reason
             )
         self._schedule_dial(route, with_jitter(self._rng, route.backoff_us))

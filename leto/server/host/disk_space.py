@@ -54,12 +54,12 @@ class DiskSpace:
         needed_bytes = max(1, self._reserve_bytes + snapshot_bytes)
         if self.has_space and free_bytes < needed_bytes:
             self.has_space = False
-            self._turn.error(
+            self._turn.log_error(
                 "disk full: writes are refused", free_bytes=free_bytes, needed_bytes=needed_bytes
             )
         elif not self.has_space and free_bytes >= needed_bytes + self._reserve_bytes // 4:
             self.has_space = True
-            self._turn.info("disk has room again: writes are taken", free_bytes=free_bytes)
+            self._turn.log_info("disk has room again: writes are taken", free_bytes=free_bytes)
         return previous_flags != (self.has_space, self.has_reserve)
 
     @property

@@ -341,7 +341,7 @@ class Links(LinkOwner):
         self._remove_link(link)
         link.report_handshake(reason)
         if link.hello is not None:
-            self.turn.info(
+            self.turn.log_info(
                 "link down", peer=link.hello.name, address=link.remote_address, reason=reason
             )
         route = self._route_of(link)
@@ -391,7 +391,7 @@ class Links(LinkOwner):
 
     # --- the handshake -----------------------------------------------------------
 
-    def _our_hello(self) -> Hello:
+    def _build_own_hello(self) -> Hello:
         """Build the `Hello` that this node sends to start a handshake."""
         return self._identity.build_hello(blank=self._listener.is_blank)
 
@@ -401,7 +401,9 @@ class Links(LinkOwner):
         # Stay silent while moving to a new shard. Otherwise the old shard would accept the Hello,
         # lose the link, and redial immediately.
         if self._is_open:
-            our_hello = attrs.evolve(self._our_hello(), sought=link.expected_node_id or NO_NODE)
+            our_hello = attrs.evolve(
+                self._build_own_hello(), sought=link.expected_node_id or NO_NODE
+            )
             link.handshake = self._cluster_secret.link_handshake(
                 our_hello, is_outbound=link.is_outbound
             )
@@ -424,7 +426,7 @@ class Links(LinkOwner):
 
     def _accept_or_reject_peer(self, link: Link, peer_hello: Hello) -> None:
         """Establish or reject a link after its handshake, based on the peer's `Hello`."""
-        our_hello = self._our_hello()
+        our_hello = self._build_own_hello()
         if (our_hello.node_id, our_hello.incarnation) == (
             peer_hello.node_id,
             peer_hello.incarnation,
@@ -544,7 +546,7 @@ class Links(LinkOwner):
         self._enqueue(link, encode(self._listener.build_ping()))
         if self._ping_timer.deadline is None:
             self._ping_timer.set_in(self._limits.link_ping_interval_us)
-        self.turn.info("link up", peer=peer_hello.name, address=link.remote_address)
+        self.turn.log_info("link up", peer=peer_hello.name, address=link.remote_address)
         link.report_handshake(peer_hello)
         self._listener.on_link_up()
 
@@ -555,7 +557,9 @@ class Links(LinkOwner):
         self._rejection_counts[text] += 1
         count = self._rejection_counts[text]
         if count.bit_count() == 1:  # log at powers of two: a peer may retry every second for days
-            self.turn.warn("peer refused", address=link.remote_address, reason=text, count=count)
+            self.turn.log_warning(
+                "peer refused", address=link.remote_address, reason=text, count=count
+            )
         self._enqueue(link, encode(Goodbye(code, text)))
         self.drop(link, text)
 

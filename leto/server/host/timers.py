@@ -56,7 +56,7 @@ class Timers:
         self._sequence += 1
         heappush(self._heap, (time, self._sequence, timer))
         if len(self._heap) >= self._sweep_threshold:
-            self._heap = [entry for entry in self._heap if entry[2].is_entry_live(entry[0])]
+            self._heap = [entry for entry in self._heap if entry[2].keep_entry_in_sweep(entry[0])]
             heapify(self._heap)
             self._sweep_threshold = 2 * len(self._heap) + CANCELLED_ENTRIES_MAX
         self._update_deadline()
@@ -93,7 +93,7 @@ class Timer:
         """Set the deadline to `delay_us` from now; 0 requests another turn immediately."""
         self.set(self._timers.now + delay_us)
 
-    def is_entry_live(self, time: Micros) -> bool:
+    def keep_entry_in_sweep(self, time: Micros) -> bool:
         """Return whether this timer's heap entry for `time` must be kept in a sweep.
 
         A cancelled timer forgets its entry here, because the caller is about to remove it.

@@ -35,15 +35,15 @@ class Turn:
         """Add an order that is performed after all orders from `emit` in this turn."""
         self._last_orders.append(order)
 
-    def info(self, event: str, **fields: str | int) -> None:
+    def log_info(self, event: str, **fields: str | int) -> None:
         """Log a message about normal operation."""
         self._log(LogLevel.INFO, event, fields)
 
-    def warn(self, event: str, **fields: str | int) -> None:
+    def log_warning(self, event: str, **fields: str | int) -> None:
         """Log a warning that may need the operator's attention."""
         self._log(LogLevel.WARNING, event, fields)
 
-    def error(self, event: str, **fields: str | int) -> None:
+    def log_error(self, event: str, **fields: str | int) -> None:
         """Log an error that needs the operator's attention."""
         self._log(LogLevel.ERROR, event, fields)
 

@@ -51,7 +51,7 @@ _REPLY_TIMEOUT_US: Final = 3_000_000
 _CHECK_TIMEOUT_US: Final = 600_000_000  # long enough for a large data set
 _CHUNK_BYTES: Final = 256 * 1024
 _CHUNK_TIMEOUT_US: Final = 2_000_000
-_TRIES_MAX: Final = 30
+_CHUNK_TIMEOUTS_MAX: Final = 30
 _REPORTED_KEYS_MAX: Final = 5  # differing keys in a result
 _DIVERGENCE_THRESHOLD: Final = 2  # consecutive failed checks after which a node stops serving
 
@@ -113,7 +113,7 @@ class ConsistencyCheck:
         self._received_chunk: bytes | None = None
         self._awaited_chunk = (0, 0)  # the check id and the chunk index
         self._chunk_timer = Timer(timers, self._on_chunk_timeout)
-        self._tries = 0
+        self._chunk_timeout_count = 0
         machine.set_consistency_check_hook(self._on_check_applied)
 
     def _has_diverged(self, result: CheckResult) -> bool:
@@ -289,7 +289,7 @@ class ConsistencyCheck:
         After a timeout, the transfer restarts with the next peer.
         """
         machine, status = self._machine, self._raft_driver.status
-        self._host.turn.warn("taking over the content of another node, since ours differs")
+        self._host.turn.log_warning("taking over the content of another node, since ours differs")
         peer_ids = [node.node_id for node in status.configuration.members]
         peer_ids.remove(self._identity.node_id)
         # Prefer peers that have not diverged, and only then the leader. Otherwise two diverged
@@ -299,9 +299,9 @@ class ConsistencyCheck:
             [node.node_id for node in last_result.diverged_nodes] if last_result is not None else []
         )
         peer_ids.sort(key=lambda node_id: (node_id in diverged_ids, node_id != status.leader))
-        self._tries = 0
+        self._chunk_timeout_count = 0
         while True:
-            source, chunk_index = peer_ids[self._tries % len(peer_ids)], 0
+            source, chunk_index = peer_ids[self._chunk_timeout_count % len(peer_ids)], 0
             machine.begin_restore()
             while (
                 chunk := (yield from self._fetch_chunk(source, check_id, chunk_index))
@@ -330,9 +330,9 @@ class ConsistencyCheck:
 
     def _on_chunk_timeout(self) -> None:
         """Resume the repair after a chunk has timed out; stop the node after too many tries."""
-        self._tries += 1
+        self._chunk_timeout_count += 1
         self._log.applier.resume()
-        if self._tries > _TRIES_MAX:
+        if self._chunk_timeout_count > _CHUNK_TIMEOUTS_MAX:
             reason = "its content differs from the others', and none of them has sent theirs"
             self._host.stop(EXIT_FAILED, f"{reason}: start it again")
 
@@ -369,8 +369,8 @@ class ConsistencyCheck:
             (
                 partition_index
                 for partition_index in range(PART_COUNT)
-                if _digest_of_part(own_digests, partition_index)
-                != _digest_of_part(peer_digests, partition_index)
+                if _digest_of_partition(own_digests, partition_index)
+                != _digest_of_partition(peer_digests, partition_index)
             ),
             None,
         )
@@ -471,7 +471,7 @@ class ConsistencyCheck:
             return
         self._status.last_check_result = result
         if result.diverged_nodes:
-            self._host.turn.error("nodes do not hold the same", result=str(result))
+            self._host.turn.log_error("nodes do not hold the same", result=str(result))
         has_diverged = self._has_diverged(result)
         self._log.admission.set_diverged(has_diverged=has_diverged)
         if has_diverged and self._raft_driver.is_leading:
@@ -485,6 +485,6 @@ class ConsistencyCheck:
             on_reply(reply)
 
 
-def _digest_of_part(digests: bytes, partition_index: int) -> bytes:
+def _digest_of_partition(digests: bytes, partition_index: int) -> bytes:
     """Extract the digest of one partition of the keyspace from a node's concatenated digests."""
     return digests[partition_index * DIGEST_BYTES : (partition_index + 1) * DIGEST_BYTES]

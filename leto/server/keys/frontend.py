@@ -283,7 +283,7 @@ class KeyValueFrontend(AdminFrontend):
         requester = self._log.applier.current_requester
         if isinstance(requester, ClientConnection):
             user = requester.identity.name.decode("utf-8", "backslashreplace")
-            self._host.turn.info(
+            self._host.turn.log_info(
                 f"{command} has deleted all keys",
                 keys=key_count,
                 user=user,

@@ -72,7 +72,7 @@ class LargeWrites:
         self._register_and_suspend(connection, write)
         self._background.add(self._check_size_and_submit(write, requests), write.is_unresolved)
 
-    def may_exceed_memory(self, requests: Sequence[Request]) -> bool:
+    def reserve_or_require_size_check(self, requests: Sequence[Request]) -> bool:
         """Return whether these requests' RESTORE dumps need a size check; if not, reserve memory.
 
         They need one if their worst-case unpacked size, plus that of all dumps in flight, exceeds

@@ -145,7 +145,7 @@ class MemoryLimit:
         limit_bytes = self._status.runtime_config.memory_max_bytes
         if is_memory_full(self._status) and not self._is_full:
             self._is_full = True
-            self._turn.error(
+            self._turn.log_error(
                 "memory full: writes that add data are refused",
                 data_bytes=data_bytes,
                 maxmemory=limit_bytes,
@@ -155,4 +155,4 @@ class MemoryLimit:
             )
         elif self._is_full and (not limit_bytes or data_bytes < _RECOVERED_SHARE * limit_bytes):
             self._is_full = False
-            self._turn.info("memory has room again: writes are taken", data_bytes=data_bytes)
+            self._turn.log_info("memory has room again: writes are taken", data_bytes=data_bytes)

@@ -59,7 +59,7 @@ class _RunBuilder:
         # Runs are also split by these two properties: a full disk rejects only runs that may add
         # data, and the leader executes scripts and memory-hungry writes before it proposes them.
         self._may_grow = False
-        self._is_prepared = False
+        self._needs_preparation = False
 
     def add(self, command: Command, request: Request) -> None:
         """Append a read or a write, after submitting the current run if the request differs."""
@@ -72,10 +72,10 @@ class _RunBuilder:
         if (
             kind is not self._kind
             or grows != self._may_grow
-            or needs_preparation != self._is_prepared
+            or needs_preparation != self._needs_preparation
         ):
             self.submit()
-            self._kind, self._may_grow, self._is_prepared = kind, grows, needs_preparation
+            self._kind, self._may_grow, self._needs_preparation = kind, grows, needs_preparation
         self._requests.append(request)
 
     def submit(self) -> None:

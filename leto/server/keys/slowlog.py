@@ -98,7 +98,7 @@ class SlowLog:
         last_reply = connection.pending[-1] if connection.pending else None
         if isinstance(last_reply, PendingReply) and last_reply.encoded_reply is None:
             self.pending.append((last_reply, timed))
-            transaction = _transaction_in(last_reply)
+            transaction = _encoded_transaction_of(last_reply)
             if transaction:
                 self._transactions[transaction] = _TransactionTimer()
         elif not _was_rejected_or_queued(args, last_reply):
@@ -119,7 +119,7 @@ class SlowLog:
             if pending.encoded_reply is None:
                 self.pending.append((pending, timed))
                 continue
-            transaction = _transaction_in(pending)
+            transaction = _encoded_transaction_of(pending)
             timer = self._transactions.pop(transaction, None) if transaction else None
             if timer is None or not timer.durations_us:
                 self._record(timed, self._turn.now - pending.received_at)
@@ -168,7 +168,7 @@ def _was_rejected_or_queued(args: list[bytes], reply: PendingReply | bytes | Non
     return is_error_or_queued and command is not None and command.runs_in_machine
 
 
-def _transaction_in(pending: PendingReply) -> bytes:
+def _encoded_transaction_of(pending: PendingReply) -> bytes:
     """Return the encoded commands of the transaction in a pending reply, or empty bytes."""
     for request in pending.requests:
         if TRANSACTION in request[:3]:

@@ -155,7 +155,7 @@ class Submitter:
         write.needs_trial = self._large_writes.may_outgrow_memory(inner_requests) or any(
             needs_trial(self._meter, queued, is_queued=True) for queued in inner_requests
         )
-        if self._large_writes.may_exceed_memory(inner_requests):
+        if self._large_writes.reserve_or_require_size_check(inner_requests):
             self._large_writes.add_restore(connection, write, inner_requests)
             return
         # If there is no space, `Transactions` has already rejected commands that may add data.
@@ -260,7 +260,7 @@ class Submitter:
 
     def needs_size_check(self, request: Request) -> bool:
         """Return whether a request has a dump that may be too large, and needs `submit_restore`."""
-        return self._large_writes.may_exceed_memory([request])
+        return self._large_writes.reserve_or_require_size_check([request])
 
     def submit_restore(self, connection: ClientConnection, request: Request) -> None:
         """Submit a RESTORE whose dump may be too large; its unpacked size is checked first."""

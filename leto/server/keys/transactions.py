@@ -131,13 +131,13 @@ class Transactions:
         self._cluster_config = cluster_config
         self._admission = admission
         self.handlers: Final[dict[str, CommandHandler]] = {
-            "multi": self._multi,
-            "exec": self._exec,
-            "discard": self._discard,
-            "watch": self._watch,
+            "multi": self._serve_multi,
+            "exec": self._serve_exec,
+            "discard": self._serve_discard,
+            "watch": self._serve_watch,
         }
 
-    def _multi(self, connection: ClientConnection, _request: Request) -> None:
+    def _serve_multi(self, connection: ClientConnection, _request: Request) -> None:
         """Serve MULTI: start queueing the connection's commands."""
         if connection.transaction is not None:
             connection.reply(_NESTED_MULTI)
@@ -145,13 +145,13 @@ class Transactions:
         connection.transaction = TransactionQueue()
         connection.reply(OK)
 
-    def _discard(self, connection: ClientConnection, _request: Request) -> None:
+    def _serve_discard(self, connection: ClientConnection, _request: Request) -> None:
         """Serve DISCARD: drop the queued commands and the watched keys."""
         connection.reply(_DISCARD_WITHOUT_MULTI if connection.transaction is None else OK)
         if connection.transaction is not None:
             connection.reset_transaction()
 
-    def _watch(self, connection: ClientConnection, request: Request) -> None:
+    def _serve_watch(self, connection: ClientConnection, request: Request) -> None:
         """Serve WATCH: read and store the tokens of the keys that are not watched yet."""
         if connection.transaction is not None:
             connection.reply(_WATCH_INSIDE_MULTI)
@@ -185,7 +185,7 @@ class Transactions:
         else:
             connection.reply(rejection)
 
-    def _exec(self, connection: ClientConnection, _request: Request) -> None:
+    def _serve_exec(self, connection: ClientConnection, _request: Request) -> None:
         """Serve EXEC: recheck the queued commands, and submit them as one atomic request.
 
         The request is redirected or proxied if its keys belong to another shard.

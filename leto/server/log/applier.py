@@ -81,7 +81,7 @@ class Applier:
         self._skipped_indexes = skipped_indexes
         self.reply_bytes_max = 1 << 62  # the memory for the replies to a batch; set by the frontend
         self.commands_applied = 0  # since startup; reported by INFO
-        self._steps: Steps[None] | None = None  # the remaining work of the current entry
+        self._remaining_steps: Steps[None] | None = None  # the remaining work of the current entry
         self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
         self.running_index: Index | None = None  # set while a step runs, for the watchdog
         self.is_paused = False  # the current entry is waiting for another node; see `pause`
@@ -129,14 +129,14 @@ class Applier:
         Raises:
             CannotApply: The state machine raised an unexpected exception.
         """
-        if self._steps is None:
+        if self._remaining_steps is None:
             if not isinstance(entry.payload, Command) or entry.id.index in self._skipped_indexes:
                 return True
             self._machine.begin_entry(entry.id.index)
-            self._steps = self._apply_entry(entry.id.term, entry.payload.data)
+            self._remaining_steps = self._apply_entry(entry.id.term, entry.payload.data)
         self.running_index = entry.id.index
         try:
-            for _ in self._steps:
+            for _ in self._remaining_steps:
                 self.is_mid_entry = True
                 return False
         except LetoError:
@@ -145,7 +145,7 @@ class Applier:
             raise CannotApply(entry.id.index, error) from error
         finally:
             self.running_index = None
-        self._steps, self.is_mid_entry = None, False
+        self._remaining_steps, self.is_mid_entry = None, False
         return True
 
     def _apply_entry(self, term: Term, data: bytes) -> Steps[None]:

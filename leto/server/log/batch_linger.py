@@ -31,14 +31,14 @@ class BatchLinger:
     """
 
     def __init__(self, kind: int) -> None:
-        self._kind = kind
+        self._request_kind = kind
         self._reply_round = 0  # the number of the latest round of replies
         self._replied_at: Micros = 0  # the time of that round
         self._expected_count = 0  # closed-loop clients of that round that have not sent again
 
     def on_replies_sent(self, clients: Iterable[Requester], now: Micros) -> None:
         """Start a new reply round, and expect another request from its closed-loop clients."""
-        kind, reply_round, expected_count = self._kind, self._reply_round + 1, 0
+        kind, reply_round, expected_count = self._request_kind, self._reply_round + 1, 0
         self._reply_round, self._replied_at = reply_round, now
         for client in clients:
             if client.reply_rounds[kind] != reply_round:
@@ -49,7 +49,7 @@ class BatchLinger:
 
     def on_request(self, client: Requester, now: Micros) -> None:
         """Record a client's request, and update whether the client counts as closed-loop."""
-        kind = self._kind
+        kind = self._request_kind
         reply_round = client.reply_rounds[kind]
         if reply_round:  # this is the client's first request since that reply
             client.reply_rounds[kind] = 0
@@ -63,11 +63,11 @@ class BatchLinger:
     def stop_expecting(self, client: Requester) -> None:
         """Stop expecting a request from a client, because it is blocked on something else."""
         if (
-            client.reply_rounds[self._kind] == self._reply_round
-            and client.is_closed_loop[self._kind]
+            client.reply_rounds[self._request_kind] == self._reply_round
+            and client.is_closed_loop[self._request_kind]
         ):
             self._expected_count -= 1
-        client.reply_rounds[self._kind] = 0
+        client.reply_rounds[self._request_kind] = 0
 
     def should_linger(self, queued_count: int, in_flight_count: int = 0) -> bool:
         """Return whether enough closed-loop clients are missing to make waiting worthwhile.

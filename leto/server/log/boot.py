@@ -51,7 +51,7 @@ def boot(
     if isinstance(outcome, Corrupt):
         return f"the data directory is damaged: {outcome}"
     if outcome.dropped_tail is not None:
-        turn.warn("unsynced tail dropped", what=outcome.dropped_tail)
+        turn.log_warning("unsynced tail dropped", what=outcome.dropped_tail)
     if outcome.head is not None and (owner := outcome.head.identity.name) != settings.name:
         return (
             f"the data directory belongs to node {owner!r}, not to {settings.name!r}:"
@@ -85,9 +85,9 @@ def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
     """Log whether the node has yet to join a cluster, has created one, or was restored."""
     node = f"{restored.node_id:016x}"
     if cluster_id == NO_CLUSTER:
-        turn.info("node new: looking for its cluster", node=node)
+        turn.log_info("node new: looking for its cluster", node=node)
         return
-    turn.info(
+    turn.log_info(
         "node founded" if restored.incarnation == 1 else "node restored",
         node=node,
         cluster=f"{cluster_id:016x}",

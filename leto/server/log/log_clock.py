@@ -93,15 +93,15 @@ class LogClock:
         self.needs_time_entry = False  # a key has expired, and no write is there to carry the time
         self._turn = turn
         self._machine = machine
-        self._proposed_ms = 0  # the stamp of the last proposed entry; 0 if that was lost
-        self._interval_us = limits.time_entry_interval_us
+        self._last_proposed_stamp_ms = 0  # the stamp of the last proposed entry; 0 if that was lost
+        self._time_entry_interval_us = limits.time_entry_interval_us
         self._clock: StampClock | None = None
         self._term: Term = 0  # the term to which `_clock` belongs
         self._leader_clock = LeaderClockEstimate()
         self._awaited_term: Term = 0  # the term whose leader is expected to report its time
         self.on_leader_time: Callable[[], None] = lambda: None
         self._expiry_timer = Timer(timers, self._request_time_entry)
-        self._next_entry_at: Micros = 0
+        self._next_time_entry_at: Micros = 0
         self._started_at_ms = 0  # the wall-clock time at which the process started
         self._applied_at: Micros = 0  # the monotonic time at which entries were last applied
         self._applied_stamp_ms = 0  # the state machine's stamp at that time
@@ -150,14 +150,14 @@ class LogClock:
 
     def begin_entry(self) -> int:
         """Return the stamp for a new entry, and record that the entry is being proposed."""
-        self._proposed_ms = self.stamp_ms()
+        self._last_proposed_stamp_ms = self.stamp_ms()
         self.needs_time_entry = False
-        return self._proposed_ms
+        return self._last_proposed_stamp_ms
 
     def on_entry_lost(self, stamp_ms: int) -> None:
         """Reschedule key expiry, because the entry with this stamp may not have been committed."""
-        if self._proposed_ms == stamp_ms:
-            self._proposed_ms = 0
+        if self._last_proposed_stamp_ms == stamp_ms:
+            self._last_proposed_stamp_ms = 0
             self._schedule_next_expiry()
 
     def log_time_ms(self) -> int:
@@ -243,7 +243,7 @@ class LogClock:
                 self._next_warning_at.pop(name, None)
             elif now >= self._next_warning_at.setdefault(name, now + _SKEW_GRACE_US):
                 self._next_warning_at[name] = now + _WARNING_INTERVAL_US
-                self._turn.warn(
+                self._turn.log_warning(
                     "a node's clock is off: does it run NTP?",
                     node=name,
                     by=f"{skew_ms / 1000:+.1f} s",
@@ -285,15 +285,19 @@ class LogClock:
     def _schedule_next_expiry(self) -> None:
         """Set the leader's timer for the next key expiry, unless a proposed entry covers it."""
         expiry_ms, deadline = self._next_expiry_ms(), None
-        if self._clock is not None and expiry_ms is not None and self._proposed_ms < expiry_ms:
-            deadline = max(self._clock.monotonic_time_of(expiry_ms), self._next_entry_at)
+        if (
+            self._clock is not None
+            and expiry_ms is not None
+            and self._last_proposed_stamp_ms < expiry_ms
+        ):
+            deadline = max(self._clock.monotonic_time_of(expiry_ms), self._next_time_entry_at)
         if deadline != self._expiry_timer.deadline:
             self._expiry_timer.set(deadline)
 
     def _request_time_entry(self) -> None:
         """Flag that an entry must be proposed to advance time, and rate-limit the next one."""
         self.needs_time_entry = True
-        self._next_entry_at = self._turn.now + self._interval_us
+        self._next_time_entry_at = self._turn.now + self._time_entry_interval_us
 
     @property
     def has_expired_key(self) -> bool:

@@ -235,18 +235,18 @@ class LocalMember(LinkListener):
         on_outcome: Callable[[Outcome], None],
     ) -> None:
         """Force a configuration of the `survivors` after a lost quorum, and log the outcome."""
-        self._turn.error(
+        self._turn.log_error(
             "RECOVERY: members are said to be lost for good", lost=",".join(lost_names)
         )
 
         def log_outcome(outcome: Outcome) -> None:
             match outcome:
                 case Committed():
-                    self._turn.error("RECOVERY: the survivors go on", lost=",".join(lost_names))
+                    self._turn.log_error("RECOVERY: the survivors go on", lost=",".join(lost_names))
                 case Refused(refusal=refusal):
-                    self._turn.error("RECOVERY: refused", reason=refusal.value)
+                    self._turn.log_error("RECOVERY: refused", reason=refusal.value)
                 case _:
-                    self._turn.error("RECOVERY: the survivors have not agreed yet")
+                    self._turn.log_error("RECOVERY: the survivors have not agreed yet")
             on_outcome(outcome)
 
         self.raft_driver.force_configuration(survivors, log_outcome)
@@ -262,7 +262,7 @@ class LocalMember(LinkListener):
 
         Call this while the entry that splits the shard is being applied.
         """
-        self._turn.info("moving to a new shard", shard=f"{cluster_id:016x}")
+        self._turn.log_info("moving to a new shard", shard=f"{cluster_id:016x}")
         self.links.close("this node moves to a new shard")
         entry = encode_entry(self._log.machine.stamp_ms, [encode_request(first_request)])
         self._next_cluster_id = cluster_id
@@ -304,10 +304,10 @@ class LocalMember(LinkListener):
 
     def _correct_time(self, correction_ms: int) -> None:
         """Propose a new offset between log time and Unix time, if all members support that."""
-        machine, level_request = self._log.machine, self._log.upgrade.enable_control_commands()
+        machine, level_request = self._log.machine, self._log.upgrade.build_control_level_request()
         if level_request is None:
             return
-        self._turn.warn(
+        self._turn.log_warning(
             "Unix time by the log was not that of the members' clocks",
             corrected_by=f"{(correction_ms - machine.correction_ms) / 1000:+.1f} s",
         )
@@ -318,7 +318,7 @@ class LocalMember(LinkListener):
         self._configuration = configuration = self.raft_driver.status.configuration
         if configuration.is_forced:
             names = ",".join(member.name for member in configuration.members)
-            self._turn.error("RECOVERY: the configuration was forced", members=names)
+            self._turn.log_error("RECOVERY: the configuration was forced", members=names)
         self.links.set_configuration(configuration)
         self.own_membership.on_configuration_change(configuration)
         self._log.log_clock.peer_clocks.set_configuration(configuration, self.identity.node_id)
@@ -341,7 +341,9 @@ class LocalMember(LinkListener):
             assert status.transfer_target is not None, "a leadership transfer has a target"
             has_space = self._host.disk_space.has_space
             reason = "too few nodes that answer have room" if has_space else "the disk stays full"
-            self._turn.warn(f"handing over: {reason}", to=self._name_of(status.transfer_target))
+            self._turn.log_warning(
+                f"handing over: {reason}", to=self._name_of(status.transfer_target)
+            )
         self._is_transferring_for_full_disk = status.is_transferring_for_full_disk
 
     # --- callbacks from the Raft core --------------------------------------------
@@ -379,18 +381,20 @@ class LocalMember(LinkListener):
         if announcement.role is RoleName.LEADER:
             configuration = self.raft_driver.status.configuration
             log.log_clock.peer_clocks.set_configuration(configuration, self.identity.node_id)
-            self._turn.info("leading", term=announcement.term)
+            self._turn.log_info("leading", term=announcement.term)
         else:
             log.log_clock.end_term()
             self._proposer.end_term()
             if not self._admission.forwards_writes:
                 log.batches.reject_unsent(self._admission.redirect_to_leader())
             if announcement.leader:  # a new cluster's first term has the placeholder leader 0
-                self._turn.info(
+                self._turn.log_info(
                     "following", leader=self._name_of(announcement.leader), term=announcement.term
                 )
             else:
-                self._turn.info("no leader", role=announcement.role.value, term=announcement.term)
+                self._turn.log_info(
+                    "no leader", role=announcement.role.value, term=announcement.term
+                )
         if announcement.leader is not None and self.links.peer_versions.supports_withdrawal(
             announcement.leader
         ):

@@ -74,7 +74,7 @@ class Upgrade:
         """Return the error for a command that needs a higher level than the log seems to have."""
         return errors.needs_raft_upgrade(command_name) if self.is_level_known else errors.LOADING
 
-    def enable_control_commands(self) -> Request | None:
+    def build_control_level_request(self) -> Request | None:
         """Return the request that raises the log to the command level for control commands.
 
         Those are Leto's internal log commands, such as clock corrections. The caller submits this

@@ -75,10 +75,10 @@ class ResultChecksum:
 
     def __init__(self) -> None:
         self.count = 0  # the number of commands in the current checksum
-        self._sum = 0
+        self._current_checksum = 0
         self._is_complete = True  # false from a snapshot restore until the next check
         self._last_check_name = b""  # the name of the last applied check
-        self._last_sum: int | None = None  # the checksum that this check ended
+        self._previous_checksum: int | None = None  # the checksum that this check ended
         self._last_count = 0  # the number of commands in that checksum
         self._checks_until_verified = 0  # checks left until the last error has been compared
         self._verified_callbacks: list[Callable[[], None]] = []
@@ -88,7 +88,7 @@ class ResultChecksum:
         self.has_unresolved_mismatch = False  # true until a vote shows who is wrong
         self.on_mismatch: MismatchCallback = _raise_divergence
         # This node's checksums, keyed by the name of the check that compared them.
-        self._sums: dict[bytes, int] = {}
+        self._checksums_by_check: dict[bytes, int] = {}
         self._votes: dict[bytes, dict[bytes, bytes]] = {}  # check name -> voter -> checksum
         self._outvoted_incarnation = b""  # the leader process whose checksums were outvoted
 
@@ -105,7 +105,7 @@ class ResultChecksum:
     def add(self, result: bytes) -> None:
         """Add a command's result to the running checksum."""
         self.count += 1
-        self._sum = crc32(result, self._sum)
+        self._current_checksum = crc32(result, self._current_checksum)
         if self.count == 1:
             self.on_check_needed()
 
@@ -126,12 +126,12 @@ class ResultChecksum:
 
     def reset(self) -> None:
         """Forget all checksums after a snapshot restore, since the earlier results are unknown."""
-        self.count = self._last_count = self._sum = 0
+        self.count = self._last_count = self._current_checksum = 0
         self._last_check_name = b""
-        self._is_complete, self._last_sum = False, None
+        self._is_complete, self._previous_checksum = False, None
         self._checks_until_verified = 0
         self.has_unresolved_mismatch = False
-        self._sums.clear()
+        self._checksums_by_check.clear()
         self._run_callbacks_if_verified()
 
     def build_check_command(self, name: bytes, quorum: int = 0) -> Request:
@@ -139,7 +139,7 @@ class ResultChecksum:
 
         A `quorum` of 0 disables voting, so that the leader's checksum is authoritative.
         """
-        last_sum = b"" if self._last_sum is None else b"%d" % self._last_sum
+        last_sum = b"" if self._previous_checksum is None else b"%d" % self._previous_checksum
         request = COMPARE, name, self._last_check_name, last_sum
         return (*request, b"%d" % quorum) if quorum else request
 
@@ -164,7 +164,7 @@ class ResultChecksum:
         self, name: bytes, previous_check_name: bytes, leader_sum: bytes, quorum: bytes = b""
     ) -> None:
         """Compare the leader's previous checksum with this node's, then start a new checksum."""
-        own_sum = self._last_sum
+        own_sum = self._previous_checksum
         if quorum:
             self.uses_voting = True
         if (
@@ -173,14 +173,14 @@ class ResultChecksum:
             and own_sum is not None
             and _incarnation_of(name) != self._outvoted_incarnation
         ):
-            _store_bounded(self._sums, name, own_sum)
+            _store_bounded(self._checksums_by_check, name, own_sum)
             if int(leader_sum) != own_sum:
                 report_mismatch = self.on_mismatch if quorum else _raise_divergence
                 report_mismatch(name, own_sum, quorum)
                 self.has_unresolved_mismatch = True
-        self._last_sum = self._sum if self._is_complete else None
+        self._previous_checksum = self._current_checksum if self._is_complete else None
         self._last_check_name, self._is_complete = name, True
-        self._last_count, self.count, self._sum = self.count, 0, 0
+        self._last_count, self.count, self._current_checksum = self.count, 0, 0
         self._checks_until_verified = max(0, self._checks_until_verified - 1)
         self._run_callbacks_if_verified()
 
@@ -194,7 +194,7 @@ class ResultChecksum:
         _store_bounded(self._votes, name, votes)
         if list(votes.values()).count(voter_sum) < int(quorum):
             return
-        if self._sums.get(name, int(voter_sum)) != int(voter_sum):
+        if self._checksums_by_check.get(name, int(voter_sum)) != int(voter_sum):
             raise _divergence_error("on a majority of the nodes", "they have")
         self._outvoted_incarnation = _incarnation_of(name)
         self.has_unresolved_mismatch = False

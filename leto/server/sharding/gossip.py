@@ -203,7 +203,7 @@ class ShardGossip:
         self._machine = machine
         self._cluster_view: ClusterView | None = None
         self._gossiped_rows: tuple[Shard, ...] = ()  # received since this process started
-        self._left_shard_id = 0  # the shard that this node is leaving, or has left
+        self._former_shard_id = 0  # the shard that this node is leaving, or has left
 
     def on_boot(self, cluster_view: ClusterView) -> None:
         """Store the cluster view, which is available once the node has booted."""
@@ -219,7 +219,7 @@ class ShardGossip:
         cluster_view, stored_map = self._cluster_view, self._machine.shard_map
         if cluster_view is None or cluster_view.own_membership.is_blank:
             return False
-        is_own_shard = shard_id == cluster_view.identity.cluster_id != self._left_shard_id
+        is_own_shard = shard_id == cluster_view.identity.cluster_id != self._former_shard_id
         return is_own_shard and (stored_map is None or stored_map.own_shard_id == shard_id)
 
     def merge_rows(self, rows: tuple[Shard, ...]) -> None:
@@ -265,7 +265,7 @@ class ShardGossip:
 
         There is no shard map until the new shard's first command is applied.
         """
-        self._left_shard_id = self._cluster_view.identity.cluster_id if self._cluster_view else 0
+        self._former_shard_id = self._cluster_view.identity.cluster_id if self._cluster_view else 0
 
     def build_report(self) -> GossipReport:
         """Build this node's report about its shard, as the response to another shard's gossip."""

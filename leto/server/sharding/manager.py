@@ -72,8 +72,8 @@ class ShardManager:
         self.proxy = ShardProxy(host, log, machine, self.gossip)
         self.set_clients_paused: Callable[[bool], None] = lambda _is_paused: None
         self.on_slots_changed: Callable[[], None] = lambda: None
-        self._member: LocalMember | None = None  # this and `_split` are set in `on_boot`
-        self._split: ShardSplitter | None = None
+        self._member: LocalMember | None = None  # this and `_splitter` are set in `on_boot`
+        self._splitter: ShardSplitter | None = None
         self._is_moving = False  # moving to a new shard, whose first command is not applied yet
         self._own_slots: range | None = None
         self.gossip.on_change = self._on_shard_map_change
@@ -96,7 +96,7 @@ class ShardManager:
             current.voters == previous.splitting for previous, current in pairwise(configurations)
         )
         self._member = member
-        self._split = ShardSplitter(self._host, self._log, self._machine, member, self.gossip)
+        self._splitter = ShardSplitter(self._host, self._log, self._machine, member, self.gossip)
         self.gossip.on_boot(member.cluster_view)
         member.serve_shard_command, member.on_configuration_change = (
             self._execute_admin_command,
@@ -105,8 +105,8 @@ class ShardManager:
 
     def on_role_change(self) -> None:
         """Notify the split procedure of a change of the Raft role, term or leader."""
-        if self._split is not None:
-            self._split.on_role_change()
+        if self._splitter is not None:
+            self._splitter.on_role_change()
 
     # --- events of the state machine and the configuration ---
 
@@ -147,7 +147,7 @@ class ShardManager:
 
         Without the pause, both shards would redirect those clients until the new one is serving.
         """
-        member, splitter = self._member, self._split
+        member, splitter = self._member, self._splitter
         assert member is not None, "the node has booted"
         assert splitter is not None, "the node has booted"
         is_splitting = member.identity.node_id in member.raft_driver.status.configuration.splitting
@@ -159,11 +159,11 @@ class ShardManager:
         shard_map = self.gossip.shard_map
         self.redirector.on_shard_map_change()
         self._machine.on_publish = None if shard_map is None else self._on_publish
-        if self._split is not None:
-            self._split.schedule_poll()
+        if self._splitter is not None:
+            self._splitter.schedule_poll()
         if shard_map is not None and shard_map.own_slots != self._own_slots:
             self._own_slots = shard_map.own_slots
-            self._host.turn.info(
+            self._host.turn.log_info(
                 "slots of this shard",
                 first=shard_map.own_slots.start,
                 last=shard_map.own_slots.stop - 1,
@@ -273,7 +273,7 @@ class ShardManager:
 
     def _execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
         """Execute RAFT WEIGH, MEET or SPLIT on the leader, and pass the reply to `on_reply`."""
-        splitter, subcommand, args = self._split, request[1].upper(), request[2:]
+        splitter, subcommand, args = self._splitter, request[1].upper(), request[2:]
         assert splitter is not None, "the node has booted"
         first_slot = parse_integer(args[0]) if args else None
         if not self._log.log_clock.is_leading:

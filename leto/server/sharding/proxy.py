@@ -166,14 +166,14 @@ class _ProxySession:
         self._other_leader_count = 0  # consecutive checks at which another node was the leader
         self._watch_connection: ShardConnection | None = None
         self._watch_count = 0
-        self._timer = Timer(self._host.timers, self._advance)
+        self._timer = Timer(self._host.timers, self._send_or_check_first_request)
 
     def add(self, request: _ProxyRequest) -> None:
         """Queue a request, and send it now if no other is ahead of it."""
         request.deadline = self._host.turn.now + self._proxy.retry_timeout_us
         self._queue.append(request)
         if len(self._queue) == 1:
-            self._advance()
+            self._send_or_check_first_request()
 
     def disconnect(self, reason: str) -> None:
         """Close all connections of this session, failing any request in flight."""
@@ -189,7 +189,7 @@ class _ProxySession:
         """
         return b"at another group, %d" % self._watch_count
 
-    def _advance(self) -> None:
+    def _send_or_check_first_request(self) -> None:
         """Send the first queued request to its shard's leader, or check on the one in flight."""
         if self._in_flight is not None:
             self._check_in_flight(*self._in_flight)
@@ -277,7 +277,7 @@ class _ProxySession:
         if self._proxy.needs_session_owner(request.commands):
             self._finish(_encode_unknown_owner_error(request, name))
         else:
-            self._advance()
+            self._send_or_check_first_request()
 
     def _prepare_commands(
         self, request: _ProxyRequest, connection: ShardConnection
@@ -364,7 +364,7 @@ class _ProxySession:
             request.commands[0]
         ):
             request.commands = [self._proxy.expand_evalsha(request.commands[0])]
-            self._advance()
+            self._send_or_check_first_request()
         else:
             if request.commands[0][0] == WATCH and not replies[-1].startswith(b"-"):
                 self._record_watched_keys(request)

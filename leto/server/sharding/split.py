@@ -313,7 +313,7 @@ class ShardSplitter:
                 )
             )
             return
-        self._host.turn.error("RAFT SPLIT CANCEL: the new shard is declared permanently lost")
+        self._host.turn.log_error("RAFT SPLIT CANCEL: the new shard is declared permanently lost")
         cancelled_row = attrs.evolve(
             row, shard_id=NO_SHARD, created_at_ms=row.created_at_ms + 1, nodes=()
         )
@@ -416,7 +416,7 @@ class ShardSplitter:
         )
         self._moved_node_ids.clear()
         last_slot = shard_map.own_slots.stop - 1
-        self._host.turn.info(
+        self._host.turn.log_info(
             "splitting", slots=f"{request.first_slot}-{last_slot}", to=",".join(request.names)
         )
         command = changes.split_command(
@@ -448,7 +448,7 @@ class ShardSplitter:
                 member_changes.append(RemoveMember(node_id))
             elif self._is_overdue(row) and self._may_remove_splitting_member(node_id):
                 name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
-                self._host.turn.warn(
+                self._host.turn.log_warning(
                     "giving up a node that has not moved to its new shard", node=name
                 )
                 member_changes.append(RemoveMember(node_id))

@@ -86,7 +86,7 @@ class RequestChecker:
     _request_count: int = 0  # a logical clock that ticks with each request
     # For each (leader, term), most recently active last: `_request_count` at each follower's latest
     # acknowledgement.
-    _follower_acks: dict[tuple[NodeId, Term], dict[NodeId, int]] = attrs.Factory(dict)
+    _request_count_at_ack: dict[tuple[NodeId, Term], dict[NodeId, int]] = attrs.Factory(dict)
 
     def on_request(self, node: ObservedNode, event: RequestEvent, now: Micros) -> None:
         """Record a request as pending. No two proposals may have the same data."""
@@ -107,9 +107,9 @@ class RequestChecker:
     def on_append_response(self, node: ObservedNode, send: Send) -> None:
         """Record that a follower has acknowledged its leader after all requests made so far."""
         leader_and_term = send.to, send.message.term
-        followers = self._follower_acks.pop(leader_and_term, {})
+        followers = self._request_count_at_ack.pop(leader_and_term, {})
         followers[node.node_id] = self._request_count
-        self._follower_acks[leader_and_term] = followers
+        self._request_count_at_ack[leader_and_term] = followers
 
     def on_answer(self, node: ObservedNode, answer: Answer) -> None:
         """Check an answer to a pending request.
@@ -147,7 +147,10 @@ class RequestChecker:
         The last case tried, `single_voter`, is a node that is a quorum without any follower.
         """
         single_voter: tuple[tuple[NodeId, Term], dict[NodeId, int]] = (node.node_id, 0), {}
-        for (leader_id, _), followers in (*reversed(self._follower_acks.items()), single_voter):
+        for (leader_id, _), followers in (
+            *reversed(self._request_count_at_ack.items()),
+            single_voter,
+        ):
             leader = self._nodes.get(leader_id)
             if leader is None:
                 continue

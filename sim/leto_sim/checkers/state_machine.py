@@ -57,7 +57,9 @@ class StateMachineSafety:
         """Start with no applied entries, and without a reference machine (see `set_reference`)."""
         self._committed_log = committed_log
         self._applied: dict[Index, Entry] = {}  # as applied by the first node to do so
-        self._applied_until: dict[EntryId, dict[Index, Entry]] = {}  # before each recovery
+        self._applied_before_recovery: dict[
+            EntryId, dict[Index, Entry]
+        ] = {}  # before each recovery
         self._last_applied: dict[NodeId, Index] = {}
         self._restored_index: dict[NodeId, Index] = {}  # of the last snapshot restored since start
         self._contents: dict[Index, tuple[bytes, str]] = {}  # with the node that reported it first
@@ -86,7 +88,7 @@ class StateMachineSafety:
 
     def commands(self, until: "ForcedRecovery | None" = None) -> Sequence[bytes]:
         """Return the applied commands in order: now, or just before the recovery `until`."""
-        applied = self._applied if until is None else self._applied_until[until.entry]
+        applied = self._applied if until is None else self._applied_before_recovery[until.entry]
         payloads = (applied[index].payload for index in sorted(applied))
         return [payload.data for payload in payloads if isinstance(payload, Command)]
 
@@ -102,7 +104,7 @@ class StateMachineSafety:
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
         """Archive the applied entries, and discard all that depends on the lost ones."""
-        self._applied_until[recovery.entry] = self._applied
+        self._applied_before_recovery[recovery.entry] = self._applied
         self._applied = {i: e for i, e in self._applied.items() if not recovery.discards_index(i)}
         self._contents = {i: c for i, c in self._contents.items() if not recovery.discards_index(i)}
         if self._new_reference is not None and recovery.discards_index(self._reference_index):

@@ -48,12 +48,12 @@ def run(arguments: Namespace) -> int:
         if not (_ROOT.parent / path).exists():
             raise CommandLineError(f"{path} is not a folder or file of Leto, such as leto/raft")
     names = [arguments.level] if arguments.level else list(WALKS)
-    files = _measure(names, (arguments.budget or _DEFAULT_SECONDS) / len(names))
+    files = _measure_coverage(names, (arguments.budget or _DEFAULT_SECONDS) / len(names))
     print("\n".join([*_missed_lines(files, tuple(arguments.paths)), *_summary_lines(files)]))
     return 0
 
 
-def _measure(names: Iterable[str], seconds_each: float) -> Mapping[str, Any]:
+def _measure_coverage(names: Iterable[str], seconds_each: float) -> Mapping[str, Any]:
     """Run the walks, and return the report of `coverage` for each file, by its relative path."""
     coverage = Coverage(data_file=None, branch=True, config_file=False, source_dirs=[str(_ROOT)])
     for pattern in _EXCLUDED:

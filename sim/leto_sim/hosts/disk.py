@@ -88,9 +88,11 @@ class Disk:
         self._inodes: dict[int, Inode] = {}  # by the number of the real inode
         self._links: dict[tuple[str, bytes], Inode] = {}  # symbolic ones, by name and target
         self._root = self._inode_at(str(path))
-        self._at_rest: dict[Inode, object] = {}  # each one's state when the last process ended
-        self._idle_at = 0  # when the last sync will be complete
-        self._power_losses = 0
+        self._state_at_last_exit: dict[
+            Inode, object
+        ] = {}  # each one's state when the last process ended
+        self._syncs_done_at_us = 0  # when the last sync will be complete
+        self._power_loss_count = 0
 
     # --- Operations of programs ---
 
@@ -99,11 +101,11 @@ class Disk:
         if self.state is DiskState.HEALTHY:
             return
         with outside():
-            is_on_disk, size = self._find(file) is not None, os.stat(file).st_size  # noqa: PTH116
+            is_on_disk, size = self._find_inode(file) is not None, os.stat(file).st_size  # noqa: PTH116
         if is_on_disk and self.state is DiskState.FAILING:
-            raise _injected(errno.EIO)
+            raise _injected_error(errno.EIO)
         if is_on_disk and (end is None or end > size):
-            raise _injected(errno.ENOSPC)
+            raise _injected_error(errno.ENOSPC)
 
     def sync(self, file: int | str, extent: range | None = None) -> None:
         """Make a file, a range of its bytes, or a directory durable. That takes simulated time."""
@@ -111,25 +113,27 @@ class Disk:
         if thread is None or thread.process.has_ended:
             raise Killed
         with outside():
-            inode = self._find(file)
+            inode = self._find_inode(file)
             if inode is None:
                 return  # a temporary or a deleted file
-            commit = self._capture(inode, extent)
+            commit = self._prepare_sync(inode, extent)
         if self.state is DiskState.FAILING:
-            raise _injected(errno.EIO)
+            raise _injected_error(errno.EIO)
         duration_us = _SYNC_LEAST_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
-        self._idle_at = max(self._idle_at, self._scheduler.now + duration_us)
+        self._syncs_done_at_us = max(self._syncs_done_at_us, self._scheduler.now + duration_us)
         inode.syncs_in_progress += 1
-        self._scheduler.at(self._idle_at, self._finish_sync, inode, commit, self._power_losses)
+        self._scheduler.at(
+            self._syncs_done_at_us, self._finish_sync, inode, commit, self._power_loss_count
+        )
         if self.on_next_sync is not None:
             self._scheduler.after(0, self.on_next_sync)
             self.on_next_sync = None
-        thread.block_until(self._idle_at)
+        thread.block_until(self._syncs_done_at_us)
 
-    def _capture(self, inode: Inode, extent: range | None) -> Callable[[], None]:
+    def _prepare_sync(self, inode: Inode, extent: range | None) -> Callable[[], None]:
         """Read the current state of an inode, and return a function that makes that durable."""
         if stat.S_ISDIR(inode.mode):
-            names = self._list(inode)
+            names = self._list_directory(inode)
             self._release_deleted(inode.durable_names.values())
             return lambda: setattr(inode, "durable_names", names)
         if extent is None or inode.descriptor is None:
@@ -145,7 +149,7 @@ class Disk:
 
     def _finish_sync(self, inode: Inode, commit: Callable[[], None], power_losses: int) -> None:
         inode.syncs_in_progress -= 1
-        if power_losses == self._power_losses:
+        if power_losses == self._power_loss_count:
             commit()
 
     # --- Operations of the host ---
@@ -153,17 +157,19 @@ class Disk:
     def sync_test_changes(self) -> None:
         """Make durable what has changed since the last process ended, which was the test's work."""
         for inode in self._walk(self._root):
-            if self._state_of(inode) != self._at_rest.get(inode):
-                self._capture(inode, None)()
+            if self._state_of(inode) != self._state_at_last_exit.get(inode):
+                self._prepare_sync(inode, None)()
 
-    def renew(self) -> None:
+    def copy_to_new_inodes(self) -> None:
         """Copy every file to a new inode, because the process has ended."""
         self._rebuild(None)
-        self._at_rest = {inode: self._state_of(inode) for inode in self._walk(self._root)}
+        self._state_at_last_exit = {
+            inode: self._state_of(inode) for inode in self._walk(self._root)
+        }
 
     def cut_power(self, seed: int, spared: Collection[str]) -> Sequence[Loss]:
         """Lose some of what was not synced, except at the `spared` paths; return what was lost."""
-        self._power_losses += 1
+        self._power_loss_count += 1
         power_loss = PowerLoss(seed, spared)
         self._rebuild(power_loss)
         self._sync_all()
@@ -171,7 +177,7 @@ class Disk:
 
     def erase(self) -> None:
         """Delete all files."""
-        self._power_losses += 1
+        self._power_loss_count += 1
         self._replace_tree([(Path(), self._root, b"")])
         self._sync_all()
 
@@ -181,11 +187,11 @@ class Disk:
         self._inodes.clear()
 
     def _sync_all(self) -> None:
-        self._at_rest = {}
+        self._state_at_last_exit = {}
         self.sync_test_changes()
 
     def _state_of(self, inode: Inode) -> object:
-        return self._list(inode) if stat.S_ISDIR(inode.mode) else inode.read()
+        return self._list_directory(inode) if stat.S_ISDIR(inode.mode) else inode.read()
 
     # --- Copying the tree ---
 
@@ -199,7 +205,7 @@ class Disk:
             if is_directory and inode in seen:
                 continue  # it was moved, and only one of its two parents was synced
             if is_directory:
-                names = self._list(inode)
+                names = self._list_directory(inode)
                 if power_loss is not None:
                     names = power_loss.surviving_names(str(path), inode, names)
                 pending += [(path / name, entry) for name, entry in names.items()]
@@ -236,7 +242,7 @@ class Disk:
         if source in self.openers:
             self.openers[target] = self.openers.pop(source)
 
-    def _find(self, file: int | str) -> Inode | None:
+    def _find_inode(self, file: int | str) -> Inode | None:
         """Return the inode of a descriptor or a path, or None if it is not on this disk."""
         status = os.stat(file)  # noqa: PTH116 - also for a descriptor
         if status.st_dev != self.device:
@@ -248,11 +254,11 @@ class Disk:
     def _walk(self, directory: Inode) -> list[Inode]:
         """Return a directory and all that is below it."""
         inodes = [directory]
-        for inode in self._list(directory).values():
+        for inode in self._list_directory(directory).values():
             inodes += self._walk(inode) if stat.S_ISDIR(inode.mode) else [inode]
         return inodes
 
-    def _list(self, directory: Inode) -> Mapping[str, Inode]:
+    def _list_directory(self, directory: Inode) -> Mapping[str, Inode]:
         descriptor = directory.descriptor
         names = [] if descriptor is None else sorted(os.listdir(descriptor))  # noqa: PTH208
         return {name: self._inode_at(name, descriptor) for name in names}
@@ -278,7 +284,7 @@ class Disk:
                 inode.close()
 
 
-def _injected(number: int) -> OSError:
+def _injected_error(number: int) -> OSError:
     """Return the error of a faulty disk, and note that the calling process has seen one."""
     if process := current_process():
         process.has_seen_disk_error = True

@@ -49,31 +49,31 @@ class Dispatcher:
         self.step: Callable[[], object] = scheduler.step
         self.failure: BaseException | None = None
         self.is_stopped = False
-        self._chosen: SimulatedThread | None = None
-        self._holder: SimulatedThread | None = None  # None while the watchdog has control
-        self._entered: Process | None = None
-        self._progress = 0  # counts the events
-        self._supervisor_gate = allocate_lock()
-        self._supervisor_gate.acquire()
+        self._next_thread: SimulatedThread | None = None
+        self._running_thread: SimulatedThread | None = None  # None while the watchdog has control
+        self._active_process: Process | None = None
+        self._event_count = 0  # counts the events
+        self._watchdog_resume_lock = allocate_lock()
+        self._watchdog_resume_lock.acquire()
 
     def choose(self, thread: "SimulatedThread") -> None:
         """Let `thread` run after the current event."""
-        self._chosen = thread
+        self._next_thread = thread
 
     def fail(self, error: BaseException) -> None:
         """Stop the run with `error`, unless it has already stopped."""
         if not self.is_stopped:
             self.failure, self.is_stopped = error, True
 
-    def enter(self, process: "Process | None") -> None:
+    def activate_process(self, process: "Process | None") -> None:
         """Put the modules and settings of `process` into effect, or the test's for None."""
-        if process is not self._entered:
-            previous, self._entered = self._entered, None
+        if process is not self._active_process:
+            previous, self._active_process = self._active_process, None
             if previous is not None:
                 previous.swap_out()
             if process is not None:
                 process.swap_in()
-            self._entered = process
+            self._active_process = process
 
     # --- In a simulated thread ---
 
@@ -86,14 +86,14 @@ class Dispatcher:
         set_current_thread(None)
         chosen = self._run_events()
         if chosen is not thread:
-            self._pass_to(chosen)
-            thread.gate.acquire()
+            self._pass_control_to(chosen)
+            thread.resume_lock.acquire()
         set_current_thread(thread)
 
-    def return_baton(self, thread: "SimulatedThread") -> None:
+    def return_control(self, thread: "SimulatedThread") -> None:
         """Pass control to the watchdog from a thread that will never run again."""
-        if self._holder is thread:  # otherwise the watchdog has already abandoned it
-            self._supervisor_gate.release()
+        if self._running_thread is thread:  # otherwise the watchdog has already abandoned it
+            self._watchdog_resume_lock.release()
 
     # --- In the watchdog thread ---
 
@@ -108,35 +108,35 @@ class Dispatcher:
         If the wait is interrupted, stop the run, and abandon the running thread unless it gives up
         control soon.
         """
-        self._pass_to(thread)
+        self._pass_control_to(thread)
         try:
-            self._wait_for_baton()
+            self._wait_for_control()
         except BaseException:  # a stuck thread, Ctrl-C, or the timeout of a test
             self.is_stopped = True
-            if not self._supervisor_gate.acquire(timeout=4 * _WATCH_INTERVAL_S):
-                self._abandon_holder()
+            if not self._watchdog_resume_lock.acquire(timeout=4 * _WATCH_INTERVAL_S):
+                self._abandon_running_thread()
             raise
         finally:
-            last_running, self._holder = self._holder, None
+            last_running, self._running_thread = self._running_thread, None
             if last_running is not None and last_running.is_done:
-                last_running.carrier.join(
+                last_running.real_thread.join(
                     BLOCKED_LIMIT_S
                 )  # its thread-local objects are being finalized
             set_current_thread(None)
 
-    def _wait_for_baton(self) -> None:
+    def _wait_for_control(self) -> None:
         """Block until control returns to the watchdog; raise `Stuck` if no event runs for too long.
 
         Separate limits apply to a thread that is blocked and to one that is using the processor.
         """
-        last_event_count, blocked_s, busy_s = self._progress, 0.0, 0.0
+        last_event_count, blocked_s, busy_s = self._event_count, 0.0, 0.0
         while True:
             cpu_before_s = time.process_time()
-            if self._supervisor_gate.acquire(timeout=_WATCH_INTERVAL_S):
+            if self._watchdog_resume_lock.acquire(timeout=_WATCH_INTERVAL_S):
                 return
             cpu_used_s = time.process_time() - cpu_before_s
-            if last_event_count != self._progress:
-                last_event_count, blocked_s, busy_s = self._progress, 0.0, 0.0
+            if last_event_count != self._event_count:
+                last_event_count, blocked_s, busy_s = self._event_count, 0.0, 0.0
             is_idle = cpu_used_s < _WATCH_INTERVAL_S * _IDLE_PROCESSOR_SHARE
             blocked_s, busy_s = (
                 blocked_s + _WATCH_INTERVAL_S if is_idle else 0.0,
@@ -149,22 +149,22 @@ class Dispatcher:
 
     def _raise_stuck(self, reason: str) -> None:
         """Raise `Stuck` with the running thread's stack, unless it is gone or in the debugger."""
-        running = self._holder
+        running = self._running_thread
         frames = sys._current_frames()  # noqa: SLF001 - documented
-        frame = None if running is None else frames.get(running.carrier.ident or 0)
+        frame = None if running is None else frames.get(running.real_thread.ident or 0)
         if running is None or frame is None:
             return
         if all(caller.f_globals.get("__name__") != "bdb" for caller, _ in walk_stack(frame)):
             stack = "".join(format_stack(frame, _STACK_FRAMES_MAX))
             raise Stuck(f"{running.process.name} {reason}:\n{stack}")
 
-    def _abandon_holder(self) -> None:
+    def _abandon_running_thread(self) -> None:
         """Take control from the running thread, and raise `Killed` in it asynchronously."""
-        running, self._holder = self._holder, None
+        running, self._running_thread = self._running_thread, None
         if running is not None:
             running.is_done = True
             ctypes.pythonapi.PyThreadState_SetAsyncExc(
-                ctypes.c_ulong(running.carrier.ident or 0), ctypes.py_object(Killed)
+                ctypes.c_ulong(running.real_thread.ident or 0), ctypes.py_object(Killed)
             )
 
     # --- In any thread ---
@@ -173,20 +173,20 @@ class Dispatcher:
         """Run events until one chooses a thread, and return that; None if the run has stopped."""
         try:
             while not self.is_stopped:
-                self._progress += 1
+                self._event_count += 1
                 self.step()
-                if (chosen := self._chosen) is not None:
-                    self._chosen = None
-                    self.enter(chosen.process)
+                if (chosen := self._next_thread) is not None:
+                    self._next_thread = None
+                    self.activate_process(chosen.process)
                     return chosen
         except BaseException as error:  # noqa: BLE001 - it must not surface in a program's code
             self.fail(error)
         return None
 
-    def _pass_to(self, thread: "SimulatedThread | None") -> None:
+    def _pass_control_to(self, thread: "SimulatedThread | None") -> None:
         """Resume `thread`, or the watchdog for None, by releasing the lock it blocks on."""
         if thread is None:
-            self._supervisor_gate.release()
+            self._watchdog_resume_lock.release()
         else:
-            self._holder = thread
-            thread.gate.release()
+            self._running_thread = thread
+            thread.resume_lock.release()

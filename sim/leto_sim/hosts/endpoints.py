@@ -32,7 +32,7 @@ class SocketTable(Sockets):
 
     def __init__(self, process: "Process", address: str) -> None:
         """Create the empty table for `process`, whose machine has the IP address `address`."""
-        super().__init__(address, self._on_fact)
+        super().__init__(address, self._on_network_event)
         self.process = process
         self.endpoints: dict[int, Endpoint] = {}  # by descriptor
         self.connections: dict[world.ConnectionId, StreamEndpoint] = {}
@@ -74,7 +74,7 @@ class SocketTable(Sockets):
         for table in (self.endpoints, self.connections, self.dials, self.ends):
             table.clear()
 
-    def _on_fact(self, event: world.Fact) -> None:
+    def _on_network_event(self, event: world.Fact) -> None:
         """Pass a network event to its socket, unless the process ended or a fault drops it."""
         process = self.process
         if process.has_ended or not self.network.observer.on_fact(process, event):
@@ -87,7 +87,9 @@ class SocketTable(Sockets):
             case world.ConnectionClosed():
                 self.connections.pop(event.connection).on_closed(is_reset="reset" in event.reason)
             case world.ConnectionAccepted():
-                listener = self.network.bindings[SOCK_STREAM, self.host, _parse(event.local)[1]]
+                listener = self.network.bindings[
+                    SOCK_STREAM, self.host, _parse_address(event.local)[1]
+                ]
                 assert isinstance(listener, StreamEndpoint), "it is bound as one"
                 listener.on_accepted(event)
             case world.ConnectionDialled():
@@ -185,7 +187,7 @@ class DatagramEndpoint(Endpoint):
 
     def connect(self, name: str, port: int) -> None:
         """Set the default destination, and bind to a free port if the socket is not bound yet."""
-        self.remote = self._target(name, port)
+        self.remote = self._resolve_target(name, port)
         if self.local == _UNBOUND:
             self.bind(LOOPBACK if self.remote[0] == LOOPBACK else self.table.host, 0)
 
@@ -200,7 +202,7 @@ class DatagramEndpoint(Endpoint):
             raise os_error(errno.EMSGSIZE)
         if self.local == _UNBOUND:
             self.bind(ANY, 0)
-        self.table.network.send_datagram(self, self._target(name, port), data)
+        self.table.network.send_datagram(self, self._resolve_target(name, port), data)
         return len(data)
 
     def receive(self, size: int, *, peek: bool) -> tuple[bytes, Address | None]:
@@ -213,7 +215,7 @@ class DatagramEndpoint(Endpoint):
             self._queue.append((data, source))
             wake_all(self.waiters)
 
-    def _target(self, name: str, port: int) -> Address:
+    def _resolve_target(self, name: str, port: int) -> Address:
         """Return the IP address and port to which a datagram for host `name` is sent."""
         return (LOOPBACK, port) if name in LOCAL_NAMES else self.table.resolve(name, port)[0]
 
@@ -230,10 +232,12 @@ class StreamEndpoint(Endpoint):
         super().__init__(table)
         self.backlog: deque[StreamEndpoint] | None = None
         self.twin: StreamEndpoint | None = None
-        self._end: ConnectionEnd | None = None
-        self._untried: deque[str] = deque()  # the addresses to dial if the current one fails
+        self._connection_end: ConnectionEnd | None = None
+        self._untried_addresses: deque[str] = (
+            deque()
+        )  # the addresses to dial if the current one fails
         self._received = bytearray()
-        self._is_at_end = False  # nothing follows `_received`
+        self._is_at_eof = False  # nothing follows `_received`
         self._can_send = False
 
     @classmethod
@@ -246,13 +250,13 @@ class StreamEndpoint(Endpoint):
         return first, second
 
     def is_readable(self) -> bool:
-        return bool(self._received or self.backlog or self._is_at_end)
+        return bool(self._received or self.backlog or self._is_at_eof)
 
     def is_writable(self) -> bool:
         """Return whether `send` would not block: no connect is pending, and no data is queued."""
-        if self._end is None:
+        if self._connection_end is None:
             return self.descriptor not in self.table.dials
-        return self._end.is_gone or not self._end.outgoing.unsent
+        return self._connection_end.is_gone or not self._connection_end.outgoing.unsent
 
     # --- Listening ---
 
@@ -282,7 +286,7 @@ class StreamEndpoint(Endpoint):
         """Start to connect, trying each address of host `name` in turn."""
         if self.remote is not None or self.descriptor in self.table.dials:
             raise os_error(errno.EISCONN if self.remote else errno.EALREADY)
-        self._untried = deque(self._routes(name, port))
+        self._untried_addresses = deque(self._routes(name, port))
         self._dial_next()
 
     def _routes(self, name: str, port: int) -> Sequence[str]:
@@ -302,11 +306,11 @@ class StreamEndpoint(Endpoint):
         """Start a connection attempt to the next untried address."""
         self.table.dials[self.descriptor] = self
         dial = world.DialId(self.descriptor)
-        self.table.network.streams.dial(self.table, dial, self._untried.popleft())
+        self.table.network.streams.dial(self.table, dial, self._untried_addresses.popleft())
 
     def on_dial_failed(self, *, is_refused: bool) -> None:
         """Try the next address after a failed attempt, or report the error if none is left."""
-        if self._untried and not self.is_closed:
+        if self._untried_addresses and not self.is_closed:
             self._dial_next()
         else:
             self.error = errno.ECONNREFUSED if is_refused else errno.ETIMEDOUT
@@ -315,10 +319,10 @@ class StreamEndpoint(Endpoint):
     def on_connected(self, event: world.ConnectionAccepted | world.ConnectionDialled) -> None:
         """Attach a new connection and wake the waiters; reset it if the socket was closed."""
         self.unbind()
-        self.local, self.remote = _parse(event.local), _parse(event.remote)
+        self.local, self.remote = _parse_address(event.local), _parse_address(event.remote)
         if LOOPBACK in {self.local[0], self.remote[0]}:
             self.local, self.remote = (LOOPBACK, self.local[1]), (LOOPBACK, self.remote[1])
-        self._end, self._can_send = self.table.ends[event.connection], True
+        self._connection_end, self._can_send = self.table.ends[event.connection], True
         self.table.connections[event.connection] = self
         if self.is_closed:
             self.table.network.streams.close(self.table, event.connection, abort=True)
@@ -330,7 +334,7 @@ class StreamEndpoint(Endpoint):
         """Send up to `BUFFER_BYTES` of `data`, and return the number of bytes taken."""
         if not self._can_send:
             raise os_error(self.take_error() or (errno.EPIPE if self.remote else errno.ENOTCONN))
-        connection_end, table, data = self._end, self.table, data[:BUFFER_BYTES]
+        connection_end, table, data = self._connection_end, self.table, data[:BUFFER_BYTES]
         if self.twin is not None:
             self.twin.on_data(data)
         elif connection_end is None or connection_end.is_gone:
@@ -346,7 +350,7 @@ class StreamEndpoint(Endpoint):
         """Return up to `size` buffered bytes, and resume a paused connection if there is space."""
         if self.error and not self._received:
             raise os_error(self.take_error())
-        data, end = bytes(self._received[:size]), self._end
+        data, end = bytes(self._received[:size]), self._connection_end
         if not peek:
             del self._received[:size]
         has_space = len(self._received) <= BUFFER_BYTES
@@ -360,13 +364,13 @@ class StreamEndpoint(Endpoint):
         On a half-closed connection, the last byte is not data but the marker `_FIN`.
         """
         self._received += data
-        end, network = self._end, self.table.network
+        end, network = self._connection_end, self.table.network
         if end is not None:
             pipe = end.incoming
             if pipe in network.half_closed and not pipe.in_flight and not pipe.unsent:
                 network.half_closed.remove(pipe)
                 del self._received[-len(_FIN) :]
-                self._is_at_end = True
+                self._is_at_eof = True
             elif len(self._received) > BUFFER_BYTES:
                 network.streams.pause(self.table, end.connection)
         wake_all(self.waiters)
@@ -374,12 +378,12 @@ class StreamEndpoint(Endpoint):
     # --- Closing ---
 
     def shut_down_reading(self) -> None:
-        self._is_at_end = True
+        self._is_at_eof = True
         wake_all(self.waiters)
 
     def shut_down_writing(self) -> None:
         """Send the end of the stream, after which the peer can still send."""
-        end, network = self._end, self.table.network
+        end, network = self._connection_end, self.table.network
         could_send, self._can_send = self._can_send, False
         if self.twin is not None:
             self.twin.shut_down_reading()
@@ -408,11 +412,11 @@ class StreamEndpoint(Endpoint):
                     waiting.close()
         elif self.twin is not None:
             self.twin.shut_down_reading()
-        elif self._end is not None:
-            streams.close(self.table, self._end.connection, abort=False)
+        elif self._connection_end is not None:
+            streams.close(self.table, self._connection_end.connection, abort=False)
 
 
-def _parse(address: str) -> Address:
+def _parse_address(address: str) -> Address:
     """Split `host:port`, and map a host's loopback interface to 127.0.0.1."""
     host, _, port = address.rpartition(":")
     return LOOPBACK if host.endswith(_LOOPBACK_SUFFIX) else host, int(port)

@@ -47,7 +47,7 @@ class Host:
         self._program: Packed | None = None
         self._process: Process | None = None
         self._restarts = False
-        self._is_wanted = False  # the program has neither been stopped nor finished its work
+        self._should_run = False  # the program has neither been stopped nor finished its work
 
     def __repr__(self) -> str:
         return f"<host {self.name}>"
@@ -87,12 +87,12 @@ class Host:
             raise ValueError(f"{self.name} has no program yet; pass a function to start()")
         if main is not None:
             self._program, self._restarts = pack_each([main, *arguments]), restarts
-        self._is_wanted = True
+        self._should_run = True
         self._restart()
 
     def stop(self) -> None:
         """Send SIGTERM, and return at once. A program without a handler for it is killed."""
-        self._is_wanted = False
+        self._should_run = False
         if self._process is not None:
             self._record("gets SIGTERM")
             if not self._process.send_signal(signal.SIGTERM):
@@ -100,11 +100,11 @@ class Host:
 
     def kill(self) -> None:
         """Kill the process. It loses its memory, but everything that it wrote to files stays."""
-        with self._interrupting():
+        with self._injecting_fault():
             if (process := self._process) is not None:
                 self._process = None
                 process.kill()
-                self._disk.renew()
+                self._disk.copy_to_new_inodes()
                 self._record("is killed")
 
     def cut_power(self) -> None:
@@ -113,7 +113,7 @@ class Host:
 
     def pause(self) -> None:
         """Suspend the process, as SIGSTOP or a long garbage collection would."""
-        with self._interrupting():
+        with self._injecting_fault():
             if self._process is not None and not self._process.is_paused:
                 self._process.pause()
                 self._record("is paused")
@@ -140,7 +140,7 @@ class Host:
 
     def erase_disk(self) -> None:
         """Kill the process and delete all files, as if the disk had been replaced."""
-        with self._interrupting():
+        with self._injecting_fault():
             self.kill()
             self._disk.erase()
             self._world.raft.on_disk_erased(self.name)
@@ -150,7 +150,7 @@ class Host:
 
     def _restart(self) -> None:
         """Start a process for the program, unless it is running, was stopped, or has finished."""
-        if self._process is not None or self._program is None or not self._is_wanted:
+        if self._process is not None or self._program is None or not self._should_run:
             return
         with outside():
             kernel, modules = self._world.kernel, IsolatedModules()
@@ -173,7 +173,7 @@ class Host:
 
         Paths that test-case shrinking has marked as spared lose nothing.
         """
-        with self._interrupting():
+        with self._injecting_fault():
             process, self._process = self._process, None
             if process is not None:
                 process.kill(loses_power=True)
@@ -191,13 +191,13 @@ class Host:
         process, self._process = self._process, None
         assert process is not None, "only a running process exits"
         self.result, self.error = result, error
-        self._disk.renew()
+        self._disk.copy_to_new_inodes()
         self._record("exits" if error is None else f"exits with {type(error).__name__}: {error}")
         kernel = self._world.kernel
         if process.has_seen_disk_error or (error is not None and self._restarts):
             kernel.scheduler.after(_RESTART_US, self._restart)
-        elif error is None or (isinstance(error, SystemExit) and not self._is_wanted):
-            self._is_wanted = False
+        elif error is None or (isinstance(error, SystemExit) and not self._should_run):
+            self._should_run = False
         elif isinstance(error, SystemExit):  # which would end pytest itself
             failure = AssertionError(f"{self.name} exited with status {error.code}")
             failure.__cause__ = error
@@ -214,7 +214,7 @@ class Host:
         self._world.journal.record(self.name, text)
 
     @contextmanager
-    def _interrupting(self) -> Generator[None]:
+    def _injecting_fault(self) -> Generator[None]:
         """Wrap the injection of a fault, which may pause or kill the calling program itself.
 
         The block runs with the real system calls. Afterwards, the calling thread is suspended if

@@ -75,11 +75,11 @@ class Kernel:
 
     def _run(self, test: Callable[[], object]) -> object:
         """Run the test as a simulated process; return its result or raise the first error."""
-        self.test.start(lambda: _complete(test()))
+        self.test.start(lambda: _run_if_coroutine(test()))
         try:
             self.dispatcher.run()
         finally:
-            self.dispatcher.enter(None)
+            self.dispatcher.activate_process(None)
         if self.dispatcher.failure is not None:
             raise _trim_traceback(self.dispatcher.failure)
         return self._result
@@ -99,7 +99,7 @@ def _trim_traceback(error: BaseException) -> BaseException:
     return error.with_traceback(entry or error.__traceback__)
 
 
-def _complete(result: object) -> object:
+def _run_if_coroutine(result: object) -> object:
     """Run `result` if it is a coroutine. Unlike `asyncio.run`, do not wait for other tasks."""
     if inspect.iscoroutine(result):
         return asyncio.new_event_loop().run_until_complete(result)

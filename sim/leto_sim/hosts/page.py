@@ -48,10 +48,10 @@ class RecordingJournal(Journal):
         """Start an empty recording. States, partitions and messages refer to timeline indexes."""
         super().__init__(scheduler)
         self._world = world
-        self._moments: list[tuple[Micros, str, str]] = []  # time, host or "", text
+        self._timeline: list[tuple[Micros, str, str]] = []  # time, host or "", text
         self._summaries: list[tuple[int, NodeSummary]] = []
         self._latest_summaries: dict[str, NodeSummary] = {}
-        self._cuts: list[tuple[int, Sequence[tuple[str, str]]]] = []
+        self._cut_links_history: list[tuple[int, Sequence[tuple[str, str]]]] = []
         self._messages: list[_Message] = []
         self._in_transit: dict[Pipe, deque[_Message]] = {}
         self._datagrams: dict[int, _Message] = {}
@@ -59,12 +59,14 @@ class RecordingJournal(Journal):
     def record(self, source: str, text: str, losses: Sequence[Loss] = ()) -> None:
         """Record a fault, start or exit, also on the timeline, with the links that are now cut."""
         super().record(source, text, losses)
-        self._cuts.append((len(self._moments), self._world.kernel.network.streams.cut_links))
+        self._cut_links_history.append(
+            (len(self._timeline), self._world.kernel.network.streams.cut_links)
+        )
         damage = "".join(f"; {loss.path}: {loss.description}" for loss in losses)
-        self._add_moment("", f"{source} {text}{damage}")
+        self._add_to_timeline("", f"{source} {text}{damage}")
 
     def on_raft_event(self, host: str, event: Event) -> None:
-        self._add_moment(host, f"Raft: {describe_event(event, self._name_of)}")
+        self._add_to_timeline(host, f"Raft: {describe_event(event, self._name_of)}")
 
     def on_send(self, process: "Process", end: ConnectionEnd, data: bytes) -> None:
         message = self._add_message(process.sockets.host, end.peer.sockets.host, data)
@@ -91,16 +93,16 @@ class RecordingJournal(Journal):
 
     def render(self, error: BaseException, command: str) -> str:
         """Return the HTML page of the failed run. `command` is the command that repeats it."""
-        self._add_moment("", "the test fails")
+        self._add_to_timeline("", "the test fails")
         names = [*(host.name for host in self._world.hosts), TEST]
         column = {name: position for position, name in enumerate(names)}
         document: dict[str, Any] = {
             "run": self._describe_run(error, command),
             "names": names,
-            "events": list(range(1, len(self._moments) + 1)),
-            "times_us": [time_us for time_us, _, _ in self._moments],
-            "lanes": [column.get(host, _WORLD_COLUMN) for _, host, _ in self._moments],
-            "texts": [text for _, _, text in self._moments],
+            "events": list(range(1, len(self._timeline) + 1)),
+            "times_us": [time_us for time_us, _, _ in self._timeline],
+            "lanes": [column.get(host, _WORLD_COLUMN) for _, host, _ in self._timeline],
+            "texts": [text for _, _, text in self._timeline],
             "standings": [[at, column[state.name], *state[1:]] for at, state in self._summaries],
             "messages": [
                 [column[m.source], column[m.target], m.text, m.sent, [[a, a] for a in m.arrivals]]
@@ -108,7 +110,7 @@ class RecordingJournal(Journal):
             ],
             "cuts": [
                 [at, [[column[self._host_at(end)] for end in link] for link in links]]
-                for at, links in self._cuts
+                for at, links in self._cut_links_history
             ],
             "witness": {
                 "lines": list(describe_losses(self.entries)),
@@ -126,7 +128,7 @@ class RecordingJournal(Journal):
         return {
             "seed": world.seed,
             "level": "host",
-            "events": len(self._moments),
+            "events": len(self._timeline),
             "virtual_time_us": world.now_us,
             "elections": world.raft.elections,
             "commits": world.raft.commits,
@@ -134,7 +136,7 @@ class RecordingJournal(Journal):
             "violation": {
                 "property": error.property_name,
                 "explanation": error.explanation,
-                "event": len(self._moments),
+                "event": len(self._timeline),
                 "time_us": world.now_us,
                 "node": error.node,
             },
@@ -144,28 +146,28 @@ class RecordingJournal(Journal):
         """Record and return a sent message, and add its sending to the timeline."""
         source, target = self._host_at(source_address), self._host_at(target_address)
         text = repr(data[:_PREVIEW_BYTES])[2:-1] + "…" * (len(data) > _PREVIEW_BYTES)
-        self._messages.append(_Message(source, target, text, len(self._moments), len(data)))
-        self._add_moment(source, f"sends {len(data):,} bytes to {target}")
+        self._messages.append(_Message(source, target, text, len(self._timeline), len(data)))
+        self._add_to_timeline(source, f"sends {len(data):,} bytes to {target}")
         return self._messages[-1]
 
     def _add_arrival(self, message: _Message) -> None:
-        message.arrivals.append(len(self._moments))
-        self._add_moment(message.target, f"receives data from {message.source}")
+        message.arrivals.append(len(self._timeline))
+        self._add_to_timeline(message.target, f"receives data from {message.source}")
 
-    def _add_moment(self, host: str, text: str) -> None:
+    def _add_to_timeline(self, host: str, text: str) -> None:
         """Append an event to the timeline, and record the node states that have changed.
 
         An empty `host` means an event of the whole simulation, which may change any host's state.
         """
-        affects_one_host = host and self._moments
+        affects_one_host = host and self._timeline
         for name in (
             [host] if affects_one_host else [*(other.name for other in self._world.hosts), TEST]
         ):
             summary = self._summarize(name)
             if self._latest_summaries.get(name) != summary:
                 self._latest_summaries[name] = summary
-                self._summaries.append((len(self._moments), summary))
-        self._moments.append((self._scheduler.now, host, text))
+                self._summaries.append((len(self._timeline), summary))
+        self._timeline.append((self._scheduler.now, host, text))
 
     def _summarize(self, name: str) -> NodeSummary:
         """Return the state of a host, and of the last Raft node that was created on it."""

@@ -49,7 +49,7 @@ class PowerLoss:
         self.losses: list[Loss] = []
         self._seed, self._spared = seed, spared
         rng = stream(seed)
-        self._probability = rng.choice((0.0, 0.5, rng.random(), 1.0, 1.0))
+        self._loss_probability = rng.choice((0.0, 0.5, rng.random(), 1.0, 1.0))
 
     def surviving_content(self, path: str, file: "Inode", current: bytes) -> bytes:
         """Return the content of a file after the power loss, and record any loss in `losses`."""
@@ -95,15 +95,15 @@ class PowerLoss:
 
         The length is that of either version, or lies in between.
         """
-        if self._probability in {0.0, 1.0}:
-            return durable if self._probability else current
+        if self._loss_probability in {0.0, 1.0}:
+            return durable if self._loss_probability else current
         shortest, longest = sorted((len(durable), len(current)))
         size = rng.choice((shortest, longest, rng.randint(shortest, longest)))
         old = durable.ljust(longest, b"\0")
         image = bytearray(current + old[len(current) :])
         for start in range(0, size, SECTOR_BYTES):
             sector = slice(start, start + SECTOR_BYTES)
-            if image[sector] != old[sector] and rng.random() < self._probability:
+            if image[sector] != old[sector] and rng.random() < self._loss_probability:
                 image[sector] = old[sector]
         return bytes(image[:size])
 
@@ -118,7 +118,7 @@ class PowerLoss:
         names = {}
         for name in sorted({*durable, *current}):
             subject = current.get(name) or durable[name]
-            reverts = is_reverted.setdefault(subject, rng.random() < self._probability)
+            reverts = is_reverted.setdefault(subject, rng.random() < self._loss_probability)
             if inode := (durable if reverts else current).get(name):
                 names[name] = inode
         # A file was renamed, and another one took its old name: that implies the first rename.

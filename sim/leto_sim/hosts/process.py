@@ -125,7 +125,7 @@ class Process:
         """Wait for the threads that are neither daemons nor workers of an executor, like Python."""
         workers = vars(concurrent.futures.thread)["_threads_queues"]
         for thread in self.threads if self.modules else ():
-            carrier = thread.carrier
+            carrier = thread.real_thread
             if thread is not self.threads[0] and not carrier.daemon and carrier not in workers:
                 carrier.join()
 
@@ -140,9 +140,9 @@ class Process:
         self.has_ended = True
         with outside():
             self.sockets.close_all()
-            self.kernel.dispatcher.enter(None)
+            self.kernel.dispatcher.activate_process(None)
             if self.modules is not None:
-                result, error = copy_across(result), error and _detach(error)
+                result, error = copy_across(result), error and _convert_error_for_test(error)
             self._on_exit(result, error)
 
     def kill(self, *, loses_power: bool = False) -> None:
@@ -244,7 +244,7 @@ class Process:
             thread.stop_if_interrupted()
 
 
-def _detach(error: BaseException) -> BaseException:
+def _convert_error_for_test(error: BaseException) -> BaseException:
     """Prepare a program's error for the test, which has its own copy of the user's modules.
 
     Switch the error to the test's version of its class, and free the locals in its tracebacks.

@@ -82,7 +82,7 @@ class WatchedNode:
         group, previous = self._group, self._group.nodes.get(self.node_id)
         if previous is not None:
             if previous.process is not self.process and not previous.process.has_ended:
-                self._reject_namesake(previous)
+                self._reject_duplicate_id(previous)
             self._check_incarnation(previous, restored)
             self._check_nothing_lost(previous)
             self._check_nothing_added(previous)
@@ -101,7 +101,7 @@ class WatchedNode:
     def on_handled(self, event: ev.Event, actions: Sequence[act.Action] | None) -> None:
         """Check an event and the actions that it caused."""
         if self._group.nodes[self.node_id] is not self:
-            self._reject_namesake(self._group.nodes[self.node_id])
+            self._reject_duplicate_id(self._group.nodes[self.node_id])
         if type(event) is ev.Written:
             while self.pending_writes and self.pending_writes[0].seq <= event.seq:
                 write = self.pending_writes.popleft()
@@ -195,7 +195,7 @@ class WatchedNode:
                 explanation = f"restarts with an entry {entry.id} {reason}"
                 raise node_violation(RESTORED_WAS_WRITTEN, self, explanation)
 
-    def _reject_namesake(self, other: "WatchedNode") -> None:
+    def _reject_duplicate_id(self, other: "WatchedNode") -> None:
         """Fail the run because `other`, which is still running, has the same node ID."""
         self.process.reject(
             f"a second Raft node with id {self.node_id}, beside one on {other.name}; {_GROUPS_HINT}"
@@ -214,7 +214,7 @@ class RaftChecks:
         self.start_count = self.event_count = 0
         self._journal, self._group_of = journal, group_of
         self._groups: dict[Hashable, _Group] = {}
-        self._created: Counter[int] = Counter()  # the number of nodes of each process
+        self._node_count_by_pid: Counter[int] = Counter()  # the number of nodes of each process
 
     @property
     def nodes(self) -> Sequence[WatchedNode]:
@@ -251,8 +251,8 @@ class RaftChecks:
         process = current_process()
         if process is None or process.has_ended:
             return None
-        earlier_node_count = self._created[process.pid]
-        self._created[process.pid] += 1
+        earlier_node_count = self._node_count_by_pid[process.pid]
+        self._node_count_by_pid[process.pid] += 1
         group_key = self._group_of and self._group_of(process.name, earlier_node_count, restored)
         if group_key not in self._groups:
             self._groups[group_key] = _Group(Checkers(trusts_clocks=False, config=config))

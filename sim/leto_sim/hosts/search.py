@@ -66,9 +66,9 @@ class Shrinker:
 
     def shrink(self) -> None:
         """Remove faults, then data losses, for as long as the run still fails in the same way."""
-        while any(map(self._fails, self._with_fewer_faults())):
+        while any(map(self._try_selection, self._with_fewer_faults())):
             pass
-        while any(map(self._fails, self._with_fewer_losses())):
+        while any(map(self._try_selection, self._with_fewer_losses())):
             pass
 
     def _with_fewer_faults(self) -> Iterator[Selection]:
@@ -89,7 +89,7 @@ class Shrinker:
         for spared in (paths, *([path] for path in paths)) if paths else ():
             yield attrs.evolve(best, spared=best.spared | frozenset(spared))
 
-    def _fails(self, selection: Selection) -> bool:
+    def _try_selection(self, selection: Selection) -> bool:
         """Run the selected faults; on the same failure, update `best` and return True.
 
         Return False without running if the selection was tried before, or a limit is reached.

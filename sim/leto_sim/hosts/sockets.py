@@ -106,10 +106,10 @@ class SimulatedSocket(_Socket):
         return self._options.get((level, option), bytes(size) if size else 0)
 
     def getsockname(self) -> Address:
-        return self._open_endpoint().local
+        return self._require_open_endpoint().local
 
     def getpeername(self) -> Address:
-        remote = self._open_endpoint().remote
+        remote = self._require_open_endpoint().remote
         if remote is None:
             raise os_error(errno.ENOTCONN)
         return remote
@@ -117,13 +117,13 @@ class SimulatedSocket(_Socket):
     # --- Connections ---
 
     def bind(self, address: Address) -> None:
-        self._open_endpoint().bind(*address[:2])
+        self._require_open_endpoint().bind(*address[:2])
 
     def listen(self, _backlog: int = 0) -> None:
-        self._open_stream().listen()
+        self._require_open_stream().listen()
 
     def accept(self) -> "tuple[SimulatedSocket, Address | None]":
-        listener = self._open_stream()
+        listener = self._require_open_stream()
         if listener.backlog is None:
             raise os_error(errno.EINVAL)
         self._wait(listener.is_readable)
@@ -133,7 +133,7 @@ class SimulatedSocket(_Socket):
         return self.wrap(accepted), accepted.remote
 
     def connect(self, address: Address) -> None:
-        endpoint = self._open_endpoint()
+        endpoint = self._require_open_endpoint()
         endpoint.connect(*address[:2])
         if self._timeout_s == 0 and not endpoint.is_writable():
             raise os_error(errno.EINPROGRESS)
@@ -149,7 +149,7 @@ class SimulatedSocket(_Socket):
         return 0
 
     def shutdown(self, how: int) -> None:
-        stream = self._open_stream()
+        stream = self._require_open_stream()
         if stream.remote is None and stream.backlog is None:
             raise os_error(errno.ENOTCONN)
         if how != socket.SHUT_WR:
@@ -180,7 +180,7 @@ class SimulatedSocket(_Socket):
             pass
 
     def sendto(self, data: bytes, *flags_and_address: Any) -> int:  # noqa: ANN401
-        endpoint = self._open_endpoint()
+        endpoint = self._require_open_endpoint()
         if not isinstance(endpoint, DatagramEndpoint):
             return self.send(data)
         return endpoint.send_to(bytes(data), *flags_and_address[-1][:2])
@@ -202,7 +202,7 @@ class SimulatedSocket(_Socket):
     # --- Receiving ---
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Address | None]:
-        endpoint = self._open_endpoint()
+        endpoint = self._require_open_endpoint()
         if isinstance(endpoint, StreamEndpoint) and endpoint.remote is None:
             raise os_error(errno.ENOTCONN)
         self._wait(endpoint.is_readable, flags)
@@ -231,7 +231,7 @@ class SimulatedSocket(_Socket):
 
     # --- Helpers ---
 
-    def _open_endpoint(self) -> Endpoint:
+    def _require_open_endpoint(self) -> Endpoint:
         """Return the endpoint, or raise `EBADF` if it is closed.
 
         In an ended process, raise `Killed`.
@@ -242,16 +242,16 @@ class SimulatedSocket(_Socket):
             raise os_error(errno.EBADF)
         return self._endpoint
 
-    def _open_stream(self) -> StreamEndpoint:
+    def _require_open_stream(self) -> StreamEndpoint:
         """Return the endpoint, or raise an `OSError` unless it is an open TCP socket."""
-        endpoint = self._open_endpoint()
+        endpoint = self._require_open_endpoint()
         if not isinstance(endpoint, StreamEndpoint):
             raise os_error(errno.EOPNOTSUPP)
         return endpoint
 
     def _wait(self, is_ready: Callable[[], bool], flags: int = 0) -> None:
         """Wait until `is_ready()`, or raise what a real socket with this timeout would."""
-        endpoint = self._open_endpoint()
+        endpoint = self._require_open_endpoint()
         if is_ready():
             return
         thread = current_thread()
@@ -260,7 +260,7 @@ class SimulatedSocket(_Socket):
         queues = [endpoint.waiters]
         if not thread.wait(lambda: endpoint.is_closed or is_ready(), queues, self._timeout_s):
             raise TimeoutError("timed out")
-        self._open_endpoint()
+        self._require_open_endpoint()
 
 
 def new_socket(

@@ -39,10 +39,10 @@ def tear_down(kernel: "Kernel") -> None:
         process.has_ended = process.is_unwinding = True
     with _silence():
         for process in kernel.processes:
-            kernel.dispatcher.enter(process)
+            kernel.dispatcher.activate_process(process)
             logging.disable()  # each process has its own logging settings
             _unwind(process)
-        kernel.dispatcher.enter(None)
+        kernel.dispatcher.activate_process(None)
         kernel.scheduler.queue.clear()
         _collect_garbage(kernel)
 

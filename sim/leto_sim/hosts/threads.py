@@ -36,27 +36,29 @@ class SimulatedThread:
     def __init__(self, process: "Process", real_thread: threading.Thread) -> None:
         """Start the real thread suspended, add it to `process`, and schedule its first run."""
         self.process = process
-        self.carrier = real_thread
+        self.real_thread = real_thread
         self.joiners: WaitQueue = []
         self.is_done = self.has_timer = False
         self._scheduler, self._dispatcher = process.kernel.scheduler, process.kernel.dispatcher
         self.last_ran_at: Micros = self._scheduler.now
-        self._turn = 0  # lets a wake-up for an earlier wait be ignored
-        self._is_woken = False
+        self._resume_count = 0  # lets a wake-up for an earlier wait be ignored
+        self._is_wakeup_scheduled = False
         self._kill_attempts = 0
         with outside():
-            self.gate = allocate_lock()
-            self.gate.acquire()
-            self._start_carrier()
+            self.resume_lock = allocate_lock()
+            self.resume_lock.acquire()
+            self._start_real_thread()
         process.threads.append(self)
         self.wake()
 
     def wake(self) -> None:
         """End the thread's wait soon. The delay is random, so that threads overtake each other."""
-        if not self._is_woken:
-            self._is_woken = True
+        if not self._is_wakeup_scheduled:
+            self._is_wakeup_scheduled = True
             wake_at = max(self._scheduler.now, self.last_ran_at + self.process.turn_us)
-            self._scheduler.at(wake_at + self.process.draw_jitter_us(), self._resume, self._turn)
+            self._scheduler.at(
+                wake_at + self.process.draw_jitter_us(), self._resume, self._resume_count
+            )
 
     def wait(
         self,
@@ -75,7 +77,7 @@ class SimulatedThread:
             for queue in queues:
                 queue.append(self)
             try:
-                self._park(deadline_us)
+                self._suspend(deadline_us)
             finally:
                 for queue in queues:
                     queue.remove(self)
@@ -88,22 +90,22 @@ class SimulatedThread:
             self.wait(bool, timeout_s=seconds)
         else:
             self.wake()
-            self._park(None)
+            self._suspend(None)
             self.process.handle_signals(self)
 
     def block_until(self, time_us: Micros) -> None:
         """Wait until the simulated time `time_us` without handling signals, as disk I/O does."""
-        self._park(time_us)
+        self._suspend(time_us)
         while self._scheduler.now < time_us:
-            self._park(time_us)
+            self._suspend(time_us)
 
     def stop_if_interrupted(self) -> None:
         """Suspend the calling thread if its process is paused or has ended, or the run is over."""
         if self.process.is_paused or self.process.has_ended or self._dispatcher.is_stopped:
             self.wake()
-            self._park(None)
+            self._suspend(None)
 
-    def _park(self, deadline_us: Micros | None) -> None:
+    def _suspend(self, deadline_us: Micros | None) -> None:
         """Suspend the thread until `wake` is called, or until the simulated time `deadline_us`.
 
         During the clean-up after the run, raise `Killed` instead, to unwind the thread.
@@ -113,13 +115,13 @@ class SimulatedThread:
             if deadline_us is not None:
                 wake_at = max(deadline_us, self.last_ran_at + self.process.turn_us)
                 jitter_us = self.process.draw_jitter_us()
-                self._scheduler.at(wake_at + jitter_us, self._resume, self._turn)
+                self._scheduler.at(wake_at + jitter_us, self._resume, self._resume_count)
             self._dispatcher.switch_from(self)
         if self.process.is_unwinding or self.is_done:
             self._kill_attempts += 1
             if self._kill_attempts > _KILL_ATTEMPTS_MAX and not self.is_done:
-                self._dispatcher.return_baton(self)  # it swallows `Killed`, so block for ever
-                self.gate.acquire()
+                self._dispatcher.return_control(self)  # it swallows `Killed`, so block for ever
+                self.resume_lock.acquire()
             raise Killed
 
     def _resume(self, resume_count: int) -> None:
@@ -127,28 +129,28 @@ class SimulatedThread:
 
         The wake-up is stale, and is ignored, if the thread has been resumed since it was scheduled.
         """
-        if resume_count != self._turn or self.is_done or self.process.has_ended:
+        if resume_count != self._resume_count or self.is_done or self.process.has_ended:
             return
         if self.process.is_paused:
-            self._is_woken = False  # `Process.resume` wakes it again
+            self._is_wakeup_scheduled = False  # `Process.resume` wakes it again
             return
-        self._turn += 1
-        self._is_woken, self.last_ran_at = False, self._scheduler.now
+        self._resume_count += 1
+        self._is_wakeup_scheduled, self.last_ran_at = False, self._scheduler.now
         self._dispatcher.choose(self)
 
-    def _start_carrier(self) -> None:
+    def _start_real_thread(self) -> None:
         """Start the real thread, as a daemon, so that a stuck one cannot keep Python alive."""
-        attributes, run = vars(self.carrier), self.carrier.run
-        is_daemon = self.carrier.daemon
+        attributes, run = vars(self.real_thread), self.real_thread.run
+        is_daemon = self.real_thread.daemon
         attributes.update(run=lambda: self._run(run), _daemonic=True)
-        threading.Thread.start(self.carrier)  # a subclass has already run its own `start`
+        threading.Thread.start(self.real_thread)  # a subclass has already run its own `start`
         attributes["_daemonic"] = is_daemon
 
     def _run(self, run: Callable[[], None]) -> None:
         """Be the real thread's body: wait to be scheduled, call `run`, then give up control."""
-        self.gate.acquire()
+        self.resume_lock.acquire()
         set_current_thread(self)
-        del vars(self.carrier)["run"]
+        del vars(self.real_thread)["run"]
         try:
             if not self.process.is_unwinding:
                 run()
@@ -159,7 +161,7 @@ class SimulatedThread:
         finally:
             self.is_done = True
             wake_all(self.joiners)
-            self._dispatcher.return_baton(self)
+            self._dispatcher.return_control(self)
 
 
 def wake_all(queue: WaitQueue) -> None:

@@ -106,7 +106,9 @@ def transactions_of(events: Iterable[tuple[int, Event]]) -> Iterator[Transaction
             if not isinstance(steps, list):
                 raise FieldError("value", f"must be a vector of steps, not {format_value(steps)}")
             yield Transaction(
-                steps=tuple(_parse_step(step) for step in steps if not _is_unread(step)),
+                steps=tuple(
+                    _parse_step(step) for step in steps if not _is_read_without_result(step)
+                ),
                 invoked=operation.invoked,
                 returned=operation.returned,
                 client=operation.process,
@@ -162,7 +164,7 @@ def _writes_register(steps: object) -> bool:
     )
 
 
-def _is_unread(step: object) -> bool:
+def _is_read_without_result(step: object) -> bool:
     """Return whether a step is a read whose result is unknown."""
     return isinstance(step, list) and step[:1] == ["r"] and step[-1] is None
 

@@ -192,7 +192,7 @@ class Found(Protocol[CommandT, ResultT]):
         return None
 
 
-def with_states(
+def adapt_to_state_lists(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Model[CommandT, ResultT]:
     """Return a model that gives the pre-states of operations as a sequence (`States`).
@@ -206,11 +206,11 @@ def with_states(
     )
     if completed is None or isinstance(model.found(completed), Sequence):
         return model
-    return cast("Model[CommandT, ResultT]", _WithFound(model))
+    return cast("Model[CommandT, ResultT]", _StateDescriptionAdapter(model))
 
 
 @attrs.frozen
-class _WithFound(Generic[CommandT, ResultT]):
+class _StateDescriptionAdapter(Generic[CommandT, ResultT]):
     """An adapter for a model that describes pre-states by a `Found` object instead of a list.
 
     It passes that object around as a one-element `States`.
@@ -227,25 +227,27 @@ class _WithFound(Generic[CommandT, ResultT]):
 
     def found(self, operation: Operation[CommandT, ResultT]) -> States:
         """Return the description of the state before the operation, as a one-element tuple."""
-        return _as_states(cast("Found[CommandT, ResultT] | None", self._model.found(operation)))
+        return _wrap_description(
+            cast("Found[CommandT, ResultT] | None", self._model.found(operation))
+        )
 
     def found_before(self, operation: Operation[CommandT, ResultT], left: States) -> States:
         """Infer the state before the operation from `left`, which describes the state after it."""
-        return _as_states(self._found_in(left).before(operation))
+        return _wrap_description(self._unwrap_description(left).before(operation))
 
     def may_be_initial(self, states: States) -> bool:
         """Return whether the state that `states` describes can be the initial state."""
-        return self._found_in(states).may_be_left_by(None)
+        return self._unwrap_description(states).may_be_left_by(None)
 
     def may_leave(self, operation: Operation[CommandT, ResultT], states: States) -> bool:
         """Return whether the operation can result in the state that `states` describes."""
-        return self._found_in(states).may_be_left_by(operation)
+        return self._unwrap_description(states).may_be_left_by(operation)
 
-    def _found_in(self, states: States) -> Found[CommandT, ResultT]:
-        """Return the state description that `_as_states` has wrapped in a one-element tuple."""
+    def _unwrap_description(self, states: States) -> Found[CommandT, ResultT]:
+        """Return the state description that `_wrap_description` has put into a tuple."""
         return cast("Found[CommandT, ResultT]", states[0])
 
 
-def _as_states(found: Found[CommandT, ResultT] | None) -> States:
+def _wrap_description(found: Found[CommandT, ResultT] | None) -> States:
     """Wrap a state description in a one-element tuple; None (unknown) gives an empty tuple."""
     return () if found is None else (cast("Hashable", found),)

@@ -30,7 +30,7 @@ from leto_sim.lincheck.model import (
     ResultT,
     States,
     Verdict,
-    with_states,
+    adapt_to_state_lists,
 )
 
 STEPS_PER_TURN = 2_000
@@ -111,8 +111,8 @@ class Search(Generic[CommandT, ResultT]):
         """
         self.steps = 0
         self.operations = model.relevant(history)
-        self._model = with_states(model, history)
-        self._decided = model.decide(self.operations) if may_decide else None
+        self._model = adapt_to_state_lists(model, history)
+        self._shortcut_verdict = model.decide(self.operations) if may_decide else None
         # The valid partial order that has placed the most completed operations so far.
         self.longest_order: Sequence[Operation[CommandT, ResultT]] = []
         self.turns = self._search()
@@ -130,7 +130,7 @@ class Search(Generic[CommandT, ResultT]):
         Most histories are decided within one turn. Only for the others is it worth computing the
         required successors, which prune the search, and starting again.
         """
-        verdict = self._decided or (
+        verdict = self._shortcut_verdict or (
             yield from self._try_orders([0] * (len(self.operations) + 1), turns_max=1)
         )
         if verdict is Verdict.UNKNOWN:

@@ -11,7 +11,14 @@ from typing import Final, Generic, TypeVar, cast
 import attrs
 
 from leto_sim.lincheck.history import Json, OperationEncoder
-from leto_sim.lincheck.model import CommandT, Model, Operation, ResultT, Verdict, with_states
+from leto_sim.lincheck.model import (
+    CommandT,
+    Model,
+    Operation,
+    ResultT,
+    Verdict,
+    adapt_to_state_lists,
+)
 from leto_sim.lincheck.search import Search
 
 STEPS_PER_TRIAL: Final = 50_000
@@ -68,7 +75,7 @@ def find_witness(
     Returns:
         The witness. It need not be minimal, because the number of trials is limited.
     """
-    model = with_states(model, operations)
+    model = adapt_to_state_lists(model, operations)
     operations = sorted(operations, key=lambda index: index.invoked)
     writers = [_possible_writers(operation, operations, model) for operation in operations]
     kept: Sequence[int] = range(len(operations))

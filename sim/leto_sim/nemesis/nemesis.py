@@ -41,7 +41,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         super().__init__(self)
         # Each restores links that a user's test has cut.
         self.link_healers: list[Callable[[], None]] = []
-        self._is_over = False
+        self._has_fault_phase_ended = False
 
     # --- Fault injection ---
 
@@ -158,7 +158,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self.slow_down(name, event_us)
                 self._schedule_on_node(for_us, partial(self.slow_down, event_us=0), name)
             case f.DriftClock(_, rate, for_us):
-                if self._allows_clock_fault(rate):
+                if self._try_admit_clock_fault(rate):
                     self.run_clock(name, rate)
                     self._schedule_on_node(for_us, partial(self.run_clock, rate=TRUE_RATE), name)
             case f.TakeSnapshotNow():
@@ -201,7 +201,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         The default does nothing, for levels at which the operator restarts nodes.
         """
 
-    def _allows_clock_fault(self, rate: int) -> bool:
+    def _try_admit_clock_fault(self, rate: int) -> bool:
         """Return whether a clock may run at `rate` now without breaking the lease assumptions."""
         raise NotImplementedError
 
@@ -227,7 +227,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         """Call `callback` after `after_us`, unless the fault phase has ended by then."""
 
         def unless_over() -> None:
-            if not self._is_over:
+            if not self._has_fault_phase_ended:
                 callback(*arguments)
 
         self.cluster.scheduler.after(after_us, unless_over)
@@ -271,7 +271,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
 
     def stop_faults(self) -> None:
         """Cancel all scheduled faults and scheduled repairs, and reset the links."""
-        self._is_over = True
+        self._has_fault_phase_ended = True
         self.clear_links()
 
     def heal_all(self) -> None:

@@ -35,7 +35,7 @@ from leto_sim.world.scenario import AnyScenario
 from leto_sim.world.time import Scheduler
 
 MEMBERS_MAX: Final = 9
-_SHARE_OF_MISTAKES: Final = 0.4  # probability that a recovery request is deliberately wrong
+_MISTAKE_PROBABILITY: Final = 0.4  # probability that a recovery request is deliberately wrong
 _MISTAKES_MAX: Final = 10  # per operator
 _WAIT_ROUNDS_MAX: Final = 30  # rounds to wait for a chance to lose a committed entry
 
@@ -107,7 +107,7 @@ class Operator(ABC, Generic[MachineT]):
         self._mistake_count = 0
         self._round_us = round_us
         self._victims: Sequence[NodeId] = ()  # voters to destroy, in this order
-        self._best_first = False  # ignore that order, and destroy the longest logs first
+        self._longest_logs_first = False  # ignore that order, and destroy the longest logs first
         self._rounds_left = 0
         self._is_round_scheduled = False
         world.checker_set.on_forced = self._on_forced
@@ -218,21 +218,21 @@ class Operator(ABC, Generic[MachineT]):
         An empty `machines` cancels an earlier request.
         """
         self._victims = [machine.node_id for machine in machines if machine.node_id is not None]
-        self._best_first = best_first
+        self._longest_logs_first = best_first
         self._rounds_left = _WAIT_ROUNDS_MAX
         self._schedule_recovery_round()
 
     def _destroy_quorum(self) -> None:
         """Destroy just enough voters to leave no quorum, provided that a survivor could recover.
 
-        With `_best_first` (longest logs first), postpone this for some rounds until it would lose a
+        With `_longest_logs_first`, postpone this for some rounds until it would lose a
         committed entry.
         """
         machines = self.machine_states()
         victims = [
             machine for victim in self._victims for machine in machines if machine.node_id == victim
         ]
-        if self._best_first:
+        if self._longest_logs_first:
             victims = sorted(machines, key=lambda machine: machine.last_entry, reverse=True)
         survivors = [machine for machine in machines if not machine.is_damaged]
         for victim in victims:
@@ -247,7 +247,7 @@ class Operator(ABC, Generic[MachineT]):
         committed_survives = any(
             machine.durable_state.contains(last_committed) for machine in survivors
         )
-        if self._best_first and self._rounds_left > 0 and committed_survives:
+        if self._longest_logs_first and self._rounds_left > 0 and committed_survives:
             return
         self._victims = ()
         self.has_lost_quorum = True
@@ -304,7 +304,7 @@ class Operator(ABC, Generic[MachineT]):
         members = [survivor for survivor in survivors if survivor.members]
         if not members or self._has_working_quorum():
             return
-        makes_mistake = self._mistake_rng.random() <= _SHARE_OF_MISTAKES
+        makes_mistake = self._mistake_rng.random() <= _MISTAKE_PROBABILITY
         # Limit the mistakes. A survivor that is contacted by several recovering nodes in turn
         # concludes that a quorum is alive, so endless mistakes would prevent the recovery.
         if not makes_mistake or self._mistake_count >= _MISTAKES_MAX:

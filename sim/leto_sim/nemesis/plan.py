@@ -36,7 +36,7 @@ Planned: TypeAlias = tuple[Micros, FaultT]
 """The time at which to inject a fault, and the fault."""
 
 _HALF: Final = 0.5
-_SHARE_AT_LEADER: Final = 0.4
+_LEADER_VICTIM_PROBABILITY: Final = 0.4
 _SHARE_OF_QUORUM_LOSSES: Final = 0.2
 _SHARE_OF_SLOW_MACHINES: Final = 0.3
 _BURST_GAP_FRACTION: Final = 0.02  # mean gap in a burst, as a fraction of the election timeout
@@ -196,7 +196,7 @@ def draw_fault(rng: Random, bounds: PlanBounds, fault_type: type[FaultT]) -> Fau
 
 def _draw_victim(rng: Random, bounds: PlanBounds) -> f.Victim:
     """Choose a random victim, biased towards the leader, where most bugs show."""
-    return f.LEADER if rng.random() < _SHARE_AT_LEADER else rng.randrange(bounds.nodes)
+    return f.LEADER if rng.random() < _LEADER_VICTIM_PROBABILITY else rng.randrange(bounds.nodes)
 
 
 def _draw_half_of_nodes(rng: Random, bounds: PlanBounds) -> tuple[f.Victim, ...]:

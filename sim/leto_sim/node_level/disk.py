@@ -70,7 +70,7 @@ class Disk:
             self._scheduler.after(0, self._trap)
             self._trap = None
         if self.speed.completes_separately or not self._is_syncing:
-            self._sync(write.seq)
+            self._start_sync(write.seq)
 
     def stall_until(self, time_us: Micros) -> None:
         self._stalled_until = max(self._stalled_until, time_us)
@@ -111,14 +111,14 @@ class Disk:
         else:
             survivor_count = random_bits % (survivor_count + 1)
         for _ in range(survivor_count):
-            self._perform_next()
+            self._make_oldest_durable()
 
     def _roll(self) -> Roll:
         """Draw the next tuple of random integers."""
         self._roll_count += 1
         return self._draws.roll(self._roll_count)
 
-    def _sync(self, first_seq: Seq) -> None:
+    def _start_sync(self, first_seq: Seq) -> None:
         """Start a sync of the writes from `first_seq` to the last one submitted."""
         self._is_syncing = True
         sync_us = self.speed.sync_us(self._roll())
@@ -140,17 +140,17 @@ class Disk:
         self._completed.update(range(first_seq, last_seq + 1))
         durable_seqs: list[Seq] = []
         while self._outstanding and self._outstanding[0].seq in self._completed:
-            durable_seqs.append(self._perform_next())
+            durable_seqs.append(self._make_oldest_durable())
         self._completed.difference_update(durable_seqs)
         if not self.speed.completes_separately:
             del durable_seqs[:-1]  # one `Written` event covers all earlier writes
             self._is_syncing = False
             if self._outstanding:
-                self._sync(self._outstanding[0].seq)
+                self._start_sync(self._outstanding[0].seq)
         for seq in durable_seqs:
             self._on_written(seq)
 
-    def _perform_next(self) -> Seq:
+    def _make_oldest_durable(self) -> Seq:
         """Apply the oldest outstanding write to the durable state; return its sequence number."""
         write = self._outstanding.popleft()
         self._on_durable(write)

@@ -109,7 +109,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             case f.TakeSnapshotWhileBusy():
                 self._set_trap(process, "works", partial(self.take_snapshot, name))
             case f.AdvanceClock(_, by_us):
-                if self._allows_clock_fault(0):
+                if self._try_admit_clock_fault(0):
                     process.clock.offset_us += by_us
                     process.on_clock_changed()
             case f.StopClock(victim, for_us):
@@ -140,7 +140,7 @@ class Nemesis(nemesis.Nemesis[Host]):
 
     def _on_elected(self, elected: Process) -> None:
         """Inject the next fault that is waiting for an election, if any, at the new leader."""
-        if self._election_hooks and not self._is_over:
+        if self._election_hooks and not self._has_fault_phase_ended:
             self._election_hooks.pop(0)(self.machine(elected.name))
 
     def _crash_new_leader(self, fault: f.CrashNewLeaders, leader: Host) -> None:
@@ -228,7 +228,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         scenario = self.cluster.scenario
         return bool(scenario.lease_us) and not scenario.breaks_clock_bound
 
-    def _allows_clock_fault(self, rate: int) -> bool:
+    def _try_admit_clock_fault(self, rate: int) -> bool:
         """Return whether a clock fault is allowed now, and if so start a cooldown.
 
         Leases assume a bound on the error of all clocks together, so runs that rely on leases have

@@ -54,7 +54,9 @@ class NodeOperator(Operator[Host]):
         super().__init__(cluster, round_us=self._round_us)
         self._cluster = cluster
         self._queue: deque[Changes] = deque()
-        self._replacements = 0  # how many items at the end of the queue replace lost disks
+        self._queued_replacement_count = (
+            0  # how many items at the end of the queue replace lost disks
+        )
         self._pending_changes: Changes = ()  # requested, and without an outcome yet
         self._pending_recoveries = 0  # forced recoveries without an outcome yet
         self._address_change_count = 0
@@ -106,7 +108,7 @@ class NodeOperator(Operator[Host]):
 
         No membership change may be queued, except those that replace other lost disks.
         """
-        has_only_replacements = self._replacements == len(self._queue)
+        has_only_replacements = self._queued_replacement_count == len(self._queue)
         return has_only_replacements and not self.has_lost_quorum and super().may_lose(machine)
 
     def corrupt_disk(self, host: Host) -> None:
@@ -143,7 +145,7 @@ class NodeOperator(Operator[Host]):
         additions_max = MEMBERS_MAX - len(configuration.members)
         for index in range(min(additions_max, fault.joining + fault.learning)):
             role = MemberRole.VOTER if index < fault.joining else MemberRole.LEARNER
-            changes.append(self._new_member(role))
+            changes.append(self._start_new_member(role))
         if changes:
             self._queue.append(tuple(changes))
             role_changed_ids = {item.node_id for item in changes if isinstance(item, ChangeRole)}
@@ -158,7 +160,7 @@ class NodeOperator(Operator[Host]):
         """Request invalid membership changes, and check that the leader refuses each of them."""
         leader = self._cluster.leader
         if leader is not None and leader.status.configuration.members:
-            for changes in _impossible_changes(leader.status.configuration, invalid_change):
+            for changes in _invalid_changes(leader.status.configuration, invalid_change):
                 request_id = self._cluster.new_request_id()
                 leader.request(ChangeRequested(request_id, changes), {request_id: _expect_refusal})
 
@@ -179,7 +181,7 @@ class NodeOperator(Operator[Host]):
     # --- Membership changes ---
 
     def _add_blank_node(self) -> None:
-        self._queue.append((self._new_member(MemberRole.JOINING),))
+        self._queue.append((self._start_new_member(MemberRole.JOINING),))
 
     def _remove(self, machine: Host) -> None:
         self._queue.append((RemoveMember(machine.node_id),))
@@ -188,10 +190,13 @@ class NodeOperator(Operator[Host]):
         """Wipe a host, and queue the changes that replace its node with an empty one."""
         self._cluster.wipe(machine)
         role = MemberRole.VOTER if at_once else MemberRole.JOINING
-        removal, addition = RemoveMember(machine.node_id), self._new_member(role, machine.name)
+        removal, addition = (
+            RemoveMember(machine.node_id),
+            self._start_new_member(role, machine.name),
+        )
         replacement: list[Changes] = [(removal, addition)] if at_once else [(removal,), (addition,)]
         self._queue += replacement
-        self._replacements += len(replacement)
+        self._queued_replacement_count += len(replacement)
 
     def _replace_corrupt(self, host: Host) -> None:
         """Wipe a host whose disk is corrupt, and replace its node unless the quorum is lost."""
@@ -200,7 +205,7 @@ class NodeOperator(Operator[Host]):
         else:
             self._replace_disk(host, at_once=False)
 
-    def _new_member(self, role: MemberRole, name: str | None = None) -> AddMember:
+    def _start_new_member(self, role: MemberRole, name: str | None = None) -> AddMember:
         """Start an empty host, and return the change that adds it to the cluster."""
         host = self._cluster.add_blank_host(name)
         return AddMember(make_member(host.node_id, host.name, role))
@@ -260,7 +265,7 @@ class NodeOperator(Operator[Host]):
                 raise PropertyViolated(
                     PROMOTED_ONLY_ON_REQUEST, f"{learner.name} has a vote after {changes}"
                 )
-        self._replacements = min(self._replacements, len(self._queue))
+        self._queued_replacement_count = min(self._queued_replacement_count, len(self._queue))
         for change in changes:
             if isinstance(change, RemoveMember):
                 self._retire_later(change.node_id)
@@ -285,7 +290,7 @@ class NodeOperator(Operator[Host]):
     def _destroy_node(self, node_id: NodeId) -> None:
         """Stop a node permanently, drop its messages, and cancel all queued membership changes."""
         self._queue.clear()  # the queued changes may refer to destroyed members
-        self._replacements, self._learners = 0, []
+        self._queued_replacement_count, self._learners = 0, []
         host = self._cluster.host_of(node_id)
         assert host is not None, "every node has a host"
         self._cluster.retire(host)
@@ -336,7 +341,7 @@ class NodeOperator(Operator[Host]):
             self._add_blank_node()
 
 
-def _impossible_changes(
+def _invalid_changes(
     configuration: Configuration, invalid_change: InvalidChange
 ) -> Sequence[Changes]:
     """Return changes to `configuration` that are invalid in the way that `invalid_change` names."""

@@ -107,7 +107,7 @@ class Process:
         self.machine_runner = MachineRunner(
             self, cluster, Draws(cluster.seed, "machine", *identity)
         )
-        self._world = cluster
+        self._cluster = cluster
         self._scheduler, self._checkers, self._journal = (
             cluster.scheduler,
             cluster.checker_set,
@@ -118,9 +118,9 @@ class Process:
         self._digest_key = b"%d.%d" % identity
         self.clock = Clock.draw(stream(cluster.seed, "clock", *identity), scenario.clock_drift)
         self._timer_at: Micros | None = None
-        self._armed_for: Micros | None = None  # the timer's deadline by the node's own clock
+        self._timer_deadline: Micros | None = None  # the timer's deadline by the node's own clock
         self._listeners: dict[RequestId, OutcomeListener] = {}
-        self._steps: list[str] = []  # trace lines of the event being handled
+        self._decision_lines: list[str] = []  # trace lines of the event being handled
         self._action_handlers: dict[type[act.Action], Callable[..., None]] = {
             act.Write: self._write,
             act.Send: self._send,
@@ -133,7 +133,7 @@ class Process:
             act.ReadEntries: self.machine_runner.read_entries,
             act.Compact: self._compact,
             act.FailStop: lambda _: self.end(),
-            act.Trace: self._record_step,
+            act.Trace: self._record_decision,
         }
         self._dispatch = self._handle_traced if cluster.journal.is_traced else self._handle
         self.processor = Processor(cluster.scheduler, self._dispatch)
@@ -186,7 +186,7 @@ class Process:
     def on_clock_changed(self) -> None:
         """Reschedule the timer, because the clock has jumped or changed its rate."""
         if not self.has_ended:
-            self._timer_at = self._armed_for = None
+            self._timer_at = self._timer_deadline = None
             self._arm_timer()
 
     def end(self) -> None:
@@ -202,9 +202,9 @@ class Process:
 
     def _handle_traced(self, event: Event) -> None:
         """Handle an event and add it to the trace, even if it violates a property."""
-        description = f"{self.name} {describe_event(event, self._world.name_of)}"
-        if type(event) is MessageReceived and self._world.network.recorder is not None:
-            self._world.network.recorder.on_handled(event.sender, self.node_id, event.message)
+        description = f"{self.name} {describe_event(event, self._cluster.name_of)}"
+        if type(event) is MessageReceived and self._cluster.network.recorder is not None:
+            self._cluster.network.recorder.on_handled(event.sender, self.node_id, event.message)
         try:
             self._handle(event)
         except PropertyViolated:
@@ -225,7 +225,7 @@ class Process:
         except Exception as error:
             message = describe_exception(error)
             raise PropertyViolated(CORE_ASSERTIONS_HOLD, message, node=self.name) from error
-        self._world.last_turn = self, event, actions
+        self._cluster.last_turn = self, event, actions
         if actions:
             handlers = self._action_handlers
             for action in actions:
@@ -234,29 +234,31 @@ class Process:
                 return
         self._checkers.check_state_change(self)
         self._checkers.after_event(self, event, local_now)
-        deadline, armed_for = node.deadline, self._armed_for
+        deadline, armed_for = node.deadline, self._timer_deadline
         # Most deadlines get postponed. Leave the timer alone then: it re-arms if it fires early.
         if deadline is not None and (armed_for is None or deadline < armed_for):
             self._arm_timer()
 
     def _trace(self, text: str) -> None:
         """Add the current event to the trace, with the decisions that the node made in it."""
-        steps, self._steps = tuple(self._steps), []
+        steps, self._decision_lines = tuple(self._decision_lines), []
         self._journal.trace(text, steps)
 
-    def _record_step(self, trace: act.Trace) -> None:
+    def _record_decision(self, trace: act.Trace) -> None:
         """Keep the description of one of the node's decisions for the current event's trace."""
-        self._steps.append(describe(trace.record, self._world.name_of))
+        self._decision_lines.append(describe(trace.record, self._cluster.name_of))
 
     def _arm_timer(self) -> None:
         """Schedule the timer for the node's deadline, unless it is already set to fire by then."""
         deadline = self.node.deadline
-        if deadline is None or (self._armed_for is not None and deadline >= self._armed_for):
+        if deadline is None or (
+            self._timer_deadline is not None and deadline >= self._timer_deadline
+        ):
             return
         fires_at = self.clock.world_time_of(deadline)
         if fires_at >= NEVER:
             return  # the node's clock is stopped
-        self._armed_for = deadline
+        self._timer_deadline = deadline
         self._timer_at = max(fires_at, self._scheduler.now)
         self._scheduler.at(self._timer_at, self._on_timer, self._timer_at)
 
@@ -264,7 +266,7 @@ class Process:
         """Deliver `TimerFired` if the node's deadline has passed; ignore a superseded timer."""
         if self.has_ended or scheduled_at != self._timer_at:
             return
-        self._timer_at = self._armed_for = None
+        self._timer_at = self._timer_deadline = None
         if self.processor.is_paused:
             return  # `resume` re-arms the timer
         deadline = self.node.deadline
@@ -288,7 +290,7 @@ class Process:
             listener(self, send)
         self._transmit(self.node_id, send.to, message)
         if self._traps:
-            self._world.fire_trap_if_matched(self.node_id, message)
+            self._cluster.fire_trap_if_matched(self.node_id, message)
 
     def _answer(self, answer: act.Answer) -> None:
         """Report a request's outcome to the checkers and to the request's listener."""
@@ -301,7 +303,7 @@ class Process:
 
     def _announce_role(self, announcement: act.AnnounceRole) -> None:
         if announcement.role is act.RoleName.LEADER:
-            self._world.on_elected(self)
+            self._cluster.on_elected(self)
 
     def _on_durable(self, write: act.Write) -> None:
         self._checkers.on_write_durable(self, write)
@@ -317,7 +319,7 @@ class MachineRunner:
         """Create a new state machine for `process`. `draws` supplies the random delays."""
         system, scenario = cluster.system, cluster.scenario
         self.machine: StateMachine = system.new_machine()
-        self.index: Index = 0  # the last applied log index
+        self.last_applied: Index = 0  # the last applied log index
         self.slowed_by_us: Micros = 0  # extra time for each job; set by the process
         self.chunks_to_corrupt = 0  # how many of the next chunks read; set by the nemesis
         self._process, self._checkers, self._scheduler = (
@@ -396,10 +398,10 @@ class MachineRunner:
         for entry in entries:
             if type(entry.payload) is Command:
                 self._apply_command(entry.id.index, entry.payload.data[self._command_offset :])
-        self.index = entries[-1].id.index
+        self.last_applied = entries[-1].id.index
         self._checkers.on_applied(self._process, entries)
         self._is_busy = False
-        self._process.deliver(Applied(self.index))
+        self._process.deliver(Applied(self.last_applied))
 
     def _apply_command(self, index: Index, command: bytes) -> None:
         """Apply one command, store its result, and check that the other nodes got the same one."""
@@ -419,8 +421,8 @@ class MachineRunner:
         self._journal.on_restored(self._process.name)
         is_compared = self._compares_every_content
         restore_checked(self._process.name, self.machine, content, is_compared=is_compared)
-        self.index = last_included.index
-        self._checkers.safety.on_restored(self._process, self.index, content)
+        self.last_applied = last_included.index
+        self._checkers.safety.on_restored(self._process, self.last_applied, content)
         self._is_busy = False
         self._process.deliver(SnapshotRestored(last_included))
 

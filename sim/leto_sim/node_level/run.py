@@ -110,7 +110,9 @@ class NodeClient(Client[Process, NodeId]):
             case Readable(policy=policy) if policy in self._stale_policies:
                 self._settle(request)  # may be stale, so the history records no result
             case Readable() if isinstance(request.request, Query):
-                self._settle(request, now, request.request.answer(process.machine), runner.index)
+                self._settle(
+                    request, now, request.request.answer(process.machine), runner.last_applied
+                )
             case _ if request.is_read:
                 self._retry_later([request])
             case _:

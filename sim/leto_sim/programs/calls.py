@@ -18,7 +18,7 @@ from leto.resp import Reply, ReplySplitter, Request, RequestParser, decode_reply
 
 Victim: TypeAlias = Literal["leader", "node", "program", "pause"]
 
-_ALL: Final = 1 << 30
+_NO_REQUEST_LIMIT: Final = 1 << 30
 _HANDSHAKE_COMMANDS: Final = {b"AUTH", b"CLIENT", b"HELLO", b"READONLY", b"SELECT"}
 _ARG_CHARS_MAX: Final = 40
 _ARGS_MAX: Final = 6
@@ -112,7 +112,7 @@ class CallTracker:
     def on_request_data(self, connection: ConnectionState, data: bytes) -> CallFault | None:
         """Record data sent by a program; return the fault to inject before it arrives, if any."""
         connection.requests.feed(data)
-        requests = connection.requests.take(_ALL)
+        requests = connection.requests.take(_NO_REQUEST_LIMIT)
         commands = [
             request
             for request in requests

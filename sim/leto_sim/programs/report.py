@@ -62,7 +62,7 @@ def add_failure_note(
     error.add_note("\n".join(lines))
 
 
-def _has_waited(call: Call, calls: CallTracker) -> bool:
+def _needs_separate_rows(call: Call, calls: CallTracker) -> bool:
     """Return whether a call needs separate rows for its request and its reply.
 
     It does if it was slow, or if something happened to a server or to its program in between.
@@ -91,7 +91,7 @@ def format_call_table(calls: CallTracker) -> Iterator[str]:
             if call.ended_us is None:
                 rows.append((call.sent_us, 1, call.program, f"{text}  →  {outcome}"))
             else:
-                if _has_waited(call, calls):
+                if _needs_separate_rows(call, calls):
                     rows.append((call.sent_us, 1, call.program, f"{text}  →  …"))
                 rows.append((call.ended_us, 1, call.program, f"{text}  →  {outcome}"))
         last_outcomes[key] = outcome

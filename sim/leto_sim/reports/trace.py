@@ -66,16 +66,16 @@ class Journal:
         # For each node, the event at which its current incarnation last restored a snapshot.
         self.restored_at_event: dict[str, int] = {}
         self._hasher = blake2b(digest_size=_DIGEST_BYTES)
-        self._pending: list[tuple[Micros, CanonicalValue, CanonicalValue]] = []
+        self._unhashed_events: list[tuple[Micros, CanonicalValue, CanonicalValue]] = []
         self._lines: list[TraceLine] = []  # all are kept: a violation may refer to old events
         # Each entry, with the event at which it first entered any log.
-        self._written: dict[EntryId, tuple[int, Entry]] = {}
+        self._first_write_of_entry: dict[EntryId, tuple[int, Entry]] = {}
 
     @property
     def digest(self) -> str:
         """A hash of all events so far, by which two runs can be compared."""
         hasher = self._hasher.copy()
-        hasher.update(marshal.dumps(self._pending, _MARSHAL_VERSION))
+        hasher.update(marshal.dumps(self._unhashed_events, _MARSHAL_VERSION))
         return hasher.hexdigest()
 
     @property
@@ -89,10 +89,10 @@ class Journal:
     def record_event(self, source: CanonicalValue, event: CanonicalValue) -> None:
         """Count an event, and add it to the digest, which is updated in batches for speed."""
         self.events = event_number = self.events + 1
-        self._pending.append((self._scheduler.now, source, event))
+        self._unhashed_events.append((self._scheduler.now, source, event))
         if not event_number % _DIGEST_BATCH_EVENTS:
-            self._hasher.update(marshal.dumps(self._pending, _MARSHAL_VERSION))
-            self._pending.clear()
+            self._hasher.update(marshal.dumps(self._unhashed_events, _MARSHAL_VERSION))
+            self._unhashed_events.clear()
 
     def trace(self, text: str, steps: tuple[str, ...] = ()) -> None:
         """Add a trace line for the last recorded event; raise `Halted` if the run stops there.
@@ -114,7 +114,7 @@ class Journal:
     def on_entries_written(self, entries: Iterable[Entry], event: int) -> None:
         """Remember the event at which each entry first entered a log (traced runs only)."""
         for entry in entries:
-            self._written.setdefault(entry.id, (event, entry))
+            self._first_write_of_entry.setdefault(entry.id, (event, entry))
 
     def lines_about(
         self, explanation: str, operations: Iterable[ClientOperation]
@@ -154,18 +154,20 @@ class Journal:
         """
         encoded_keys = [f"\r\n{key}\r\n".encode() for key in keys]
         for index, term in _ENTRY.findall(explanation):
-            earlier = [entry_id for entry_id in self._written if entry_id.index <= int(index)]
+            earlier = [
+                entry_id for entry_id in self._first_write_of_entry if entry_id.index <= int(index)
+            ]
             mentioned_entries = [
                 e for e in earlier if e.index == int(index) and int(term or e.term) == e.term
             ]
             writes_by_key = [
-                [e for e in earlier if encoded_key in _data_of(self._written[e][1])]
+                [e for e in earlier if encoded_key in _data_of(self._first_write_of_entry[e][1])]
                 for encoded_key in encoded_keys
             ]
             for entry in {
                 max(candidates) for candidates in (mentioned_entries, *writes_by_key) if candidates
             }:
-                event = self._written[entry][0]
+                event = self._first_write_of_entry[entry][0]
                 yield bisect_left(self._lines, event, key=lambda line: line.event)
 
     def _line_of_request(self, operation: ClientOperation) -> int:

@@ -121,11 +121,11 @@ class CampaignTotals:
 def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
     """Run one seed, usually in a worker process. An exception is returned as a failure."""
     started = time.thread_time()
-    outcome = _outcome_of(campaign, seed)
+    outcome = _run_seed_catching_errors(campaign, seed)
     return attrs.evolve(outcome, cpu_seconds=time.thread_time() - started)
 
 
-def _outcome_of(campaign: Campaign, seed: int) -> SeedOutcome:
+def _run_seed_catching_errors(campaign: Campaign, seed: int) -> SeedOutcome:
     """Run one seed, and turn a violation or an exception into the outcome's failure."""
     result, traceback_text = None, ""
     try:

@@ -39,7 +39,7 @@ _WALKER: Final = ObjectWalker(
         "ChecksumExchange._last_check",  # only the last check
         "RuntimeConfig.tuning",  # one per parameter that an operator has set
         "HashCollisionCounter._counts",  # fixed size, for the last script
-        "ResultChecksum._sums",  # only the most recent comparisons
+        "ResultChecksum._checksums_by_check",  # only the most recent comparisons
         "ResultChecksum._votes",
         "Router.handlers",  # fixed dispatch tables
         "Router.immediate_handlers",
@@ -113,7 +113,7 @@ def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
         + _PENDING_PIPELINES_MAX,  # plus Pub/Sub messages and other pushes
         "ClientConnection.unbatched_reads": pipeline,
         # Chunks queued behind a forwarded command. They are limited in bytes, and may be tiny.
-        "RequestParser._fed": 10_000,
+        "RequestParser._unjoined_chunks": 10_000,
         "FrameReader._buffer": FRAME_BYTES_MAX,
         "ReplyDeadlines._pending": COMPLETED_KEPT_MAX + 2 * _PENDING_PIPELINES_MAX,
         # The files on disk are bounded separately; only a few more can be in flight.
@@ -168,7 +168,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "KeyValueClientTable._buffered_bytes_by_client": half_open,
         "ClientConnection.pending": per_client_max,
         "ClientConnection.library_info": per_client_max,  # the client library's name and version
-        "RequestParser._fed": per_client_max,
+        "RequestParser._unjoined_chunks": per_client_max,
         "RequestParser._arguments": per_client_max,
         "Links._links": connections,
         "Links._newest_links": member_count,

@@ -76,7 +76,7 @@ class _Client:
             self.has_quit = True
 
 
-def _kind_of(request: Request) -> Kind | None:
+def _access_kind_of(request: Request) -> Kind | None:
     """Return whether a request reads or writes the state machine, or None if it does neither."""
     command = command_for(request) if request else None
     runs_in_machine = (
@@ -115,7 +115,9 @@ class ClientConnectionChecker:
     )
     _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
     _next_check_at: Micros = 0
-    _has_slept: bool = False  # the last check was skipped, because the server had been paused
+    _has_skipped_check: bool = (
+        False  # the last check was skipped, because the server had been paused
+    )
     _acknowledged_changes: list[Request] = attrs.Factory(list)  # JOIN and LEAVE, in this turn
 
     def has_pending(self, request: Request) -> bool:
@@ -187,7 +189,7 @@ class ClientConnectionChecker:
         if (
             is_out_of_space_error
             and commands
-            and all(_kind_of(command) is Kind.READ for command in commands)
+            and all(_access_kind_of(command) is Kind.READ for command in commands)
         ):
             raise node_violation(
                 READS_WORK_WHEN_FULL, self._node, f"answers {name!r} of {commands} with {reply!r}"
@@ -214,9 +216,9 @@ class ClientConnectionChecker:
         self._acknowledged_changes.clear()
         if now < self._next_check_at:
             return
-        self._has_slept = now > self._next_check_at + SECOND and not self._has_slept
+        self._has_skipped_check = now > self._next_check_at + SECOND and not self._has_skipped_check
         self._next_check_at = now + _CHECK_INTERVAL_US
-        if self._has_slept:
+        if self._has_skipped_check:
             return  # after a pause, some overdue replies are only sent in the second turn
         for client in self._clients.values():
             if not client.pending or client.unsent_bytes:
@@ -224,7 +226,7 @@ class ClientConnectionChecker:
             silent_us = now - client.silent_since
             blocking_us = blocking_timeout_us(client.pending[0])
             key_timeout_us = (
-                inf if _kind_of(client.pending[0]) is None else self.key_command_timeout_us
+                inf if _access_kind_of(client.pending[0]) is None else self.key_command_timeout_us
             )
             if silent_us > min(key_timeout_us, self._limits.reply_within_us + SECOND) + blocking_us:
                 if blocking_us and not client.has_grace_period:

@@ -171,11 +171,11 @@ class SimulatedDirectory:
 
     def _set_name(self, name: str, file: SimulatedFile | None) -> None:
         """Bind `name` to `file`, or delete it if `file` is None. The change is not durable yet."""
-        _rename(self._names, name, file)
+        _bind_name(self._names, name, file)
         self._unsynced.append((name, file))
 
     def _make_durable(self, change: tuple[str, SimulatedFile | None]) -> None:
-        _rename(self.durable_files, *change)
+        _bind_name(self.durable_files, *change)
         self.durable_changes += 1
 
     def _file(self, name: str) -> SimulatedFile:
@@ -190,7 +190,7 @@ class SimulatedDirectory:
         return self._names[name]
 
 
-def _rename(names: dict[str, SimulatedFile], name: str, file: SimulatedFile | None) -> None:
+def _bind_name(names: dict[str, SimulatedFile], name: str, file: SimulatedFile | None) -> None:
     """Bind `name` to `file` and remove the file's old name; delete `name` if `file` is None."""
     if file is None:
         names.pop(name, None)
@@ -260,7 +260,7 @@ class DiskQueue:
         ):
             self._scheduler.at(self._rng.randint(starts_at, ends_at), self.on_rename_or_delete)
             self.on_rename_or_delete = None
-        self._scheduler.at(ends_at, self._end_job)
+        self._scheduler.at(ends_at, self._finish_job)
 
     def stall(self, duration_us: Micros) -> None:
         """Delay all queued jobs by `duration_us`."""
@@ -284,15 +284,15 @@ class DiskQueue:
                 for step in steps[done_count : done_count + 1]:
                     self._directory.perform_partly(step, self._rng)
 
-    def _end_job(self) -> None:
+    def _finish_job(self) -> None:
         """Perform the oldest job and deliver its result, unless the disk is stalled or full."""
         if self._closed:
             return
         # The disk has stalled since the job was queued.
         if self._finish_times[0] > self._scheduler.now:
-            self._scheduler.at(self._finish_times[0], self._end_job)
+            self._scheduler.at(self._finish_times[0], self._finish_job)
         elif any(map(self._is_out_of_space, self._queue[0].steps)):
-            self._scheduler.after(RETRY_US, self._end_job)
+            self._scheduler.after(RETRY_US, self._finish_job)
             self._deliver(world.DiskSpaceMeasured(0))
         else:
             self._finish_times.popleft()

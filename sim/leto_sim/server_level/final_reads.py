@@ -33,7 +33,10 @@ EXPIRED_IS_NIL: Final = "expired keys are nil on every node"
 EXPIRED_IS_GONE: Final = "what has expired is gone, however quiet the cluster is"
 COUNTERS_ACCURATE: Final = "a node counts what it holds, as a new one would"
 
-_KEYS: Final = (b"KEYS", b"[^a]*")  # excludes the "audit of ..." lists that `FinalReader` writes
+_LIST_KEYS_REQUEST: Final = (
+    b"KEYS",
+    b"[^a]*",
+)  # excludes the "audit of ..." lists that `FinalReader` writes
 _SHARED_SETTINGS_READS: Final = (
     (b"ACL", b"LIST"),
     (b"CONFIG", b"GET", b"maxmemory", b"notify-keyspace-events"),
@@ -88,10 +91,13 @@ class FinalReader:
         self._name = f"audit of {machine.name}"
         self.machine = machine
         self._history = history
-        self._forwards = cluster.scenario.writes is WriteMode.FORWARD
-        self._unread, self._expiring = [*persistent_keys(workload)], expiring_keys(workload)
-        reads = [(b"GET", key) for key in (*self._unread, *self._expiring)]
-        self._local_reads = [*reads, _KEYS, *_SHARED_SETTINGS_READS]
+        self._forwards_writes = cluster.scenario.writes is WriteMode.FORWARD
+        self._unread_keys, self._expiring_keys = (
+            [*persistent_keys(workload)],
+            expiring_keys(workload),
+        )
+        reads = [(b"GET", key) for key in (*self._unread_keys, *self._expiring_keys)]
+        self._local_reads = [*reads, _LIST_KEYS_REQUEST, *_SHARED_SETTINGS_READS]
         self._has_written = False
         self.replies: dict[tuple[bytes, ...], Reply] = {}  # from the node's local state machine
         cluster.run_client(self._name, [machine.client_address], self._next_requests, _BEHAVIOUR)
@@ -116,8 +122,8 @@ class FinalReader:
                 (b"BLPOP", key, b"0.001"), partial(self._on_pop_reply, push_replies)
             )
             return ClientRequest((b"RPUSH", key, b"x"), push_replies.append), pop
-        if self._unread:
-            return [self._read(key) for key in self._unread]
+        if self._unread_keys:
+            return [self._read(key) for key in self._unread_keys]
         missing = [args for args in self._local_reads if args not in self.replies]
         local_reads = [
             ClientRequest(args, partial(self._on_local_read_reply, args)) for args in missing
@@ -131,14 +137,14 @@ class FinalReader:
                 f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"
             )
             raise PropertyViolated(BLOCKED_CLIENT_SERVED, message, node=self.machine.name)
-        self._has_written = isinstance(reply, tuple) or not self._forwards
+        self._has_written = isinstance(reply, tuple) or not self._forwards_writes
 
     def _read(self, key: bytes) -> ClientRequest:
         """Return a linearizable GET that is recorded in the history."""
 
         def on_outcome(outcome: RequestOutcome, _: KeyReply) -> None:
             if outcome is RequestOutcome.ACKNOWLEDGED:
-                self._unread.remove(key)
+                self._unread_keys.remove(key)
 
         return recorded_key_request(
             self._history, key, KeyCommand(Verb.GET), on_outcome, client=self._name
@@ -151,7 +157,7 @@ class FinalReader:
         if isinstance(reply, tuple):
             reply = tuple(sorted(strings_in(reply)))
         existing_keys = reply if isinstance(reply, tuple) else args[1:] if reply is not None else ()
-        if not set(self._expiring).isdisjoint(existing_keys):
+        if not set(self._expiring_keys).isdisjoint(existing_keys):
             message = f"{b' '.join(args)!r} is still answered {reply!r}"
             raise PropertyViolated(EXPIRED_IS_NIL, message, node=self.machine.name)
         self.replies[args] = reply

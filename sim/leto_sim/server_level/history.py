@@ -118,7 +118,9 @@ def _after_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOper
 
     If it may have depended on discarded entries and has no token, its outcome becomes unknown.
     """
-    is_unaffected = operation.returned is not None and operation.returned <= recovery.known_until
+    is_unaffected = (
+        operation.returned is not None and operation.returned <= recovery.unaffected_until
+    )
     if operation.invoked > recovery.position or is_unaffected:
         return operation
     token = token_of(operation.command.argument)

@@ -30,13 +30,13 @@ from leto_sim.server_level.final_reads import (
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.nemesis import CORRUPTED_KEY
 from leto_sim.server_level.redis_client import ClientBehaviour, RequestSource, RequestSupplier
-from leto_sim.server_level.reply_checker import FINAL_AFTER_US, PROGRESS_KEY
+from leto_sim.server_level.reply_checker import PROGRESS_KEY, WRITE_DEADLINE_US
 from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerLevelRun
 from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US
 from leto_sim.server_level.workloads import (
-    RandomRequests,
+    RandomKeyClient,
     ReplicaReader,
-    SessionRequests,
+    SessionCounterClient,
     replica_behaviour,
 )
 from leto_sim.world.randomness import stream
@@ -65,7 +65,7 @@ _SETUSER_COMMAND: Final = (b"ACL", b"SETUSER", b"zoe", b"reset", b"on", b">pw")
 _ACL_LIST: Final = (b"ACL", b"LIST")
 _SLOW_ENTRIES: Final = 16  # entries that a slow node applies per election timeout
 # These clients stop before the single faults are injected.
-_STOPPED_EARLY: Final = (RandomRequests, SessionRequests, CommandFuzzer)
+_EARLY_STOPPING_CLIENT_TYPES: Final = (RandomKeyClient, SessionCounterClient, CommandFuzzer)
 
 
 class KeyValueRun(ServerLevelRun):
@@ -80,10 +80,10 @@ class KeyValueRun(ServerLevelRun):
             scenario.manners, abandon_chance=_COUNTER_ABANDON_PROBABILITY
         )
         client_types: tuple[
-            tuple[str, int, type[RandomRequests | SessionRequests], ClientBehaviour], ...
+            tuple[str, int, type[RandomKeyClient | SessionCounterClient], ClientBehaviour], ...
         ] = (
-            ("c", workload.clients, RandomRequests, scenario.manners),
-            ("s", workload.counters, SessionRequests, disconnecting_behaviour),
+            ("c", workload.clients, RandomKeyClient, scenario.manners),
+            ("s", workload.counters, SessionCounterClient, disconnecting_behaviour),
             ("r", workload.replica_readers, ReplicaReader, replica_behaviour(scenario.manners)),
         )
         for prefix, count, source_type, behaviour in client_types:
@@ -97,12 +97,12 @@ class KeyValueRun(ServerLevelRun):
                 )
                 self._run_client(name, client_addresses, source, behaviour)
         if scenario.older_level and scenario.nodes > 1:
-            self.scheduler.after(ALL_HAVE_JOINED_US // 2, self._keep_older_from_leading)
+            self.scheduler.after(ALL_HAVE_JOINED_US // 2, self._keep_old_release_from_leading)
         self._applications = Applications(self.cluster)
         for name, application, behaviour in self._applications.create_clients():
             self._run_client(name, addresses, application, behaviour)
 
-    def _keep_older_from_leading(self) -> None:
+    def _keep_old_release_from_leading(self) -> None:
         """Give the node that simulates an old release priority 0, so that it is not elected.
 
         It only pretends to be old, so as the leader it would accept newer commands.
@@ -142,24 +142,24 @@ class KeyValueRun(ServerLevelRun):
         ones.
 
         From then on, a client's write in the log fails the run. The ban stays in force while the
-        remaining nodes are healed, until `_end_finality_check`.
+        remaining nodes are healed, until `_lift_late_write_ban`.
         """
         self._set_clients_paused(paused=True)
-        self._run_for(FINAL_AFTER_US)
+        self._run_for(WRITE_DEADLINE_US)
         self._await_progress()
-        self.cluster.reply_checker.final_after_index = (
+        self.cluster.reply_checker.writes_banned_after_index = (
             self.cluster.checker_set.committed_log.last.index
         )
 
-    def _end_finality_check(self) -> None:
+    def _lift_late_write_ban(self) -> None:
         """Lift the ban on late client writes in the log, if `_await_final_outcomes` has imposed it.
 
         First run long enough for all nodes to reconnect, so that a node which still holds an old
         write forwards it and fails the run.
         """
-        if self.cluster.reply_checker.final_after_index is not None:
+        if self.cluster.reply_checker.writes_banned_after_index is not None:
             self._run_for(_RECONNECT_US)
-            self.cluster.reply_checker.final_after_index = None
+            self.cluster.reply_checker.writes_banned_after_index = None
 
     def _set_clients_paused(self, *, paused: bool) -> None:
         for client in self._redis_clients.values():
@@ -168,20 +168,20 @@ class KeyValueRun(ServerLevelRun):
     def _run_after_healing(self) -> None:
         """Run the applications through restarts, snapshots, partitions and leader changes."""
         rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
-        has_checked_late_writes = self.cluster.reply_checker.final_after_index is not None
-        self._end_finality_check()
+        has_checked_late_writes = self.cluster.reply_checker.writes_banned_after_index is not None
+        self._lift_late_write_ban()
         if self._scenario.workload.operators:
             self._undo_admin_commands()
         if not has_checked_late_writes and self._scenario.writes is WriteMode.FORWARD:
-            self._check_finality_after_partition(rng)
-            self._end_finality_check()
+            self._check_no_late_write_after_partition(rng)
+            self._lift_late_write_ban()
         if self._scenario.entry_us and len(self.node_names) >= NODES_TO_OUTVOTE_ONE:
             self._check_slow_starter_not_elected()
         self._set_clients_paused(paused=False)
         if not self._scenario.workload.recorded:
             return
         for source in self._redis_clients:
-            source.is_over |= isinstance(source, _STOPPED_EARLY)
+            source.is_over |= isinstance(source, _EARLY_STOPPING_CLIENT_TYPES)
         if len(self.node_names) >= NODES_TO_OUTVOTE_ONE and rng.random() < _DIVERGENCE_SHARE:
             nemesis.inject(CorruptKey(rng.randrange(len(self.node_names))))
         self.execute(
@@ -196,13 +196,13 @@ class KeyValueRun(ServerLevelRun):
         self._check_rejoin_when_idle(self._pick_follower(rng))
         self._set_clients_paused(paused=False)
 
-    def _check_finality_after_partition(self, rng: Random) -> None:
+    def _check_no_late_write_after_partition(self, rng: Random) -> None:
         """Check that a write sent to a partitioned follower does not enter the log long afterwards.
 
         The partition is healed only after the write's deadline. The caller then lifts the ban on
         late writes.
         """
-        self._settle()
+        self._pause_clients_and_converge()
         if self._try_cut_off(name := self._pick_follower(rng)):
             self.command((b"DEL", b"cut-off"), name, lambda _: None)
             # An ACL change would make the leader reject the late batch anyway, and hide a bug.
@@ -211,7 +211,7 @@ class KeyValueRun(ServerLevelRun):
             self._await_final_outcomes()
             self.nemesis.heal_links()
 
-    def _settle(self) -> None:
+    def _pause_clients_and_converge(self) -> None:
         """Pause all clients, and run until the nodes have converged."""
         self._set_clients_paused(paused=True)
         self.run_until(lambda: self.is_converged, "the nodes do not agree")
@@ -322,7 +322,7 @@ class KeyValueRun(ServerLevelRun):
 
     def _check_slow_starter_not_elected(self) -> None:
         """Check that a node with many unapplied entries, which delay writes, is not elected."""
-        self._settle()
+        self._pause_clients_and_converge()
         nemesis, config, old_leader = self.nemesis, self._scenario.config, self.cluster.leader
         others = [
             machine for machine in self.cluster.machines if machine.incarnation is not old_leader

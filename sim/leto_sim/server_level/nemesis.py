@@ -44,7 +44,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
             case f.SendCommand(args):
                 self._send_command(self.cluster.addresses, *args)
             case f.AdvanceAllClocks(by_ms):
-                log_time_ms = self.cluster.reply_checker.stamp_ms
+                log_time_ms = self.cluster.reply_checker.latest_timestamp_ms
                 # The cluster's clock starts at 0.
                 unix_ms = max(log_time_ms, HostClock().unix_ms(self.now_us))
                 for machine in self.machines:
@@ -122,7 +122,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
             return None
         return receivers[0] if victim == f.RECEIVER else super().resolve_victim(f.LEADER)
 
-    def _allows_clock_fault(self, rate: int) -> bool:
+    def _try_admit_clock_fault(self, rate: int) -> bool:
         """Return whether a clock may run at `rate`; lease reads tolerate only a small drift."""
         reads_by_lease = self.cluster.scenario.reads is ReadMode.LEASE
         return not reads_by_lease or abs(rate - TRUE_RATE) <= _TOLERATED_DRIFT_PPM

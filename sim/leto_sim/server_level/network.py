@@ -174,7 +174,7 @@ class StreamNetwork(Links[str]):
         pipe = end.outgoing
         had_backlog = bool(pipe.unsent)  # it may drain now, if the window has grown
         pipe.unsent += data
-        self._pump(pipe)
+        self._send_buffered(pipe)
         if pipe.unsent or had_backlog:
             self._scheduler.after(0, self._report_backlog, end)
 
@@ -201,14 +201,14 @@ class StreamNetwork(Links[str]):
             self._scheduler.after(0, self._close_and_notify, end, "aborted here")
         elif not end.outgoing.is_closing:
             end.outgoing.is_closing = True
-            self._pump(end.outgoing)
+            self._send_buffered(end.outgoing)
 
     def half_close(self, sockets: Sockets, connection: world.ConnectionId) -> None:
         """End a client's output after its buffered data is sent. The client keeps reading."""
         end = sockets.ends.get(connection)
         if end is not None and not end.outgoing.is_closing:
             end.outgoing.is_closing = end.outgoing.is_half_closed = True
-            self._pump(end.outgoing)
+            self._send_buffered(end.outgoing)
 
     # --- Process and host faults ---
 
@@ -394,7 +394,7 @@ class StreamNetwork(Links[str]):
 
     # --- Transferring data ---
 
-    def _pump(self, pipe: Pipe) -> None:
+    def _send_buffered(self, pipe: Pipe) -> None:
         """Send as much buffered data as the window allows, and finish a close once all is sent."""
         while pipe.unsent and pipe.in_flight < self.conditions.window_bytes:
             free_window_bytes = self.conditions.window_bytes - pipe.in_flight
@@ -456,7 +456,7 @@ class StreamNetwork(Links[str]):
             incoming = end.incoming
             incoming.in_flight -= len(data)
             if incoming.unsent and not incoming.source.is_gone:  # the window has space again
-                self._pump(incoming)
+                self._send_buffered(incoming)
                 if not incoming.unsent:
                     self._scheduler.after(0, self._report_backlog, incoming.source)
             end.sockets.deliver(world.BytesReceived(end.connection, data))

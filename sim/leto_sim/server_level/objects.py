@@ -24,7 +24,7 @@ from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.observer import ServerIncarnation
 from leto_sim.server_level.program_clients import outcome_of_result
 from leto_sim.server_level.reply_checker import RequestOutcome
-from leto_sim.server_level.server_log import stamp_of
+from leto_sim.server_level.server_log import timestamp_of
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
@@ -32,7 +32,7 @@ CALLED_ONCE: Final = "an object holds each acknowledged call once, and no call t
 WATCHERS_NOTIFIED: Final = "a program that waits learns of each change, and of its node's end"
 
 _COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
-_NAMED_CALL_SHARE: Final = 0.3  # probability that a call has an idempotency key
+_IDEMPOTENT_CALL_PROBABILITY: Final = 0.3  # probability that a call has an idempotency key
 _THINK_US: Final = 40 * MS  # the maximum time between calls
 
 
@@ -63,17 +63,17 @@ class ReferenceObject:
     """The reference model: a replicated object that applies the committed log directly."""
 
     def __init__(self) -> None:
-        self._shared = new_object()
+        self._replicated_object = new_object()
 
     def apply(self, command: bytes) -> bytes:
         """Advance the object's time to the entry's timestamp, and apply each call in the entry."""
-        self._shared.advance_time(stamp_of(command))
+        self._replicated_object.advance_time(timestamp_of(command))
         for request in client_requests_in(command):
-            run_to_end(self._shared.begin(request, stamp_of(command)))
+            run_to_end(self._replicated_object.begin(request, timestamp_of(command)))
         return b""
 
     def snapshot(self) -> bytes:
-        return b"".join(self._shared.snapshot(1 << 20))
+        return b"".join(self._replicated_object.snapshot(1 << 20))
 
 
 class Callers:
@@ -85,15 +85,15 @@ class Callers:
         self.result_count = 0  # results that came from applied entries
         self._cluster = cluster
         self._rng = rng
-        self._calls: dict[ServerIncarnation, CallSubmitter] = {}
+        self._submitters: dict[ServerIncarnation, CallSubmitter] = {}
         self._outcomes: dict[
             str, tuple[RequestOutcome, str]
         ] = {}  # by token, with the result as text
-        self._open: dict[str, ServerIncarnation] = {}  # calls without a result, by token
+        self._pending_calls: dict[str, ServerIncarnation] = {}  # calls without a result, by token
         self._watching: dict[
             str, tuple[ServerIncarnation, int]
         ] = {}  # by node: the watching incarnation, and how many calls it has seen
-        self._restart, cluster.on_stop = cluster.on_stop, self._on_stop
+        self._previous_on_stop, cluster.on_stop = cluster.on_stop, self._on_stop
         self._make_call()
 
     @property
@@ -101,7 +101,7 @@ class Callers:
         """True if no running server has an unanswered call."""
         return all(
             self._cluster.machine_of(incarnation).incarnation is not incarnation
-            for incarnation in self._open.values()
+            for incarnation in self._pending_calls.values()
         )
 
     def _make_call(self) -> None:
@@ -116,9 +116,9 @@ class Callers:
         if target is None or target.process is None or (incarnation := target.incarnation) is None:
             return
         replicated = cast("ReplicatedMachine", incarnation.server.status.machine)
-        if incarnation not in self._calls:
+        if incarnation not in self._submitters:
             self._watch(incarnation)
-        submitter = self._calls.setdefault(
+        submitter = self._submitters.setdefault(
             incarnation, CallSubmitter(incarnation.server.program, replicated)
         )
         command_name = rng.choice(_COMMANDS) if replicated.command_level >= CURRENT_LEVEL else "add"
@@ -127,8 +127,11 @@ class Callers:
             replicated.commands.build_call(command_name, (token,), {}),
             partial(self._on_result, token),
         )
-        self._outcomes[token], self._open[token] = (RequestOutcome.UNKNOWN, "nothing"), incarnation
-        if rng.random() < _NAMED_CALL_SHARE:
+        self._outcomes[token], self._pending_calls[token] = (
+            (RequestOutcome.UNKNOWN, "nothing"),
+            incarnation,
+        )
+        if rng.random() < _IDEMPOTENT_CALL_PROBABILITY:
             submitter.call_by_name(token, call, on_result)
         else:
             submitter.call(call, on_result)
@@ -136,7 +139,7 @@ class Callers:
 
     def _on_result(self, token: str, result: bytes | NotDone) -> None:
         """Record a call's outcome. A command that raised an exception counts as rejected."""
-        del self._open[token]
+        del self._pending_calls[token]
         self._outcomes[token] = outcome_of_result(result), repr(result)
         if isinstance(result, bytes):
             self.result_count += 1
@@ -160,7 +163,7 @@ class Callers:
         if machine.name in self._watching:
             message = f"{machine.name} has stopped, and its program still waits for a change"
             raise PropertyViolated(WATCHERS_NOTIFIED, message, node=machine.name)
-        self._restart(machine, stop)
+        self._previous_on_stop(machine, stop)
 
     def check(self, incarnation: ServerIncarnation) -> None:
         """Check the node's object against the call outcomes, and that its watcher is up to date.

@@ -111,7 +111,9 @@ class ServerIncarnation:
         self._now: Micros = 0
         self._disk = machine.disk
         self._checkers = checkers
-        self._frames: dict[world.ConnectionId, FrameReader] = {}  # decode its output to peers
+        self._frame_readers: dict[
+            world.ConnectionId, FrameReader
+        ] = {}  # decode its output to peers
         scenario = cluster.scenario
         self.connection_checker = ClientConnectionChecker(
             self,
@@ -124,13 +126,13 @@ class ServerIncarnation:
         # The last segment written.
         self._log_file: tuple[str, SegmentReader] = ("", SegmentReader(0))
         self._status: Status | None = None  # None until the Raft node has started
-        self._applied: list[Entry] = []  # since the last turn
+        self._unchecked_entries: list[Entry] = []  # since the last turn
         self._applied_until: Index = 0
         self._restored_until: Index = 0
         self._new_snapshot: SnapshotMark | None = None  # from the write that just became durable
         self._written_hard_state: HardState | None = None  # in this turn
-        self._committed = EMPTY_CONFIGURATION
-        self._replaces = machine.lost_id  # the wiped member that had the same name
+        self._committed_configuration = EMPTY_CONFIGURATION
+        self._replaced_node_id = machine.lost_id  # the wiped member that had the same name
         self._is_stopping = False
 
     @property
@@ -148,7 +150,7 @@ class ServerIncarnation:
 
     def on_apply(self, entries: tuple[Entry, ...]) -> None:
         """Buffer applied entries for checking, and charge the process for the time they take."""
-        self._applied.extend(entries)
+        self._unchecked_entries.extend(entries)
         if self._machine.process is not None:
             entry_us = self._cluster.scenario.entry_us + self._machine.entry_us
             self._machine.process.work_us += len(entries) * entry_us
@@ -215,9 +217,9 @@ class ServerIncarnation:
                 check_hard_state_written(self, self._written_hard_state)
                 self._written_hard_state = None
             self._checkers.check_state_change(self)
-            if self.status.committed_configuration is not self._committed:
+            if self.status.committed_configuration is not self._committed_configuration:
                 self._check_members()
-            if self._applied:
+            if self._unchecked_entries:
                 self._check_applied()
             is_restored = self.status.last_applied > max(self._applied_until, self._restored_until)
             if is_restored and self.user_machine is None:
@@ -256,7 +258,7 @@ class ServerIncarnation:
         end = process.sockets.ends.get(order.connection)
         peer = end and self._cluster.machine_at(end.peer.sockets.host)
         if peer:
-            reader = self._frames.setdefault(order.connection, FrameReader())
+            reader = self._frame_readers.setdefault(order.connection, FrameReader())
             for frame in reader.feed(order.data):
                 message = decode(frame)
                 if isinstance(message, Message):
@@ -303,7 +305,7 @@ class ServerIncarnation:
 
     def _check_applied(self) -> None:
         """Check the entries applied since the last turn, and any snapshot restored before them."""
-        entries, self._applied = self._applied, []
+        entries, self._unchecked_entries = self._unchecked_entries, []
         snapshot = self.durable_state.snapshot
         if entries[0].id.index != self._applied_until + 1 and snapshot is not None:
             # The gap means that a snapshot was restored. A newer one may have been recorded since.
@@ -328,16 +330,18 @@ class ServerIncarnation:
 
     def _check_members(self) -> None:
         """Check that there is one cluster, and that a wiped node's old member has been removed."""
-        self._committed = self.status.committed_configuration
+        self._committed_configuration = self.status.committed_configuration
         cluster_view, cluster = self.server.status.cluster_view, self._cluster
         assert cluster_view is not None, "it takes part"
         if cluster.cluster_id is None:
             cluster.cluster_id = cluster_view.identity.cluster_id
         elif not cluster.has_shard(cluster_view.identity.cluster_id):
-            raise node_violation(ONE_CLUSTER, self, f"is in another one, of {self._committed}")
-        own_member = self._committed.member(self.node_id)
-        if own_member is not None and self._replaces is not None:
-            if self._committed.member(self._replaces) is not None:
-                message = f"is a member beside {self._replaces}, whose name it bears"
+            raise node_violation(
+                ONE_CLUSTER, self, f"is in another one, of {self._committed_configuration}"
+            )
+        own_member = self._committed_configuration.member(self.node_id)
+        if own_member is not None and self._replaced_node_id is not None:
+            if self._committed_configuration.member(self._replaced_node_id) is not None:
+                message = f"is a member beside {self._replaced_node_id}, whose name it bears"
                 raise node_violation(WIPED_NODE_REJECTED, self, message)
-            self._replaces = None
+            self._replaced_node_id = None

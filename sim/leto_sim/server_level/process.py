@@ -98,9 +98,9 @@ class Process:
     work_us: Micros = 0  # CPU time used in this turn and not yet charged
     has_ended: bool = False
     exit_callbacks: list[Callable[[], object]] = attrs.field(factory=list[Callable[[], object]])
-    _round_facts: list[world.Fact] = attrs.field(factory=list[world.Fact])  # the current batch
+    _batched_facts: list[world.Fact] = attrs.field(factory=list[world.Fact])  # the current batch
     _timer_at: Micros | None = None  # when the timer fires, in simulated time
-    _armed_for: Micros | None = None  # the timer's deadline by the machine's clock
+    _timer_deadline: Micros | None = None  # the timer's deadline by the machine's clock
     _order_handlers: Mapping[type[world.Order], Callable[..., None]] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -151,7 +151,7 @@ class Process:
     def on_clock_changed(self) -> None:
         """Reschedule the timer, because the clock has changed its rate."""
         if not self.has_ended:
-            self._timer_at = self._armed_for = None
+            self._timer_at = self._timer_deadline = None
             self._set_timer()
 
     def kill(self) -> None:
@@ -178,13 +178,13 @@ class Process:
         if not self.round_us:
             self._handle((fact,))
             return
-        if not self._round_facts:
-            self._scheduler.after(self.round_us, self._end_round)
-        self._round_facts.append(fact)
+        if not self._batched_facts:
+            self._scheduler.after(self.round_us, self._handle_batch)
+        self._batched_facts.append(fact)
 
-    def _end_round(self) -> None:
+    def _handle_batch(self) -> None:
         """Handle the batched facts, or requeue them if the process is paused or busy."""
-        facts, self._round_facts = self._round_facts, []
+        facts, self._batched_facts = self._batched_facts, []
         if self.processor.is_paused or self.processor.is_occupied:
             self.processor.waiting.extendleft(reversed(facts))
         elif not self.has_ended:
@@ -235,18 +235,20 @@ class Process:
     def _set_timer(self) -> None:
         """Schedule the timer for the program's deadline, unless it is set to fire by then."""
         deadline = self.program.deadline
-        if deadline is None or (self._armed_for is not None and deadline >= self._armed_for):
+        if deadline is None or (
+            self._timer_deadline is not None and deadline >= self._timer_deadline
+        ):
             return  # a timer that fires too early re-arms itself
         fires_at = max(self.clock.world_time_of(deadline), self._scheduler.now + TIMER_LATENESS_US)
         if self._timer_at is None or fires_at < self._timer_at:
-            self._timer_at, self._armed_for = fires_at, deadline
-            self._scheduler.at(fires_at, self._tick, fires_at)
+            self._timer_at, self._timer_deadline = fires_at, deadline
+            self._scheduler.at(fires_at, self._on_timer, fires_at)
 
-    def _tick(self, fires_at: Micros) -> None:
+    def _on_timer(self, fires_at: Micros) -> None:
         """Deliver `ClockTicked` if the program's deadline has passed, and otherwise re-arm."""
         if fires_at != self._timer_at or self.has_ended:
             return  # superseded by an earlier timer
-        self._timer_at = self._armed_for = None
+        self._timer_at = self._timer_deadline = None
         deadline = self.program.deadline
         if self.processor.is_paused or (
             deadline is not None and deadline <= self.clock.now(self._scheduler.now)

@@ -151,15 +151,15 @@ class RedisClient:
         self._on_push: Callable[[Reply], None] = getattr(source, "on_push", lambda _: None)
         self._rng = rng
         self._behaviour = behaviour
-        self._target = rng.choice(addresses)
-        self._last_dial = 0
+        self._target_address = rng.choice(addresses)
+        self._last_dial_id = 0
         self._connection: world.ConnectionId | None = None
         self._is_dialling = False
         self._parser = ReplyParser()
         self._outstanding: deque[tuple[ClientRequest, Micros]] = deque()
         self._next_action_at: Micros | None = behaviour.begins_us
         self._is_reading_paused = False
-        self._master: str | None = None  # the master's address from a Sentinel's last reply
+        self._master_address: str | None = None  # the master's address from a Sentinel's last reply
         self._has_sent_quit = False  # the server should now close the connection
         self.is_paused = False  # while True, it sends no new requests
         self._orders: list[world.Order] = []
@@ -184,7 +184,7 @@ class RedisClient:
         match fact:
             case world.ConnectionDialled(dial=dial, connection=connection):
                 self._on_dialled(dial, connection)
-            case world.DialFailed(dial=dial) if dial == self._last_dial and self._is_dialling:
+            case world.DialFailed(dial=dial) if dial == self._last_dial_id and self._is_dialling:
                 self._is_dialling = False
                 self._retry_random_node()
             case world.BytesReceived() if fact.connection == self._connection:
@@ -207,8 +207,10 @@ class RedisClient:
         if self._connection is None:
             if not self._is_dialling:
                 self._is_dialling = True
-                self._last_dial += 1
-                self._orders.append(world.Dial(world.DialId(self._last_dial), self._target))
+                self._last_dial_id += 1
+                self._orders.append(
+                    world.Dial(world.DialId(self._last_dial_id), self._target_address)
+                )
         elif self._is_reading_paused:
             self._is_reading_paused = False
             self._orders.append(world.ResumeReading(self._connection))
@@ -260,13 +262,13 @@ class RedisClient:
 
     def _on_dialled(self, dial: world.DialId, connection: world.ConnectionId) -> None:
         """Start using a new connection, or close it if it belongs to an abandoned attempt."""
-        if dial != self._last_dial or not self._is_dialling:
+        if dial != self._last_dial_id or not self._is_dialling:
             self._orders.append(world.Close(connection, abort=True))
             return
         self._is_dialling = self._has_sent_quit = False
         self._connection = connection
         self._parser = ReplyParser()
-        self._on_connected(self._target)
+        self._on_connected(self._target_address)
         self._next_action_at = self._now
 
     def _on_data(self, data: bytes) -> None:
@@ -285,7 +287,7 @@ class RedisClient:
                 message = f"{b' '.join(request.arguments)!r} is answered {reply!r}"
                 raise PropertyViolated(NO_MOVED_WHEN_PROXYING, message)
             request.on_reply(reply)
-            leader_address, self._master = self._master or leader_address, None
+            leader_address, self._master_address = self._master_address or leader_address, None
             if isinstance(reply, ErrorReply) and not reply.message.startswith("ERR"):
                 is_refused = True
                 if redirect := _REDIRECT_PATTERN.fullmatch(reply.message):
@@ -310,7 +312,7 @@ class RedisClient:
             return
         leave_chance = 0.5 if is_refused else behaviour.leave_chance
         if self._rng.random() < leave_chance:
-            self._target = self._rng.choice(self._addresses)
+            self._target_address = self._rng.choice(self._addresses)
             self._close_connection()
         self._schedule_next_action(behaviour.retry_us if is_refused else behaviour.think_us)
 
@@ -322,7 +324,7 @@ class RedisClient:
 
         def on_reply(reply: Reply) -> None:
             address = b":".join(strings_in(reply)).decode()
-            self._master = address or self._rng.choice(self._addresses)
+            self._master_address = address or self._rng.choice(self._addresses)
 
         assert self._connection is not None, "it has just been told something"
         args = (b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"mymaster")
@@ -334,8 +336,8 @@ class RedisClient:
         if address not in self._addresses:
             message = f"the leader is said to be at {address!r}"
             raise PropertyViolated(REDIRECTED_TO_MEMBER, message)
-        if address != self._target and not self._outstanding:
-            self._target = address
+        if address != self._target_address and not self._outstanding:
+            self._target_address = address
             self._close_connection()
             self._next_action_at = self._now
         elif not self._outstanding:
@@ -355,7 +357,7 @@ class RedisClient:
     def _retry_random_node(self) -> None:
         """Fail the outstanding requests, and schedule a connection to a random node."""
         self._fail_outstanding()
-        self._target = self._rng.choice(self._addresses)
+        self._target_address = self._rng.choice(self._addresses)
         self._schedule_next_action(self._behaviour.retry_us)
 
     def _fail_outstanding(self) -> None:

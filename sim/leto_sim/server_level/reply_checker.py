@@ -20,7 +20,7 @@ from leto.raft.types import EntryId, Index, Micros
 from leto.resp import Request
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.server_level.key_comparison import client_requests_in
-from leto_sim.server_level.server_log import TOKEN, stamp_of
+from leto_sim.server_level.server_log import TOKEN, timestamp_of
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, format_duration
 
@@ -29,7 +29,7 @@ REFUSED_NEVER_APPLIED: Final = "refused writes are never applied"
 ONLY_REQUESTED_APPLIED: Final = "only what was asked for is applied, once"
 IN_CLIENT_ORDER: Final = "a client's commands take effect in its order"
 NO_LATE_WRITES: Final = "fifteen seconds after it was sent, a write is in the log or never will be"
-FINAL_AFTER_US: Final = 15 * SECOND
+WRITE_DEADLINE_US: Final = 15 * SECOND
 PROGRESS_KEY: Final = b"progress"
 """The key that the run itself writes, to check that the cluster accepts writes."""
 
@@ -63,7 +63,7 @@ class RecoveryPoint:
     """A forced recovery. Its positions refer to the clients' history."""
 
     position: int
-    known_until: int  # replies up to this position depend on no discarded entry
+    unaffected_until: int  # replies up to this position depend on no discarded entry
     applied: frozenset[bytes]  # the tokens that were applied before the recovery
     discarded: frozenset[bytes]  # the applied tokens that the recovery discarded
 
@@ -76,14 +76,14 @@ class ReplyChecker:
 
     def __init__(self, tokens_in: Callable[[bytes], Sequence[bytes]] = TOKEN.findall) -> None:
         self._tokens_in = tokens_in
-        self.stamp_ms = 0  # the latest timestamp that any node has applied
+        self.latest_timestamp_ms = 0  # the latest timestamp that any node has applied
         self.history_position: Callable[[], int] = int  # the current position in the history
         self.has_forced_recovery = False  # if so, writes and sessions may have been lost
         # Returns the monotonic clocks of all machines. A write is late only if it is by all of
         # them.
         self.clocks: Callable[[], Sequence[Micros]] = tuple
         # Set while all clients are paused: a client write after this index is late.
-        self.final_after_index: Index | None = None
+        self.writes_banned_after_index: Index | None = None
         self.scripts: dict[bytes, Request] = {}  # by the token that their replies contain
         self._sent_at: dict[bytes, Sequence[Micros]] = {}  # the readings of `clocks`, by token
         self._written_at: dict[EntryId, Sequence[Micros]] = {}  # when a node first wrote the entry
@@ -136,13 +136,18 @@ class ReplyChecker:
                 self._checked_index = index
                 self._applied_positions.append((index, self.history_position()))
                 if isinstance(entry.payload, Command):
-                    self.stamp_ms = max(self.stamp_ms, stamp_of(entry.payload.data))
+                    self.latest_timestamp_ms = max(
+                        self.latest_timestamp_ms, timestamp_of(entry.payload.data)
+                    )
                     for token in self._tokens_in(entry.payload.data):
                         self._on_token_applied(token, entry.id)
-                    if self.final_after_index is not None and index > self.final_after_index:
-                        self._check_final(entry.id, entry.payload.data)
+                    if (
+                        self.writes_banned_after_index is not None
+                        and index > self.writes_banned_after_index
+                    ):
+                        self._check_no_late_write(entry.id, entry.payload.data)
 
-    def _check_final(self, entry_id: EntryId, data: bytes) -> None:
+    def _check_no_late_write(self, entry_id: EntryId, data: bytes) -> None:
         """Fail the run if this entry has a client write, although all clients have long been
         paused.
         """
@@ -150,7 +155,7 @@ class ReplyChecker:
             if request[0] not in _CONTROL_COMMANDS and PROGRESS_KEY not in request:
                 message = f"{format_bytes(b' '.join(request))} is at {entry_id}, and all clients have been silent"
                 raise PropertyViolated(
-                    NO_LATE_WRITES, f"{message} for {format_duration(FINAL_AFTER_US)}"
+                    NO_LATE_WRITES, f"{message} for {format_duration(WRITE_DEADLINE_US)}"
                 )
 
     def _on_token_applied(self, token: bytes, entry_id: EntryId) -> None:
@@ -168,7 +173,7 @@ class ReplyChecker:
             self._sent_at[token], self._written_at.get(entry_id, ()), strict=False
         )
         delay_us = min([written - sent for sent, written in sent_and_written_times], default=0)
-        if delay_us > FINAL_AFTER_US:
+        if delay_us > WRITE_DEADLINE_US:
             message = f"{token!r} enters the log at {entry_id}, {format_duration(delay_us)} after it was sent"
             raise PropertyViolated(NO_LATE_WRITES, message)
         self._applied[token] = index
@@ -198,7 +203,7 @@ class ReplyChecker:
         self.has_forced_recovery = True
         return RecoveryPoint(
             position=position,
-            known_until=first_discarded_position,
+            unaffected_until=first_discarded_position,
             applied=applied,
             discarded=frozenset(discarded),
         )

@@ -38,7 +38,7 @@ from leto_sim.server_level.operator import ServerOperator, is_acknowledged, is_n
 from leto_sim.server_level.redis_client import ClientBehaviour, RedisClient, RequestSource
 from leto_sim.server_level.reply_checker import PROGRESS_KEY, ReplyChecker
 from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US, ServerScenario
-from leto_sim.server_level.workloads import RandomRequests, counter_keys
+from leto_sim.server_level.workloads import RandomKeyClient, counter_keys
 from leto_sim.workloads import check_linearizable
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
@@ -223,7 +223,7 @@ class ServerLevelRun(Run):
         reply_checker = self.cluster.reply_checker
         reply_checker.check_acknowledged_applied()
         for source in self._redis_clients:
-            if isinstance(source, RandomRequests):
+            if isinstance(source, RandomKeyClient):
                 source.order_checker.check(reply_checker.log_positions.get)
         self.key_history.close()
         workload = self._scenario.workload

@@ -165,7 +165,7 @@ class ReferenceKeyValueMachine:
 
     def apply(self, command: bytes) -> bytes:
         """Expire keys up to the entry's timestamp, then apply each request in the entry."""
-        timestamp_ms = stamp_of(command)
+        timestamp_ms = timestamp_of(command)
         previous_bytes = -1
         while previous_bytes != self.machine.memory_bytes:  # until all expired keys are swept
             previous_bytes = self.machine.memory_bytes
@@ -215,7 +215,7 @@ def requests_in(data: bytes) -> Sequence[Request]:
     return parser.take(UNLIMITED)
 
 
-def stamp_of(data: bytes) -> int:
+def timestamp_of(data: bytes) -> int:
     """Return the timestamp in the header of an entry's data, in milliseconds."""
     return int.from_bytes(data[1:HEADER_BYTES], "big")
 

@@ -29,19 +29,19 @@ class EventRecorder:
     def __init__(self, journal: Journal) -> None:
         self.frame_recorder: FrameRecorder | None = None  # only in recorded runs
         self._journal = journal
-        self._parts: list[CanonicalValue] = []  # the facts and orders of the current event
-        self._texts: list[str] = []  # their descriptions, in traced runs
+        self._event_values: list[CanonicalValue] = []  # the facts and orders of the current event
+        self._descriptions: list[str] = []  # their descriptions, in traced runs
         self._process_name = ""  # the process of the current event, in traced runs
 
     def on_fact(self, process: Process, fact: world.Fact | world.Order) -> None:
         """Add a fact or an order to the current event."""
-        self._parts.append(canonical(fact))
+        self._event_values.append(canonical(fact))
         if self._journal.is_traced:
             if self.frame_recorder is not None:
                 self.frame_recorder.record(process, fact)
             self._process_name = process.name
             text = describe_fact(fact)
-            self._texts.append(text)
+            self._descriptions.append(text)
             if isinstance(fact, world.LogLine):
                 self._journal.trace(f"{process.name} {text}")
 
@@ -49,7 +49,7 @@ class EventRecorder:
 
     def after_turn(self, process: Process) -> None:
         """Record the facts and orders of the finished turn as one event, and maybe trace it."""
-        parts, self._parts = self._parts, []
+        parts, self._event_values = self._event_values, []
         self._journal.record_event(process.name, tuple(parts))
         if self._journal.is_traced:
             self._trace(process.name)
@@ -59,16 +59,16 @@ class EventRecorder:
 
     def flush_partial_event(self) -> None:
         """Record the incomplete current event, when a violation ends the run during it."""
-        if self._parts:
+        if self._event_values:
             self._journal.halt_at = None  # the run is ending anyway
-            self._journal.record_event("broken off", tuple(self._parts))
-            self._texts.append("...")
+            self._journal.record_event("broken off", tuple(self._event_values))
+            self._descriptions.append("...")
             self._trace(self._process_name)
 
     def _trace(self, name: str) -> None:
         """Add the current event of the named process to the trace, and clear its descriptions."""
-        text = f"{name} {'; '.join(self._texts)}"
-        self._texts.clear()
+        text = f"{name} {'; '.join(self._descriptions)}"
+        self._descriptions.clear()
         self._journal.trace(text)
 
 

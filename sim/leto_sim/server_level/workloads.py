@@ -141,7 +141,7 @@ def _as_key_reply(verb: Verb, reply: Reply) -> KeyReply:
             raise PropertyViolated(ONE_REPLY, f"{verb.value} is answered {reply!r}")
 
 
-class RandomRequests(RequestSource):
+class RandomKeyClient(RequestSource):
     """A client that sends random pipelines of string commands, and records them in the history."""
 
     def __init__(self, name: str, workload: Workload, history: History, rng: Random) -> None:
@@ -154,7 +154,9 @@ class RandomRequests(RequestSource):
         self._token_count = 0
         self._connection_count = 0
         self._verbs = [Verb(arg) for arg in rng.choice(_VERB_MIXES).split()]
-        self._ordered_max = max(2, rng.choice((1, _LONG_PIPELINE_FACTOR)) * workload.pipeline_max)
+        self._ordered_pipeline_max = max(
+            2, rng.choice((1, _LONG_PIPELINE_FACTOR)) * workload.pipeline_max
+        )
 
     def __call__(self) -> Sequence[ClientRequest]:
         """Return the next pipeline: an ordered one on a single key, or commands on distinct keys.
@@ -176,7 +178,7 @@ class RandomRequests(RequestSource):
 
         A client that only reads is never redirected to the leader, so it exercises followers.
         """
-        for _ in range(self._rng.randint(2, self._ordered_max)):
+        for _ in range(self._rng.randint(2, self._ordered_pipeline_max)):
             roll = self._rng.random()
             if roll < _SHARE_OF_STALE_READS:
                 yield ClientRequest((b"READONLY",))
@@ -256,7 +258,7 @@ class RandomRequests(RequestSource):
         return f"<{self._name}.{self._token_count}>".encode()
 
 
-class ReplicaReader(RandomRequests):
+class ReplicaReader(RandomKeyClient):
     """A client that keeps one node busy with more stale reads than its output buffer can take."""
 
     def __call__(self) -> Sequence[ClientRequest]:
@@ -274,7 +276,7 @@ def replica_behaviour(behaviour: ClientBehaviour) -> ClientBehaviour:
     return attrs.evolve(pipelining, leave_chance=0.0, follows=False)
 
 
-class SessionRequests(RequestSource):
+class SessionCounterClient(RequestSource):
     """A client that increments counters in a session (§6.3), retrying each until it is answered.
 
     Some requests are sent again after they were acknowledged. Each increment is one INCR in the
@@ -288,7 +290,7 @@ class SessionRequests(RequestSource):
         self._history = history
         self._rng = rng
         self._session_id = 0  # 0: no session is open
-        self._active_ms = 0  # at most the cluster's time at the session's last use
+        self._last_active_ms = 0  # at most the cluster's time at the session's last use
         self._sequence = 0  # the sequence number of the latest increment
         self._is_waiting = False  # for a reply
         self._increment = ClientRequest(())  # the latest increment, as recorded in the history
@@ -310,7 +312,7 @@ class SessionRequests(RequestSource):
             args = (b"SESSION", b"PERFORM", session, sequence, sequence, *self._increment.arguments)
         self._is_waiting = True
         request = ClientRequest(
-            args, partial(self._on_reply, args, self._history.reply_checker.stamp_ms)
+            args, partial(self._on_reply, args, self._history.reply_checker.latest_timestamp_ms)
         )
         if not self._last_acknowledged or self._rng.random() >= _DUPLICATE_PROBABILITY:
             return (request,)
@@ -333,7 +335,7 @@ class SessionRequests(RequestSource):
         if isinstance(reply, ErrorReply):
             self._on_session_ended(reply)
             return
-        self._active_ms = sent_ms
+        self._last_active_ms = sent_ms
         if self.is_done:  # this is the reply to SESSION REGISTER
             assert isinstance(reply, int), "a session is a number"
             self._session_id, self._sequence = reply, 0
@@ -343,7 +345,7 @@ class SessionRequests(RequestSource):
 
     def _on_session_ended(self, reply: ErrorReply) -> None:
         """Check that the session could have expired, and record the increment as unknown."""
-        idle_ms = self._history.reply_checker.stamp_ms - self._active_ms
+        idle_ms = self._history.reply_checker.latest_timestamp_ms - self._last_active_ms
         if idle_ms <= SESSION_TTL_MS and not self._history.reply_checker.has_forced_recovery:
             message = (
                 f"{self._name} is told {reply.message!r} while session {self._session_id} lives"

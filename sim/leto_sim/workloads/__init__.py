@@ -386,14 +386,16 @@ def _check_commands_and_queries(
         verdict = next(search.turns)
     if verdict is Verdict.LINEARIZABLE:
         return
-    if _finds_order(operations, model, RequestEncoder(), _OTHER_ORDER_STEPS):
+    if _search_for_linearization(operations, model, RequestEncoder(), _OTHER_ORDER_STEPS):
         return
     explanation = (
         f"the {len(operations)} operations on key {operations[0].key!r} contradict the model in"
         f" the order of the log, and {_OTHER_ORDER_STEPS} steps of search found no other order"
     )
     raise PropertyViolated(
-        LINEARIZABILITY, explanation, evidence=lambda: _where_order_ends(search, commands, reads)
+        LINEARIZABILITY,
+        explanation,
+        evidence=lambda: _evidence_of_first_mismatch(search, commands, reads),
     )
 
 
@@ -401,7 +403,7 @@ def _is_query(operation: Operation[Request, object]) -> bool:
     return isinstance(operation.command, Query)
 
 
-def _where_order_ends(
+def _evidence_of_first_mismatch(
     search: Search[Request, object],
     commands: Sequence[Operation[Request, object]],
     reads: Sequence[Operation[Request, object]],
@@ -428,7 +430,7 @@ def check_linearizable(
     encoder: OperationEncoder[CommandT, ResultT],
 ) -> None:
     """Raise `PropertyViolated` if the operations are not linearizable, or the search gives up."""
-    if not _finds_order(operations, model, encoder, DEFAULT_STEP_BUDGET):
+    if not _search_for_linearization(operations, model, encoder, DEFAULT_STEP_BUDGET):
         explanation = (
             f"the search gave up after {DEFAULT_STEP_BUDGET} steps, so {len(operations)} operations"
             " are not judged; use fewer clients or events, or more keys"
@@ -436,7 +438,7 @@ def check_linearizable(
         raise PropertyViolated(VERDICT, explanation)
 
 
-def _finds_order(
+def _search_for_linearization(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
     encoder: OperationEncoder[CommandT, ResultT],

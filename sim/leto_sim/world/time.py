@@ -118,8 +118,8 @@ class Processor(Generic[EventT]):
         self._handle = handle
         self._event_us: Micros = 0  # the time per event; 0 at normal speed
         self._free_at: Micros = 0  # when the work given to `occupy_for` ends
-        self._is_busy = False  # a call of `_handle_slow_event` is scheduled
-        self._is_over = False
+        self._is_slow_event_scheduled = False  # a call of `_handle_slow_event` is scheduled
+        self._has_ended = False
 
     def defer(self, event: EventT) -> None:
         """Queue an event until the process is able to handle it."""
@@ -150,17 +150,17 @@ class Processor(Generic[EventT]):
 
     def _on_free(self) -> None:
         """Handle the waiting events once the work charged by `occupy_for` has ended."""
-        if not (self.is_paused or self.is_occupied or self._is_over):
+        if not (self.is_paused or self.is_occupied or self._has_ended):
             self._catch_up()
 
     def end(self) -> None:
         """Stop handling events permanently, because the process has ended."""
-        self._is_over = True
+        self._has_ended = True
 
     def _catch_up(self) -> None:
         """Handle the waiting events: immediately at normal speed, or one by one if slow."""
         self.is_deferring = self._event_us > 0 or self.is_occupied
-        while self.waiting and not (self.is_deferring or self._is_over):
+        while self.waiting and not (self.is_deferring or self._has_ended):
             self._handle(self.waiting.popleft())
         self._schedule_slow_event()
 
@@ -169,15 +169,15 @@ class Processor(Generic[EventT]):
         if (
             self.waiting
             and self._event_us
-            and not (self._is_busy or self.is_paused or self._is_over)
+            and not (self._is_slow_event_scheduled or self.is_paused or self._has_ended)
         ):
-            self._is_busy = True
+            self._is_slow_event_scheduled = True
             self._scheduler.after(self._event_us, self._handle_slow_event)
 
     def _handle_slow_event(self) -> None:
         """Handle one waiting event if the process can still run, and schedule the next."""
-        self._is_busy = False
-        is_free = not (self.is_paused or self.is_occupied or self._is_over)
+        self._is_slow_event_scheduled = False
+        is_free = not (self.is_paused or self.is_occupied or self._has_ended)
         if self.waiting and self._event_us and is_free:
             self._handle(self.waiting.popleft())
         self._schedule_slow_event()

@@ -21,7 +21,7 @@ def test_pieces_are_not_joined_before_the_counted_bytes_are_there():
         parser.feed(b"22")
         assert parser.take(1000) is None
 
-    assert 100 == len(parser._fed)
+    assert 100 == len(parser._unjoined_chunks)
 
 
 @pytest.mark.parametrize("piece_bytes", [1_500_014, 1_500_000, 300_000, 65_537])

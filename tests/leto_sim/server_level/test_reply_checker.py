@@ -42,7 +42,7 @@ def test_acknowledged_write_survives(promises):
 
     promises.check_acknowledged_applied()
 
-    assert 7 == promises.stamp_ms
+    assert 7 == promises.latest_timestamp_ms
 
 
 @pytest.mark.parametrize("is_told_first", [True, False])
@@ -73,7 +73,7 @@ def test_a_write_is_late_by_the_slowest_clock(seconds, is_late):
 
 def test_nothing_comes_from_clients_that_have_been_silent():
     promises = ReplyChecker()
-    promises.final_after_index = 1
+    promises.writes_banned_after_index = 1
     promises.on_applied([entry(1, b"INCR k\r\n"), entry(2, b"SET progress x\r\n")])
 
     with pytest.raises(PropertyViolated, match="3@1, and all clients have been silent"):

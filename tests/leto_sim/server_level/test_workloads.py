@@ -11,8 +11,8 @@ from leto_sim.server_level.history import History
 from leto_sim.server_level.redis_client import CONNECTION_LOST
 from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.workloads import (
-    RandomRequests,
-    SessionRequests,
+    RandomKeyClient,
+    SessionCounterClient,
     Workload,
     recorded_key_request,
 )
@@ -46,7 +46,7 @@ def test_what_is_refused_never_happened():
 @pytest.fixture
 def session():
     """A client whose session is open."""
-    session = SessionRequests(
+    session = SessionCounterClient(
         "s1", Workload(counters=1, pipeline_max=1), History(ReplyChecker()), Random(1)
     )
     (register,) = session()
@@ -72,7 +72,7 @@ def test_a_session_that_lives_is_not_forgotten(session):
 
 
 def test_a_server_answers_what_it_is_asked_about_itself():
-    requests = RandomRequests("c1", Workload(echoes=1.0), History(ReplyChecker()), Random(1))
+    requests = RandomKeyClient("c1", Workload(echoes=1.0), History(ReplyChecker()), Random(1))
     (question, *_) = requests()
     question.on_reply(REFUSED)
 

@@ -84,7 +84,7 @@ def _xgroup_create(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Re
 )
 def _xgroup_setid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     entries_read = _read_entries_read(arguments[1], arguments[5:])
-    stream, group = _open_group(keyspace, arguments)
+    stream, group = _get_group_for_update(keyspace, arguments)
     id_text = arguments[4]
     special_ids = {b"$": stream.last_id, b"-": FIRST_ID, b"+": LAST_ID}
     last_id = special_ids[id_text] if id_text in special_ids else read_id(id_text)
@@ -113,7 +113,7 @@ def _read_entries_read(subcommand: bytes, args: Request) -> int:
     return entries_read
 
 
-def _open_group(keyspace: Keyspace, arguments: Request) -> tuple[Stream, ConsumerGroup]:
+def _get_group_for_update(keyspace: Keyspace, arguments: Request) -> tuple[Stream, ConsumerGroup]:
     """Return the stream and the consumer group that an XGROUP request names, for modification.
 
     Raises:
@@ -130,7 +130,7 @@ def _open_group(keyspace: Keyspace, arguments: Request) -> tuple[Stream, Consume
 
 @command("XGROUP CREATECONSUMER key group consumer", "denyoom; insert; 6.2.0", "Create a consumer")
 def _xgroup_createconsumer(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    stream, group = _open_group(keyspace, arguments)
+    stream, group = _get_group_for_update(keyspace, arguments)
     if arguments[4] in group.consumers:
         return 0
     stream.touch_consumer(group, arguments[4], stamp_ms)
@@ -144,7 +144,7 @@ def _xgroup_createconsumer(keyspace: Keyspace, arguments: Request, stamp_ms: int
     "Delete a consumer and return how many entries it had pending",
 )
 def _xgroup_delconsumer(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    stream, group = _open_group(keyspace, arguments)
+    stream, group = _get_group_for_update(keyspace, arguments)
     if arguments[4] not in group.consumers:
         return 0
     pending_count = stream.remove_consumer(group, arguments[4])
@@ -175,7 +175,7 @@ def _find_read_options(request: Request) -> Request:
     return () if options.claim_min_idle_ms is None else (b"CLAIM",)
 
 
-def _delivers_many(request: Request) -> bool:
+def _may_deliver_many(request: Request) -> bool:
     """Return whether an XREADGROUP request may deliver very many entries, or one repeatedly."""
     options = XreadOptions()
     if isinstance(call_or_error_reply(options.read, request, is_group=True), ErrorReply):
@@ -194,7 +194,7 @@ _READ_OPTION_LEVELS: Final = OptionLevels({b"CLAIM": REDIS_8_LEVEL}, _find_read_
     "Deliver entries to a consumer of a group, or wait for new ones",
     differs="A client that waits with `CLAIM` gets new entries, but no entries that become idle while it waits.",
     option_levels=_READ_OPTION_LEVELS,
-    expands=_delivers_many,
+    expands=_may_deliver_many,
 )
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     options = XreadOptions(keyspace.command_level)

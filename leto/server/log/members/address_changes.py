@@ -131,7 +131,7 @@ class AddressChanges:
                 self._propose_address(member, address)
             else:
                 reason = result if isinstance(result, str) else f"{result} is there"
-                self._turn.warn(
+                self._turn.log_warning(
                     "member not found where it says it is",
                     peer=member.name,
                     address=address,
@@ -145,7 +145,7 @@ class AddressChanges:
 
         def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Committed):
-                self._turn.info("member moved", peer=member.name, address=address)
+                self._turn.log_info("member moved", peer=member.name, address=address)
             if isinstance(outcome, Committed | Refused):
                 self._postpone(member, self._turn.now + _RETRY_US)
 

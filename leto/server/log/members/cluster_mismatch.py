@@ -112,7 +112,7 @@ class ClusterMismatch:
         """Log the mismatch once; then schedule the next probe, or clear it after a long silence."""
         if not self._is_logged:
             self._is_logged = True
-            self._host.turn.error(self.description, reason=self._reason)
+            self._host.turn.log_error(self.description, reason=self._reason)
         silence_us = self._host.turn.now - self._last_seen_at
         if silence_us > _GONE_AFTER_US and self._identity.other_cluster_id == NO_CLUSTER:
             self._clear()
@@ -121,5 +121,5 @@ class ClusterMismatch:
 
     def _clear(self) -> None:
         """Forget the other cluster, and accept writes again."""
-        self._host.turn.info("the other cluster is gone", cluster=f"{self._cluster_id:016x}")
+        self._host.turn.log_info("the other cluster is gone", cluster=f"{self._cluster_id:016x}")
         self._cluster_id = self._identity.other_cluster_id = NO_CLUSTER

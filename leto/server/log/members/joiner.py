@@ -103,7 +103,7 @@ class Joiner:
     def finish(self) -> None:
         """Stop probing, because this node has become a member."""
         self._stop()
-        self._turn.info("joined", cluster=f"{self._identity.cluster_id:016x}")
+        self._turn.log_info("joined", cluster=f"{self._identity.cluster_id:016x}")
         self._reply_to_bootstrap_command(OK)
 
     def bootstrap_without(
@@ -120,7 +120,7 @@ class Joiner:
         self._reply_to_bootstrap_command(_REPLACED)
         self._bootstrap_callback = on_reply
         self.bootstrap.excluded_targets = excluded
-        self._turn.error("RAFT FOUND: nodes are said to be dead", without=",".join(excluded))
+        self._turn.log_error("RAFT FOUND: nodes are said to be dead", without=",".join(excluded))
         self._reply_timer.set_in(_REPLY_TIMEOUT_US)
         self._exclusion_timer.set_in(_EXCLUSION_TTL_US)
         self._backoff_us = self._limits.dial_backoff_min_us
@@ -187,7 +187,7 @@ class Joiner:
             )
             return
         if bootstrap.may_bootstrap:
-            self._turn.info("founding", cluster=f"{self._identity.cluster_id:016x}")
+            self._turn.log_info("founding", cluster=f"{self._identity.cluster_id:016x}")
             bootstrap.bootstrap()
             return
         vote = bootstrap.next_founder_vote
@@ -243,7 +243,7 @@ class Joiner:
         target = ",".join(self._failure_reasons)
         # The first attempts always fail when all nodes start together, so do not warn yet.
         is_early = self._turn.now < self._warn_after
-        log = self._turn.info if is_early else self._turn.warn
+        log = self._turn.log_info if is_early else self._turn.log_warning
         remedy = {"remedy": self._remedy} if self._remedy else {}
         log("cannot join yet, trying again", target=target, reason=reason, **remedy)
 
@@ -296,7 +296,7 @@ class Joiner:
             self._try_next_target("the disk has no room: make some, or lower -diskreserve")
         else:
             address = str(self._identity.peer_address)
-            self._turn.info("asking to join", target=self._current_target, address=address)
+            self._turn.log_info("asking to join", target=self._current_target, address=address)
             self._probe.send_request(
                 b"JOIN", address.encode(), self._identity.settings.name.encode()
             )

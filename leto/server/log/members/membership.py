@@ -176,7 +176,7 @@ class Membership:
                 member.role is MemberRole.VOTER
                 or self._turn.now - requested_at >= _PROMOTION_WAIT_US
             ):
-                self._turn.info("node joined", peer=member.name, address=member.address)
+                self._turn.log_info("node joined", peer=member.name, address=member.address)
                 return OK
             yield None
 
@@ -227,7 +227,7 @@ class Membership:
                 return ErrorReply(text)
             if member is not None:
                 if (yield RemoveMember(member.node_id)):
-                    self._turn.info("node left", peer=member.name, address=member.address)
+                    self._turn.log_info("node left", peer=member.name, address=member.address)
                     return OK
             elif self._status.committed_configuration.named(name) is None:
                 return _no_such_member(name)

@@ -43,10 +43,14 @@ class CheckedStore:
         self._directory = directory
         self._model = DurableState(initial)
         self._store: LogStore | None = None
-        self._first: Restored | None = None  # the state recovered when the store was first opened
+        self._first_restored: Restored | None = (
+            None  # the state recovered when the store was first opened
+        )
         self._incarnations: list[int] = []
-        self._received: dict[EntryId, bytes] = {}  # the longest received prefix of each snapshot
-        self._steps: list[str] = []
+        self._received_snapshot_bytes: dict[
+            EntryId, bytes
+        ] = {}  # the longest received prefix of each snapshot
+        self._operation_log: list[str] = []
         directory.mkdir()
 
     @property
@@ -56,16 +60,16 @@ class CheckedStore:
     def restart(self, node_id: NodeId) -> Restored:
         """Open or reopen the store, check its recovery, and return the node's starting state."""
         self.close()
-        with self._step("open"):
+        with self._record_operation("open"):
             self._store = self._open_store(self._directory)
             restored = self._store.recover()
-            self._first = self._first or restored
+            self._first_restored = self._first_restored or restored
             self._check_recovered(self._store, restored)
         self._incarnations.append(restored.incarnation)
         # If the store kept a partly received snapshot, give the model the same bytes, so that the
         # transfer can resume after them.
         if (partial_snapshot := restored.part) is not None:
-            kept_bytes = self._received[partial_snapshot.last_included][
+            kept_bytes = self._received_snapshot_bytes[partial_snapshot.last_included][
                 : partial_snapshot.size_bytes
             ]
             chunk = SnapshotChunk(
@@ -79,19 +83,19 @@ class CheckedStore:
     def close(self) -> None:
         store, self._store = self._store, None
         if store is not None:
-            with self._step("close"):
+            with self._record_operation("close"):
                 store.close()
 
     def write(self, action: Write) -> None:
         """Apply a write to the model and the store, and check what a crash now would recover."""
         self._model.apply_write(action)
         if (chunk := action.chunk) is not None:
-            known = self._received.get(chunk.last_included, b"")
+            known = self._received_snapshot_bytes.get(chunk.last_included, b"")
             prefix = known[: chunk.offset] + chunk.data
-            self._received[chunk.last_included] = max(known, prefix, key=len)
-        with self._step(_describe_write(action)):
-            self._opened.write(action)
-        self._check_copy()
+            self._received_snapshot_bytes[chunk.last_included] = max(known, prefix, key=len)
+        with self._record_operation(_describe_write(action)):
+            self._opened_store.write(action)
+        self._check_recovery_from_copy()
 
     def save_snapshot(self, last_included: EntryId, content: bytes) -> SnapshotTaken:
         """Save a snapshot in the model and the store, and check the store's result and files."""
@@ -99,30 +103,32 @@ class CheckedStore:
         expected = SnapshotTaken(
             last_included=last_included, size_bytes=len(content), checksum=zlib.crc32(content)
         )
-        with self._step(f"save_snapshot({last_included}, {len(content)} bytes)"):
-            self._expect("the result", self._opened.save_snapshot(last_included, content), expected)
-        self._check_copy()
+        with self._record_operation(f"save_snapshot({last_included}, {len(content)} bytes)"):
+            self._expect(
+                "the result", self._opened_store.save_snapshot(last_included, content), expected
+            )
+        self._check_recovery_from_copy()
         return expected
 
     def compact(self, action: Compact) -> None:
         """Compact the model and the store, and check what a crash now would recover."""
         self._model.compact(action.before_log, action.last_included)
-        with self._step(f"compact({action})"):
-            self._opened.compact(action)
-        self._check_copy()
+        with self._record_operation(f"compact({action})"):
+            self._opened_store.compact(action)
+        self._check_recovery_from_copy()
 
     def load_snapshot(self, snapshot: SnapshotMark) -> None:
         """Load a snapshot from the store, and check its content against the model."""
-        with self._step(f"load_snapshot({snapshot.last_included})"):
-            self._check_content(self._opened, snapshot)
+        with self._record_operation(f"load_snapshot({snapshot.last_included})"):
+            self._check_content(self._opened_store, snapshot)
 
     def read_snapshot_chunk(self, action: ReadSnapshotChunk) -> bytes:
         """Read a snapshot chunk from the store, check it against the model, and return it."""
         data = self._model.read_snapshot_chunk(
             action.last_included, action.offset, action.size_bytes
         )
-        with self._step(f"read_snapshot_chunk({action})"):
-            self._expect("the result", self._opened.read_snapshot_chunk(action), data)
+        with self._record_operation(f"read_snapshot_chunk({action})"):
+            self._expect("the result", self._opened_store.read_snapshot_chunk(action), data)
         return data
 
     def read_entries(self, action: ReadEntries) -> tuple[Entry, ...]:
@@ -130,33 +136,36 @@ class CheckedStore:
         them.
         """
         expected = self._model.read_entries(action.first, action.last_index)
-        with self._step(f"read_entries({action})"):
-            entries = tuple(cast("Any", self._opened).read_entries(action))
+        with self._record_operation(f"read_entries({action})"):
+            entries = tuple(cast("Any", self._opened_store).read_entries(action))
             self._expect_entries("the result", entries, expected[: len(entries) or None])
         return entries
 
     @property
-    def _opened(self) -> LogStore:
+    def _opened_store(self) -> LogStore:
         assert self._store is not None, "the node has been started"
         return self._store
 
-    def _check_copy(self) -> None:
+    def _check_recovery_from_copy(self) -> None:
         """Check the state that a store recovers from a copy of the directory."""
         copy = self._directory.with_name(f"{self._directory.name}-copy")
         shutil.copytree(self._directory, copy)
-        with self._step("open a copy of the directory"), closing(self._open_store(copy)) as store:
+        with (
+            self._record_operation("open a copy of the directory"),
+            closing(self._open_store(copy)) as store,
+        ):
             self._check_recovered(store, store.recover())
-        self._steps.pop()  # omit this frequent check from failure reports
+        self._operation_log.pop()  # omit this frequent check from failure reports
         shutil.rmtree(copy)
 
     def _check_recovered(self, store: LogStore, restored: Restored) -> None:
         """Compare the state of a store that was just opened with the model."""
-        first_restored, model, snapshot = self._first, self._model, self._model.snapshot
+        first_restored, model, snapshot = self._first_restored, self._model, self._model.snapshot
         assert first_restored is not None, "the store has been opened"
         assert snapshot is not None, "the model starts with one"
         self._expect("Restored.node_id", restored.node_id, first_restored.node_id)
         if restored.incarnation in self._incarnations or restored.incarnation not in _INCARNATIONS:
-            raise self._error(
+            raise self._make_error(
                 f"Restored.incarnation is {restored.incarnation}, but must have at most 32 bits and"
                 f" differ from those of the earlier starts: {self._incarnations}"
             )
@@ -171,14 +180,16 @@ class CheckedStore:
         self._expect_entries("Restored.entries", restored.entries, entries)
         if restored.part is not None:
             last_included = restored.part.last_included
-            kept_bytes = self._received.get(last_included, b"")[: restored.part.size_bytes]
+            kept_bytes = self._received_snapshot_bytes.get(last_included, b"")[
+                : restored.part.size_bytes
+            ]
             expected_partial = SnapshotPart(
                 last_included=last_included,
                 size_bytes=len(kept_bytes),
                 checksum=zlib.crc32(kept_bytes),
             )
             self._expect("Restored.part", restored.part, expected_partial)
-            self._received.setdefault(last_included, b"")
+            self._received_snapshot_bytes.setdefault(last_included, b"")
         self._check_content(store, snapshot)
 
     def _check_content(self, store: LogStore, snapshot: SnapshotMark) -> None:
@@ -193,7 +204,7 @@ class CheckedStore:
         """Raise `LogStoreBroken` unless the entries are equal. `label` names them in the error."""
         id_ranges = _describe_entries(actual), _describe_entries(expected)
         if id_ranges[0] != id_ranges[1]:
-            raise self._error(
+            raise self._make_error(
                 f"{label} is wrong\n  actual:   {id_ranges[0]}\n  expected: {id_ranges[1]}"
             )
         for entry, expected_entry in zip_longest(actual, expected):
@@ -203,22 +214,24 @@ class CheckedStore:
         """Raise `LogStoreBroken` unless the values are equal. `label` names them in the error."""
         if actual != expected:
             texts = _format_value(actual, expected), _format_value(expected, actual)
-            raise self._error(f"{label} is wrong\n  actual:   {texts[0]}\n  expected: {texts[1]}")
+            raise self._make_error(
+                f"{label} is wrong\n  actual:   {texts[0]}\n  expected: {texts[1]}"
+            )
 
     @contextmanager
-    def _step(self, description: str) -> Generator[None]:
+    def _record_operation(self, description: str) -> Generator[None]:
         """Record a store operation for reports, and turn its exceptions into `LogStoreBroken`."""
-        self._steps.append(description)
+        self._operation_log.append(description)
         try:
             yield
         except LogStoreBroken:
             raise
         except Exception as error:
-            raise self._error(f"the store raised {error!r}") from error
+            raise self._make_error(f"the store raised {error!r}") from error
 
-    def _error(self, problem: str) -> LogStoreBroken:
+    def _make_error(self, problem: str) -> LogStoreBroken:
         """Build the error for a problem, with a list of the store's latest operations."""
-        steps = "".join(f"\n  {step}" for step in self._steps[-_STEPS_SHOWN:])
+        steps = "".join(f"\n  {step}" for step in self._operation_log[-_STEPS_SHOWN:])
         return LogStoreBroken(
             f"{problem}\nthe last steps of the store in {self._directory}:{steps}"
         )

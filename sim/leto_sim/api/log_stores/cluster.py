@@ -73,11 +73,11 @@ class StoreCluster:
         self._propose(self._await_leader(), 4)
         leader = self._await_leader()
         change = ChangeAddress(leader, f"host{leader}:{next(self._request_ids) + 1}")
-        self._request(leader, ev.ChangeRequested(next(self._request_ids), (change,)))
+        self._deliver(leader, ev.ChangeRequested(next(self._request_ids), (change,)))
         self._propose(self._await_leader(), self._rng.randint(1, 3))
         if takes_snapshot:
             for node_id in self._connected:
-                self._request(node_id, ev.SnapshotRequested(next(self._request_ids)))
+                self._deliver(node_id, ev.SnapshotRequested(next(self._request_ids)))
         self._isolated = None
         self._run_until(self._is_converged)
 
@@ -103,9 +103,9 @@ class StoreCluster:
         """Propose random commands to a node, and handle all resulting events."""
         sizes = self._rng.choices(_COMMAND_SIZES, k=command_count)
         proposals = [ev.Proposal(next(self._request_ids), self._rng.randbytes(n)) for n in sizes]
-        self._request(node_id, ev.CommandsProposed(tuple(proposals)))
+        self._deliver(node_id, ev.CommandsProposed(tuple(proposals)))
 
-    def _request(self, node_id: NodeId, event: ev.Event) -> None:
+    def _deliver(self, node_id: NodeId, event: ev.Event) -> None:
         """Deliver an event to a node, and handle all events that result from it."""
         self._events.append((node_id, event))
         self._handle_events()
@@ -120,7 +120,7 @@ class StoreCluster:
                 for node_id, node in self._nodes.items()
             )
             self._now = max(self._now, deadline)
-            self._request(node_id, ev.TimerFired())
+            self._deliver(node_id, ev.TimerFired())
 
     def _handle_events(self) -> None:
         """Handle queued events until none is left, restarting nodes at random between actions."""
@@ -145,7 +145,7 @@ class StoreCluster:
                 store.write(action)
                 return ev.Written(seq)
             case act.TakeSnapshot(last_included=last_included):
-                return store.save_snapshot(last_included, self._content_at(last_included))
+                return store.save_snapshot(last_included, self._snapshot_content_at(last_included))
             case act.RestoreSnapshot(snapshot=snapshot):
                 store.load_snapshot(snapshot)
                 return ev.SnapshotRestored(snapshot.last_included)
@@ -160,7 +160,7 @@ class StoreCluster:
                 pass
         return None
 
-    def _content_at(self, last_included: EntryId) -> bytes:
+    def _snapshot_content_at(self, last_included: EntryId) -> bytes:
         """Return the content of a snapshot, which is the same on every node."""
         rng = stream(self._seed, "snapshot", last_included.index)
         return rng.randbytes(rng.choice(_SNAPSHOT_SIZES))

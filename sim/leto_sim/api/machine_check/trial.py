@@ -176,7 +176,7 @@ class Trial:
 
         The first item is the state before any of them. Raise `RuleBroken` if `apply` misbehaves.
         """
-        yield self._capture(b"", machine, after)
+        yield self._capture_step(b"", machine, after)
         for position, command in enumerate(self._commands[after:], after + 1):
             apply = partial(
                 self._call_for_bytes, "apply()", position, partial(machine.apply, command)
@@ -186,7 +186,7 @@ class Trial:
             )
             if impure_call is not None:
                 raise self._make_error(PURE, f"apply() calls {impure_call}", position)
-            yield self._capture(result, machine, position)
+            yield self._capture_step(result, machine, position)
 
     def _check_after_restore(
         self, expected: Sequence[Step], machine: StateMachine, after: int, label: str
@@ -197,7 +197,7 @@ class Trial:
         steps = self.steps(machine, after)
         compare_steps(self._commands, expected, steps, f"{label}, restored", restored_after=after)
 
-    def _capture(self, result: bytes, machine: StateMachine, position: int) -> Step:
+    def _capture_step(self, result: bytes, machine: StateMachine, position: int) -> Step:
         """Return a command's result together with the machine's current content and snapshot."""
         snapshot = self._call_for_bytes("snapshot()", position, machine.snapshot)
         content = self._content(machine, position) if has_digest(machine) else snapshot

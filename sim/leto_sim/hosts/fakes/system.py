@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
 
 
-def _seed(
+def _seed_random(
     process: "Process", real: Function, rng: random.Random, a: object = None, version: int = 2
 ) -> None:
     """Seed a generator, from the world's seed if it would use the operating system's randomness."""
@@ -136,4 +136,4 @@ FAKES: Final = [
         needs_disk=True,
     ),
 ]
-METHODS: Final = [fake_method(random.Random, "seed", _seed)]
+METHODS: Final = [fake_method(random.Random, "seed", _seed_random)]

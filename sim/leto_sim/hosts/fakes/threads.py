@@ -42,7 +42,9 @@ def _join_thread(
     process: "Process", real: Function, thread: threading.Thread, timeout: float | None = None
 ) -> None:
     """Implement `Thread.join` in simulated time, or call `real` for an unsimulated thread."""
-    target = next((other for other in reversed(process.threads) if other.carrier is thread), None)
+    target = next(
+        (other for other in reversed(process.threads) if other.real_thread is thread), None
+    )
     caller = current_thread()
     if target is None or caller is None or caller is target:
         real(thread, timeout)
@@ -51,7 +53,7 @@ def _join_thread(
 
 
 def _live_threads(process: "Process") -> list[threading.Thread]:
-    return [thread.carrier for thread in process.threads if not thread.is_done]
+    return [thread.real_thread for thread in process.threads if not thread.is_done]
 
 
 class _Task(asyncio.Task[Any]):
@@ -85,7 +87,7 @@ FAKES: Final = [
     *([FakeClass(threading.Lock, Lock)] if isinstance(vars(threading)["Lock"], type) else []),
     Fake(threading.RLock, lambda _process: vars(threading)["_PyRLock"]()),
     FakeClass(queue.SimpleQueue, vars(queue)["_PySimpleQueue"]),
-    Fake(threading.main_thread, lambda process: process.threads[0].carrier),
+    Fake(threading.main_thread, lambda process: process.threads[0].real_thread),
     Fake(threading.enumerate, _live_threads),
     Fake(threading.active_count, lambda process: len(_live_threads(process))),
 ]

@@ -48,40 +48,51 @@ class Owner(RequestSource):
     def __init__(self, node_at: Callable[[str], object]) -> None:
         super().__init__()
         self.node_at = node_at
-        self.user = 0  # the number of the current guest user
-        self.password = 0  # the number of its current password
-        self.key = 0  # the number of the key that the guest may access
+        self.user_number = 0  # the number of the current guest user
+        self.password_number = 0  # the number of its current password
+        self.key_number = 0  # the number of the key that the guest may access
         self.newest_accepted: dict[
             tuple[int, object], int
         ] = {}  # the newest accepted password, by user and node
-        self.seen: dict[bytes, str] = {}  # values that guests have read, with a description
+        self.seen_by_guests: dict[
+            bytes, str
+        ] = {}  # values that guests have read, with a description
         self._secrets: set[bytes] = set()  # values written after access was revoked
         self._secret_count = 0
 
     def check_not_leaked(self, value: bytes) -> None:
         """Fail the run if `value` was written after a revocation, and a guest has seen it."""
-        if value in self._secrets and value in self.seen:
-            raise PropertyViolated(REVOKED_IS_UNREADABLE, self.seen[value])
+        if value in self._secrets and value in self.seen_by_guests:
+            raise PropertyViolated(REVOKED_IS_UNREADABLE, self.seen_by_guests[value])
 
     def __call__(self) -> Sequence[ClientRequest]:
         """Return a pipeline that changes the guest's rules, then writes and publishes a secret."""
         self._secret_count += 1
-        changes_password = not self.password or self.key % _KEYS_PER_PASSWORD == 0
+        changes_password = not self.password_number or self.key_number % _KEYS_PER_PASSWORD == 0
         password_rules = (
-            (b"reset", b"on", b"+@all", b">pw%d" % (self.password + 1)) if changes_password else ()
+            (b"reset", b"on", b"+@all", b">pw%d" % (self.password_number + 1))
+            if changes_password
+            else ()
         )
         rule_prefixes = (
-            (b"~", b"&") if self.key % 2 else (b"~",)
+            (b"~", b"&") if self.key_number % 2 else (b"~",)
         )  # every other time, grant no channel
-        grants = [prefix + b"lent:%d" % (self.key + 1) for prefix in rule_prefixes]
-        rules = (b"guest%d" % self.user, *password_rules, b"resetkeys", b"resetchannels", *grants)
+        grants = [prefix + b"lent:%d" % (self.key_number + 1) for prefix in rule_prefixes]
+        rules = (
+            b"guest%d" % self.user_number,
+            *password_rules,
+            b"resetkeys",
+            b"resetchannels",
+            *grants,
+        )
         secret = b"secret-%d" % self._secret_count
         set_user = ClientRequest(
             (b"ACL", b"SETUSER", *rules),
             partial(self._on_setuser_reply, secret, is_new=changes_password),
         )
         return set_user, *[
-            ClientRequest((name, b"lent:%d" % self.key, secret)) for name in _SECRET_WRITE_COMMANDS
+            ClientRequest((name, b"lent:%d" % self.key_number, secret))
+            for name in _SECRET_WRITE_COMMANDS
         ]
 
     def _on_setuser_reply(self, secret: bytes, reply: Reply, *, is_new: bool) -> None:
@@ -89,15 +100,22 @@ class Owner(RequestSource):
         if (
             request_outcome_of(reply) is RequestOutcome.UNKNOWN
         ):  # the user's state is unknown, so continue with a new user and new keys
-            self.user, self.password, self.key = self.user + 1, 0, self.key + 2
+            self.user_number, self.password_number, self.key_number = (
+                self.user_number + 1,
+                0,
+                self.key_number + 2,
+            )
         elif not isinstance(reply, ErrorReply):
-            self.password, self.key = self.password + is_new, self.key + 1
+            self.password_number, self.key_number = (
+                self.password_number + is_new,
+                self.key_number + 1,
+            )
             self._secrets.add(secret)
             self.check_not_leaked(secret)
 
 
 @attrs.define(eq=False)
-class GuestRequests(RequestSource):
+class GuestClient(RequestSource):
     """A guest client that logs in with a current or old password and reads the granted key."""
 
     _owner: Owner
@@ -111,16 +129,16 @@ class GuestRequests(RequestSource):
     def __call__(self) -> Sequence[ClientRequest]:
         """Return a login if one is needed, and otherwise a read of the currently granted key."""
         owner, rng = self._owner, self._rng
-        if not owner.password:
+        if not owner.password_number:
             return ()
         if not self._is_authenticated:
-            password = max(1, owner.password - rng.randint(0, _OLD_PASSWORDS))
-            user_and_node = owner.user, owner.node_at(self._address)
+            password = max(1, owner.password_number - rng.randint(0, _OLD_PASSWORDS))
+            user_and_node = owner.user_number, owner.node_at(self._address)
             newest = owner.newest_accepted.get(user_and_node, 0)
             on_reply = partial(self._on_auth_reply, user_and_node, password, newest)
-            login = (b"AUTH", b"guest%d" % owner.user, b"pw%d" % password)
+            login = (b"AUTH", b"guest%d" % owner.user_number, b"pw%d" % password)
             return ClientRequest((b"HELLO", b"3")), ClientRequest(login, on_reply)
-        read_request = (*rng.choice(_READ_COMMANDS), b"lent:%d" % owner.key)
+        read_request = (*rng.choice(_READ_COMMANDS), b"lent:%d" % owner.key_number)
         is_queued = read_request[0] != b"SUBSCRIBE" and rng.random() < _TRANSACTION_SHARE
         commands = [(b"MULTI",), read_request, (b"EXEC",)] if is_queued else [read_request]
         if rng.random() < _DISCONNECT_SHARE:  # reconnect, to try another password
@@ -152,7 +170,7 @@ class GuestRequests(RequestSource):
         """Record the values that the guest has seen, and check that none is a secret."""
         owner = self._owner
         for value in strings_in(reply):
-            owner.seen[value] = (
+            owner.seen_by_guests[value] = (
                 f"{b' '.join(read_request)!r} is answered {reply!r} at {self._address}"
             )
             owner.check_not_leaked(value)

@@ -63,7 +63,7 @@ _SETUP_PIPELINES: Final[Sequence[Sequence[Request]]] = (
         (b"EXEC",),
     ],
 )
-_TRICKY_SHARE: Final = 0.4  # how often to choose a command from `_tricky_syntaxes`
+_TRICKY_COMMAND_PROBABILITY: Final = 0.4  # how often to choose a command from `_tricky_syntaxes`
 _VARIABLE_ACCESS_COMMANDS: Final = frozenset(
     {"bitfield", "set"}
 )  # their arguments decide whether they read or write the key
@@ -122,7 +122,7 @@ class RestrictedUserFuzzer(CommandFuzzer):
 
     def _draw_syntax(self, context: str) -> CommandSyntax:
         """Choose a command, biased towards those whose keys or access modes are hard to find."""
-        if self._rng.random() < _TRICKY_SHARE:
+        if self._rng.random() < _TRICKY_COMMAND_PROBABILITY:
             syntax = self._rng.choice(self._tricky_syntaxes)
             if is_allowed_in(syntax, context):
                 return syntax

@@ -51,7 +51,7 @@ _XREADGROUP_ARGS: Final = (b"GROUP", b"crew", b"ann", b"BLOCK", b"0", b"STREAMS"
 _CHECK_ATTEMPTS: Final = 14  # before reporting; together they outlast a node's reply timeout
 _DISCONNECT_SHARE: Final = 0.3  # probability that a worker disconnects early
 _TRACKING_SHARE: Final = 0.5  # probability that a subscriber uses client tracking instead
-_SOON_MS: Final = 20
+_SHORT_DELAY_MS: Final = 20
 _IMMEDIATE_MS: Final = 3
 _JOBS_MAX: Final = 100  # per round
 
@@ -68,14 +68,14 @@ class _Worker:
         self.own_list = own_list  # the destination of BLMOVE
         self.wait_ms = wait_ms  # 0: no timeout
         self.replies: list[Reply] = []  # at most one
-        self.has_left = False
+        self.has_disconnected = False
         self._disconnect = world.command(request, node, self.replies.append)
         # False after a lost connection.
         self._is_pending = partial(world.has_pending, node, request)
 
     @property
     def is_blocked(self) -> bool:
-        return not self.replies and not self.has_left and self._is_pending()
+        return not self.replies and not self.has_disconnected and self._is_pending()
 
     @property
     def has_known_outcome(self) -> bool:
@@ -84,10 +84,10 @@ class _Worker:
             bool(self.replies) and request_outcome_of(self.replies[0]) is not RequestOutcome.UNKNOWN
         )
 
-    def leave(self) -> None:
+    def disconnect_if_unanswered(self) -> None:
         """Disconnect, unless the reply has already arrived."""
         if not self.replies:
-            self.has_left = True
+            self.has_disconnected = True
             self._disconnect()
 
 
@@ -100,13 +100,13 @@ class _Subscriber:
     def __init__(self, channel: bytes, rng: Random) -> None:
         """Choose randomly between the kinds of subscription and client tracking."""
         self.node = ""  # the node that it connects to
-        self._subscribe, self.publish, prefix = rng.choice(_SUBSCRIPTION_KINDS)
-        self._head = (*[channel if arg == b"CHANNEL" else arg for arg in prefix], channel)
+        self._subscribe_command, self.publish_command, prefix = rng.choice(_SUBSCRIPTION_KINDS)
+        self._message_prefix = (*[channel if arg == b"CHANNEL" else arg for arg in prefix], channel)
         self.has_received_all = False  # set by the read that `finish` sends
         self.received: list[bytes] = []
         self.expected: list[bytes] | None = None  # messages it must receive; None until subscribed
         self._channel = channel
-        self._tracks = rng.random() < _TRACKING_SHARE
+        self._uses_tracking = rng.random() < _TRACKING_SHARE
         self._cached: Reply = None  # the cached reply to EXISTS, until it is invalidated
         self._requests: list[ClientRequest] = []
 
@@ -114,13 +114,13 @@ class _Subscriber:
         """Reset the state for a new connection, and queue the requests that subscribe or track."""
         self.expected = self._cached = None
         self._requests.append(ClientRequest((b"HELLO", b"3")))
-        if self._tracks:
+        if self._uses_tracking:
             self._requests.append(
                 ClientRequest((b"CLIENT", b"TRACKING", b"ON"), self._on_tracking_reply)
             )
         else:
             self._requests.append(
-                ClientRequest((self._subscribe, self._channel), self._on_subscribed)
+                ClientRequest((self._subscribe_command, self._channel), self._on_subscribed)
             )
 
     def _on_tracking_reply(self, reply: Reply) -> None:
@@ -146,7 +146,7 @@ class _Subscriber:
         """Invalidate the cache, and record the jobs in a message on the channel."""
         self._cached = None
         members = push.members if isinstance(push, Push) else push
-        if isinstance(members, tuple) and members[:-1] == self._head:
+        if isinstance(members, tuple) and members[:-1] == self._message_prefix:
             self.received += jobs_in(members)
 
     def finish(self) -> None:
@@ -173,7 +173,7 @@ class WorkerRound:
         """Start the workers, the subscriber and a stream reader, on keys unique to this round."""
         self._nodes = nodes  # each client connects to a random one of these
         self._world = world
-        self._number = round_index
+        self._round_index = round_index
         self._rng = rng
         self._lists = {name: b"shift%d:%b" % (round_index, name) for name in (b"a", b"b")}
         self._channel = b"shift%d:news" % round_index  # also used as a key
@@ -194,20 +194,22 @@ class WorkerRound:
         """Change the tracked key, and schedule a few pushes and one published message."""
         world, rng = self._world, self._rng
         world.command((b"SET", self._channel, b"x"), None, lambda _: None)
-        soon_us = rng.choice((_IMMEDIATE_MS, _SOON_MS)) * MS
+        soon_us = rng.choice((_IMMEDIATE_MS, _SHORT_DELAY_MS)) * MS
         for _ in range(rng.randint(1, _WORKERS)):
             world.scheduler.after(rng.randrange(soon_us), self._push)
-        world.scheduler.after(2 * _SOON_MS * MS, self._publish)
+        world.scheduler.after(2 * _SHORT_DELAY_MS * MS, self._publish)
 
     def _start_worker(self, own_list: bytes) -> _Worker:
         """Start a worker with a random blocking pop. BLMOVE moves its job to `own_list`."""
         rng = self._rng
-        wait_ms = rng.choice((0, rng.randint(1, _SOON_MS)))  # 0: no timeout
+        wait_ms = rng.choice((0, rng.randint(1, _SHORT_DELAY_MS)))  # 0: no timeout
         placeholders = {b"own": own_list, b"wait": b"%.3f" % (wait_ms / 1000)}
         request = self._build_request(rng.choice(_BLOCKING_POPS), placeholders)
         worker = _Worker(self._world, request, own_list, rng.choice(self._nodes), wait_ms)
         if rng.random() < _DISCONNECT_SHARE:
-            self._world.scheduler.after(rng.randrange(_SOON_MS * MS), worker.leave)
+            self._world.scheduler.after(
+                rng.randrange(_SHORT_DELAY_MS * MS), worker.disconnect_if_unanswered
+            )
         return worker
 
     def _push(self) -> None:
@@ -215,7 +217,7 @@ class WorkerRound:
         placeholders = {
             b"both": _PUSH_BOTH_SCRIPT,
             b"move": _PUSH_AND_MOVE_SCRIPT,
-            b"other": b"shift%d:other" % self._number,
+            b"other": b"shift%d:other" % self._round_index,
         }
         request = self._build_request(self._rng.choice(_PUSHES), placeholders)
         pushed = self._pushed
@@ -228,7 +230,7 @@ class WorkerRound:
 
     def _publish(self) -> None:
         """Publish a job, which the subscriber must receive if it is already subscribed."""
-        publish = self._subscriber.publish
+        publish = self._subscriber.publish_command
         placeholders = {
             b"news": self._channel,
             b"publish": publish,
@@ -259,7 +261,7 @@ class WorkerRound:
 
     def _new_job(self) -> bytes:
         self._job_count += 1
-        return b"job%d" % (self._number * _JOBS_MAX + self._job_count)
+        return b"job%d" % (self._round_index * _JOBS_MAX + self._job_count)
 
     def end(self) -> None:
         """End the round: pushes that are acknowledged after this are not checked."""
@@ -348,7 +350,7 @@ class WorkerRound:
         unknown_workers = [
             worker
             for worker in self._workers
-            if not (worker.is_blocked or worker.has_left or worker.has_known_outcome)
+            if not (worker.is_blocked or worker.has_disconnected or worker.has_known_outcome)
         ]
         return miscounted + missing if len(missing) > len(unknown_workers) else miscounted
 

@@ -175,7 +175,7 @@ class CommandFuzzer(RequestSource):
         while COMMANDS_BY_NAME[syntax.name].runs_in_machine and rng.random() < self._envelope_share:
             self._session_sequence += 1
             session_args = (
-                self._generator.learned["session"],
+                self._generator.values_from_replies["session"],
                 b"%d" % self._session_sequence,
                 b"1",
             )
@@ -201,7 +201,7 @@ class CommandFuzzer(RequestSource):
             if syntax.name == "session" and b"REGISTER" in request:
                 self._on_session_registered(reply)
             elif syntax.name == "dump" and isinstance(reply, bytes):
-                self._generator.learned["dump"] = reply
+                self._generator.values_from_replies["dump"] = reply
             elif self.is_admin and isinstance(reply, tuple):  # the reply to CONFIG GET
                 names = [name for name in reply[::2] if isinstance(name, bytes)]
                 usable = [name for name in names if name not in _DISCONNECTING_SETTINGS]
@@ -214,7 +214,7 @@ class CommandFuzzer(RequestSource):
 
     def _on_session_registered(self, reply: Reply) -> None:
         if isinstance(reply, int):
-            self._generator.learned["session"] = b"%d" % reply
+            self._generator.values_from_replies["session"] = b"%d" % reply
 
     def _on_exec_reply(self, queued: Sequence[CommandSyntax], reply: Reply) -> None:
         """Record coverage for each queued command that had the expected kind of reply."""

@@ -33,14 +33,14 @@ _ACK_SHARE: Final = 0.4
 
 
 @attrs.frozen
-class _Span:
+class _RequestSpan:
     """The times at which a request was sent and answered, with one value per clock."""
 
     sent_ms: Sequence[int]
     replied_ms: Sequence[int]
     idle_ms: float  # the minimum idle time of the entries that the request could take
 
-    def gap_ms(self, other: "_Span") -> int:
+    def gap_ms(self, other: "_RequestSpan") -> int:
         """Return the longest possible time between the two requests, in either order.
 
         Use the maximum over both clocks, because a fault may set the cluster's clock ahead.
@@ -51,7 +51,7 @@ class _Span:
             for sent, replied, other_sent, other_replied in times
         )
 
-    def is_too_soon_after(self, other: "_Span") -> bool:
+    def is_too_soon_after(self, other: "_RequestSpan") -> bool:
         """Return whether this delivery followed `other` before the entry was idle long enough.
 
         If the requests overlap in true time, `other` may have been the later one.
@@ -67,7 +67,9 @@ class DeliveryChecker:
     _clocks: Sequence[Callable[[], int]]  # the cluster's, then true time; in milliseconds
     _may_be_lost: Callable[[], bool] = bool  # whether RAFT RECOVER may have discarded writes
     _request_count: int = 0  # the number of reads and claims so far
-    _last_delivery: dict[bytes, _Span] = attrs.field(factory=dict[bytes, _Span])  # by entry ID
+    _last_delivery: dict[bytes, _RequestSpan] = attrs.field(
+        factory=dict[bytes, _RequestSpan]
+    )  # by entry ID
     # For each acknowledged entry, the value of `_request_count` when XACK was answered.
     _acknowledged: dict[bytes, int] = attrs.field(factory=dict[bytes, int])
 
@@ -77,7 +79,7 @@ class DeliveryChecker:
         request_index, sent_ms = self._request_count, self._times_ms()
 
         def check_delivery(entries: Sequence[bytes]) -> None:
-            span = _Span(sent_ms, self._times_ms(), idle_ms)
+            span = _RequestSpan(sent_ms, self._times_ms(), idle_ms)
             for entry in () if self._may_be_lost() else entries:
                 if request_index > self._acknowledged.get(entry, request_index):
                     message = f"entry {entry!r} is given away after it was acknowledged"
@@ -100,7 +102,7 @@ class DeliveryChecker:
 
 
 @attrs.define(eq=False)
-class ConsumerRequests(RequestSource):
+class ConsumerClient(RequestSource):
     """A client that adds stream entries, and reads, claims and acknowledges them."""
 
     _deliveries: DeliveryChecker

@@ -58,7 +58,7 @@ class ExpiringKeys:
 
 
 @attrs.define(eq=False)
-class ExpiryRequests(RequestSource):
+class ExpiryClient(RequestSource):
     """A client that writes keys with a TTL and checks when they disappear."""
 
     _shared: ExpiringKeys
@@ -85,9 +85,9 @@ class ExpiryRequests(RequestSource):
                     read_request, partial(self._check_read_reply, key, read_request, sent_us)
                 )
             ]
-        return [self._write(sent_us) for _ in range(_KEYS_PER_WRITE)]
+        return [self._draw_write_request(sent_us) for _ in range(_KEYS_PER_WRITE)]
 
-    def _write(self, sent_us: Micros) -> ClientRequest:
+    def _draw_write_request(self, sent_us: Micros) -> ClientRequest:
         """Return a SET of a new key with a random TTL. The key is recorded on success."""
         self._shared.count += 1
         name, ttl_ms = b"life:%d" % self._shared.count, self._rng.choice(TTLS_MS)

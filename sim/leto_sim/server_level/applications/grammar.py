@@ -115,13 +115,13 @@ def _parse_alternatives(symbols: Iterator[str]) -> _Alternatives:
 class RequestGenerator:
     """A generator of random requests for one client.
 
-    `learned` has values taken from earlier replies: a `session` ID and a `dump` payload.
-    `parameters` has the names of the CONFIG parameters.
+    `values_from_replies` has values taken from earlier replies: a `session` ID and a `dump`
+    payload. `parameters` has the names of the CONFIG parameters.
     """
 
     def __init__(self, rng: Random, now_ms: Callable[[], int], prefixes: Sequence[bytes]) -> None:
         """Set up the functions that draw each placeholder's values. Keys start with `prefixes`."""
-        self.learned = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
+        self.values_from_replies = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
         self.parameters: Sequence[bytes] = [b"maxmemory"]
         self._rng = rng
         self._prefixes = prefixes
@@ -193,7 +193,10 @@ class RequestGenerator:
             "sha": lambda: sha1(any_of(_SCRIPTS)).hexdigest().encode(),  # noqa: S324 - Redis uses SHA-1
             "sha_ro": lambda: sha1(_GET_SCRIPT).hexdigest().encode(),  # noqa: S324 - as above
             "library": lambda: LIBRARY,
-            **{name: lambda name=name: self.learned[name] for name in self.learned},  # type: ignore[misc]
+            **{
+                name: lambda name=name: self.values_from_replies[name]  # type: ignore[misc]
+                for name in self.values_from_replies
+            },
         }
 
     def draw_request(self, syntax: CommandSyntax) -> Request:

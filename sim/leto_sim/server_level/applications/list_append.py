@@ -102,7 +102,7 @@ class ListAppendHistory:
 
 
 @attrs.define(eq=False)
-class ListRequests(RequestSource):
+class ListAppendClient(RequestSource):
     """A client that sends random list transactions. Calling it returns its next pipeline."""
 
     _lists: ListAppendHistory

@@ -12,17 +12,17 @@ import attrs
 
 from leto.resp import Reply
 from leto.server import WriteMode
-from leto_sim.server_level.applications.acl_revocation import GuestRequests, Owner
+from leto_sim.server_level.applications.acl_revocation import GuestClient, Owner
 from leto_sim.server_level.applications.acl_rules import RestrictedUserFuzzer
 from leto_sim.server_level.applications.blocking_workers import WorkerRound, jobs_in
 from leto_sim.server_level.applications.command_fuzzer import BURST_SIZE, CommandFuzzer
-from leto_sim.server_level.applications.consumers import ConsumerRequests, DeliveryChecker
-from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryRequests
-from leto_sim.server_level.applications.list_append import ListAppendHistory, ListRequests
+from leto_sim.server_level.applications.consumers import ConsumerClient, DeliveryChecker
+from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryClient
+from leto_sim.server_level.applications.list_append import ListAppendClient, ListAppendHistory
 from leto_sim.server_level.applications.transcript_replay import (
     FLUSHABLE_DATABASE,
+    TranscriptClient,
     TranscriptReplay,
-    TranscriptRequests,
 )
 from leto_sim.server_level.applications.world import World
 from leto_sim.server_level.cluster import ServerCluster
@@ -124,20 +124,20 @@ class Applications:
                 lambda _, rng: CommandFuzzer(cluster, rng, is_admin=True),
             ),
             ("w", min(1, workload.guests), _FAST_BEHAVIOUR, lambda _name, _rng: acl_owner),
-            ("g", workload.guests, _FAST_BEHAVIOUR, lambda _, rng: GuestRequests(acl_owner, rng)),
+            ("g", workload.guests, _FAST_BEHAVIOUR, lambda _, rng: GuestClient(acl_owner, rng)),
             (
                 "e",
                 expiry_client_count,
                 _BASE_BEHAVIOUR,
-                lambda _, rng: ExpiryRequests(self._expiring_keys, rng),
+                lambda _, rng: ExpiryClient(self._expiring_keys, rng),
             ),
             (
                 "q",
                 workload.queues,
                 _CONSUMER_BEHAVIOUR,
-                partial(ConsumerRequests, self._deliveries),
+                partial(ConsumerClient, self._deliveries),
             ),
-            ("l", workload.lists, _BASE_BEHAVIOUR, partial(ListRequests, self._lists)),
+            ("l", workload.lists, _BASE_BEHAVIOUR, partial(ListAppendClient, self._lists)),
             ("b", workload.ruled, _FAST_BEHAVIOUR, self._new_restricted_client),
             ("x", workload.recorded, _FASTEST_BEHAVIOUR, self._new_transcript_client),
         )
@@ -163,10 +163,10 @@ class Applications:
         self._restricted_clients.append(RestrictedUserFuzzer(self._cluster, rng))
         return self._restricted_clients[-1]
 
-    def _new_transcript_client(self, name: str, rng: Random) -> TranscriptRequests:
+    def _new_transcript_client(self, name: str, rng: Random) -> TranscriptClient:
         """Create a client that joins one of the replays, chosen by the number in its name."""
         replay = self._replays[int(name[1:]) % len(self._replays)]
-        return TranscriptRequests(name, replay, rng)
+        return TranscriptClient(name, replay, rng)
 
     @property
     def steps_done(self) -> int:
@@ -253,7 +253,7 @@ class Applications:
         lags.
         """
         self._expiring_keys.stall_us = 0
-        expiry_client = ExpiryRequests(
+        expiry_client = ExpiryClient(
             self._expiring_keys, self._rng_of("expiry"), reads=_EXPIRY_READ_SHARE
         )
         for name in world.node_names:
@@ -274,10 +274,10 @@ class Applications:
             _SINGLE_NODE_TRANSCRIPTS if is_single_node else _FINAL_TRANSCRIPTS[self._is_thorough]
         )
         replays = self._create_replays(_FINAL_DATABASES, _FAULT_PHASE_TRANSCRIPTS)
-        clients: list[TranscriptRequests] = []
+        clients: list[TranscriptClient] = []
         for index, replay in enumerate(replays):
             name = f"y{index}"
-            clients.append(TranscriptRequests(name, replay, self._rng_of(name), is_hurried=True))
+            clients.append(TranscriptClient(name, replay, self._rng_of(name), is_hurried=True))
             cluster.run_client(
                 name, cluster.addresses, clients[-1], self._with_redirect_policy(_FASTEST_BEHAVIOUR)
             )

@@ -51,7 +51,9 @@ _TRACKING_SHARE: Final = 0.5
 _TRACKING_OPTIONS: Final = ((), (), (b"BCAST",))
 _TTL_MS: Final = b"30"  # the TTL of keys that are cleaned up by expiry
 _EXPIRING: Final = ((b"PEXPIRE",), (b"SET", b"other", b"PX"))
-_SET_BACK_MS: Final = 3_000  # a longer remaining TTL means that the log's time was set back
+_CLOCK_SET_BACK_THRESHOLD_MS: Final = (
+    3_000  # a longer remaining TTL means that the log's time was set back
+)
 _WATCH_ABORTED: Final = ErrorReply("BUSY something that is watched has changed")
 _NOOP_TRANSACTION: Final = ((b"MULTI",), (b"PERSIST", b"nothing"), (b"EXEC",))
 _REQUESTS_PER_WATCHED_STEP: Final = 2 + len(
@@ -81,7 +83,7 @@ class TranscriptReplay:
     started_count: int = 0
     has_library: bool = False
     may_be_flushed: bool = False  # a FLUSHDB with an unknown outcome may still take effect
-    unknown_count: int = 0  # how often the replay has moved to new keys
+    key_generation: int = 0  # how often the replay has moved to new keys
     _final_reads: Sequence[Request] = ()
     _last_writes: dict[bytes, str] = attrs.Factory(dict)  # descriptions by key, for reports
 
@@ -94,9 +96,9 @@ class TranscriptReplay:
         If that would take too long because time was set back, switch to new keys.
         """
         now_ms = self._now_ms()
-        if now_ms + _SET_BACK_MS < self._until_ms:
+        if now_ms + _CLOCK_SET_BACK_THRESHOLD_MS < self._keys_expire_at_ms:
             self.restart_with_new_keys()
-        return now_ms >= self._until_ms
+        return now_ms >= self._keys_expire_at_ms
 
     @property
     def may_have_lost_data(self) -> bool:
@@ -105,10 +107,10 @@ class TranscriptReplay:
 
     def start_next(self, until_ms: int = 0) -> None:
         """Load the next transcript. It reuses the keys, which have expired by `until_ms`."""
-        transcripts, self._until_ms = load_transcripts(), until_ms
+        transcripts, self._keys_expire_at_ms = load_transcripts(), until_ms
         self.started_count += 1
         self._transcript_index += self._stride
-        prefix = b"%b:%d:" % (self.database, self.unknown_count)
+        prefix = b"%b:%d:" % (self.database, self.key_generation)
         self.steps, self.position = (
             parse_transcript(transcripts[self._transcript_index % len(transcripts)], prefix),
             0,
@@ -126,7 +128,7 @@ class TranscriptReplay:
 
     def restart_with_new_keys(self) -> None:
         """Start the next transcript with new keys, because a pending write may still happen."""
-        self.unknown_count += 1
+        self.key_generation += 1
         self.start_next()
 
     def check_replies(
@@ -162,7 +164,7 @@ class TranscriptReplay:
 
 
 @attrs.define(eq=False)
-class TranscriptRequests(RequestSource):
+class TranscriptClient(RequestSource):
     """One of the clients that take turns in a replay, with an optional client-side cache."""
 
     _name: str
@@ -173,7 +175,7 @@ class TranscriptRequests(RequestSource):
     _is_set_up: bool = False  # the connection has selected the database
     _is_tracked: bool = False  # the connection has client tracking enabled
     _watch_generation: int | None = (
-        None  # the replay's `unknown_count` when this client watched expiring keys
+        None  # the replay's `key_generation` when this client watched expiring keys
     )
     _cache: dict[Request, Reply] = attrs.Factory(dict)  # cached replies by read request
     _invalidated_keys: dict[bytes, None] = attrs.Factory(dict)  # during the current pipeline
@@ -210,24 +212,24 @@ class TranscriptRequests(RequestSource):
             return self._cache_expiring_keys() if self._is_tracked and self._is_set_up else ()
         if not self._is_set_up:
             return self._set_up_connection()
-        if self._watch_generation == replay.unknown_count:
-            return self._pipeline(_NOOP_TRANSACTION, self._check_watch_aborted)
+        if self._watch_generation == replay.key_generation:
+            return self._begin_pipeline(_NOOP_TRANSACTION, self._check_watch_aborted)
         if self._cache and self._rng.random() < (
             _CACHE_CHECK_SHARE if replay.position else _REREAD_SHARE
         ):
             cached_read = self._rng.choice(
                 list(self._cache)
             )  # not invalidated, so it must be current
-            return self._pipeline(
+            return self._begin_pipeline(
                 [cached_read], lambda replies: self._check_cached(cached_read, replies[0])
             )
         if replay.position == len(replay.steps) and self._rng.random() < _REREAD_SHARE:
             replay.position = replay.final_reads_position
         steps_max = _ALL_STEPS if self._is_hurried else self._rng.randint(1, _STEPS_MAX)
         steps = replay.steps[replay.position :][:steps_max]
-        return self._send_steps(steps) if steps else self._clean_up_keys()
+        return self._build_steps_pipeline(steps) if steps else self._clean_up_keys()
 
-    def _pipeline(
+    def _begin_pipeline(
         self, requests: Sequence[Request], on_replies: Callable[[Sequence[Reply]], object]
     ) -> Sequence[ClientRequest]:
         """Build a pipeline that blocks the other clients, and passes its replies to a callback."""
@@ -260,9 +262,9 @@ class TranscriptRequests(RequestSource):
             self._is_set_up = not any(isinstance(reply, ErrorReply) for reply in replies)
             replay.has_library |= self._is_set_up
 
-        return self._pipeline(requests, on_replies)
+        return self._begin_pipeline(requests, on_replies)
 
-    def _send_steps(self, steps: Sequence[Step]) -> Sequence[ClientRequest]:
+    def _build_steps_pipeline(self, steps: Sequence[Step]) -> Sequence[ClientRequest]:
         """Return a pipeline that sends steps in MULTI, in scripts, under WATCH or directly."""
         requests, keys = [step.request for step in steps], self._replay.keys
 
@@ -305,11 +307,11 @@ class TranscriptRequests(RequestSource):
         expects_no_errors = not any(isinstance(step.reply, ErrorReply) for step in steps)
         match self._rng.randrange(_SEND_MODES_WITHOUT_FAULTS if self._is_hurried else _SEND_MODES):
             case 0 if expects_no_errors:
-                return self._pipeline([(b"MULTI",), *requests, (b"EXEC",)], check_exec_reply)
+                return self._begin_pipeline([(b"MULTI",), *requests, (b"EXEC",)], check_exec_reply)
             case 1 if expects_no_errors and all(step.is_scriptable for step in steps):
                 script_call = (*self._rng.choice(_SCRIPT_CALLS), b"%d" % len(keys), *keys)
                 scripts = [(*script_call, *request) for request in requests]
-                return self._pipeline(
+                return self._begin_pipeline(
                     scripts, lambda replies: check_replies(replies, "in a script")
                 )
             case 2:
@@ -320,9 +322,11 @@ class TranscriptRequests(RequestSource):
                     for command in (watch, request, *_NOOP_TRANSACTION)
                 ]
                 # Start with UNWATCH, because WATCH ignores keys that are already watched.
-                return self._pipeline([(b"UNWATCH",), *watched_requests], check_watched_replies)
+                return self._begin_pipeline(
+                    [(b"UNWATCH",), *watched_requests], check_watched_replies
+                )
             case _:
-                return self._pipeline(requests, check_replies)
+                return self._begin_pipeline(requests, check_replies)
 
     def _update_cache(self, steps: Sequence[Step]) -> None:
         """Check and cache the replies of executed reads, and invalidate the keys of writes."""
@@ -342,7 +346,7 @@ class TranscriptRequests(RequestSource):
                 if _was_executed(reply) and not self._invalidated_keys.keys() & request:
                     self._cache[request] = reply
 
-        return self._pipeline(requests, on_replies) if requests else ()
+        return self._begin_pipeline(requests, on_replies) if requests else ()
 
     def _check_cached(self, request: Request, reply: Reply) -> None:
         """Check that a fresh reply matches the cached one, if the read is still cached."""
@@ -360,12 +364,12 @@ class TranscriptRequests(RequestSource):
         self._replay.final_reads_position = len(self._replay.steps)  # prevent any more rereads
         if self._rng.random() < _DELETE_SHARE:
             if self._replay.database == FLUSHABLE_DATABASE:
-                return self._pipeline([(b"FLUSHDB",)], self._on_flush_replies)
-            return self._pipeline([(b"UNLINK", *keys)], self._on_cleanup_replies)
+                return self._begin_pipeline([(b"FLUSHDB",)], self._on_flush_replies)
+            return self._begin_pipeline([(b"UNLINK", *keys)], self._on_cleanup_replies)
         name, *args = self._rng.choice(_EXPIRING)
         expire_requests = [(name, key, *args, _TTL_MS) for key in keys]
         expiry_reads = [(b"PEXPIRETIME", key) for key in keys]
-        return self._pipeline(
+        return self._begin_pipeline(
             [(b"UNWATCH",), *expire_requests, (b"WATCH", *keys), *expiry_reads],
             self._on_cleanup_replies,
         )
@@ -389,7 +393,7 @@ class TranscriptRequests(RequestSource):
             time for time in replies[-len(self._replay.keys) :] if isinstance(time, int)
         ]
         if len(replies) > 1 and max(expiry_times_ms) > 0:
-            self._watch_generation = self._replay.unknown_count
+            self._watch_generation = self._replay.key_generation
             self._replay.start_next(max(expiry_times_ms))
         else:
             self._watch_generation = None

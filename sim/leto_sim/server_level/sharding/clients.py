@@ -16,7 +16,7 @@ from leto_sim.server_level.applications.list_append import ListAppendHistory, St
 from leto_sim.server_level.history import History
 from leto_sim.server_level.redis_client import ClientRequest, RequestSource, request_outcome_of
 from leto_sim.server_level.reply_checker import RequestOutcome
-from leto_sim.server_level.workloads import SessionRequests, Workload
+from leto_sim.server_level.workloads import SessionCounterClient, Workload
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND
 
@@ -36,7 +36,7 @@ class TaggedListHistory(ListAppendHistory):
         return [(tag + key, value) for key, value in super().draw(rng)]
 
 
-class SessionForKey(SessionRequests):
+class SessionForKey(SessionCounterClient):
     """A client that increments one key, in sessions of the shard that owns the key."""
 
     def __init__(

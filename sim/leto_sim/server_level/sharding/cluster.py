@@ -32,7 +32,7 @@ from leto_sim.server_level.user_machine import UserMachine
 
 COMMON_LOG: Final = "a new shard continues the log from the split entry, with the splitting members"
 SHARDS_SHARE_CLUSTER: Final = "no node takes another shard for another cluster"
-_FIRST_ENTRIES: Final = 2  # a new shard's log starts with a configuration and a command
+_INITIAL_ENTRY_COUNT: Final = 2  # a new shard's log starts with a configuration and a command
 
 
 class ShardedCluster(ServerCluster):
@@ -174,15 +174,15 @@ class _ShardIncarnation(ServerIncarnation):
         The node has just applied the split entry. The first node to move creates the shard's
         checkers.
         """
-        if self._applied:
+        if self._unchecked_entries:
             self._check_applied()
         cluster, old_shard, split_index = self._cluster, self._shard, self._applied_until
-        first_entries = write.entries[-_FIRST_ENTRIES:]
+        first_entries = write.entries[-_INITIAL_ENTRY_COUNT:]
         shard = cluster.new_shards.get(cluster_id)
         if shard is None:
             name, inherited = (
                 f"the shard of {self.name}",
-                {**old_shard.inherited, old_shard: split_index},
+                {**old_shard.last_shared_indexes, old_shard: split_index},
             )
             shard = Shard(
                 name,
@@ -206,7 +206,7 @@ class _ShardIncarnation(ServerIncarnation):
         if (
             not has_split_voters
             or first_entries != shard.first_entries
-            or shard.inherited.get(old_shard) != split_index
+            or shard.last_shared_indexes.get(old_shard) != split_index
         ):
             message = f"has applied entry {split_index}, and moves with {[entry.id for entry in write.entries]}"
             raise node_violation(COMMON_LOG, self, message)

@@ -26,7 +26,7 @@ SPLIT_REMOVES_NO_NODE: Final = "a split removes no node from the cluster"
 _NO_REDIRECTS: Final = ClientBehaviour(follows=False, retry_us=30 * MS)
 _RETRY_US: Final = 30 * MS
 _REQUEST_TIMEOUT_US: Final = 700 * MS
-_ADVICE: Final = pattern(r"send (RAFT ROLE \S+ LEARNER);")
+_SUGGESTED_COMMAND_PATTERN: Final = pattern(r"send (RAFT ROLE \S+ LEARNER);")
 
 
 class SplitNemesis(ServerNemesis):
@@ -42,7 +42,7 @@ class SplitNemesis(ServerNemesis):
         self._phase_faults: Sequence[PhaseFaults] = ()
         self._phase_counts = Counter[SplitPhase]()
         self._may_be_removed: set[str] = set()
-        self._restart = cluster.on_stop
+        self._previous_on_stop = cluster.on_stop
         cluster.on_split_phase, cluster.on_stop = self._on_split_phase, self._on_stop
 
     def _schedule_plan(self, plan: Iterable[f.PlannedFault | f.PlannedServerFault]) -> None:
@@ -123,7 +123,11 @@ class SplitNemesis(ServerNemesis):
         shard = self.cluster.shard_of(machines[0])
 
         def on_reply(reply: Reply) -> None:
-            advice = _ADVICE.search(reply.message) if isinstance(reply, ErrorReply) else None
+            advice = (
+                _SUGGESTED_COMMAND_PATTERN.search(reply.message)
+                if isinstance(reply, ErrorReply)
+                else None
+            )
             retry = partial(self.cluster.scheduler.after, _RETRY_US, self._request_split, split)
             if reply == OK:
                 del self.pending_splits[0]
@@ -158,7 +162,7 @@ class SplitNemesis(ServerNemesis):
         Fail the run if no injected fault explains the removal.
         """
         if REMOVED_MESSAGE not in stop.message:
-            self._restart(machine, stop)
+            self._previous_on_stop(machine, stop)
         elif machine.name in self._may_be_removed:
             self.to_replace[machine.name], machine.is_gone = None, True
             self._replace(machine, self.cluster.shards)

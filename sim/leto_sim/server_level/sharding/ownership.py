@@ -17,7 +17,7 @@ from leto.resp import Request
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.server_level.reply_checker import ReplyChecker
-from leto_sim.server_level.server_log import stamp_of
+from leto_sim.server_level.server_log import timestamp_of
 from leto_sim.world.result import PropertyViolated
 
 ONE_OWNER: Final = "each slot has one owner"
@@ -31,13 +31,13 @@ class Shard:
     name: str
     checker_set: Checkers
     # For each ancestor shard, the last index that this shard's log shares with it.
-    inherited: Mapping["Shard", Index] = attrs.field(factory=dict["Shard", Index])
+    last_shared_indexes: Mapping["Shard", Index] = attrs.field(factory=dict["Shard", Index])
     first_entries: tuple[Entry, ...] = ()  # the entries that follow the split entry
     checked_index: Index = 0  # replies up to this index have been checked
 
     def log_includes(self, shard: "Shard", index: Index) -> bool:
         """Return whether the entry at `index` of `shard`'s log is part of this shard's log."""
-        return shard is self or index <= self.inherited.get(shard, 0)
+        return shard is self or index <= self.last_shared_indexes.get(shard, 0)
 
 
 class OwnershipChecker(ReplyChecker):
@@ -57,7 +57,9 @@ class OwnershipChecker(ReplyChecker):
         """Track only the entries' latest timestamp; `on_executed` checks the writes."""
         for entry in entries:
             if isinstance(entry.payload, Command):
-                self.stamp_ms = max(self.stamp_ms, stamp_of(entry.payload.data))
+                self.latest_timestamp_ms = max(
+                    self.latest_timestamp_ms, timestamp_of(entry.payload.data)
+                )
 
     def on_executed(self, shard: Shard, entry: EntryId, request: Request) -> None:
         """Check that a request follows the last one for its slot in the same shard or an ancestor.

@@ -20,7 +20,7 @@ from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
 from leto_sim.lincheck.strings import KeyCommand, Verb
 from leto_sim.server_level.applications.blocking_workers import jobs_in
-from leto_sim.server_level.applications.list_append import ListRequests
+from leto_sim.server_level.applications.list_append import ListAppendClient
 from leto_sim.server_level.disk import DiskTiming
 from leto_sim.server_level.network import StreamConditions
 from leto_sim.server_level.observer import ServerIncarnation
@@ -37,7 +37,7 @@ from leto_sim.server_level.sharding import clients
 from leto_sim.server_level.sharding.cluster import ShardedCluster
 from leto_sim.server_level.sharding.nemesis import SplitNemesis
 from leto_sim.server_level.sharding.ownership import ONE_OWNER, Shard
-from leto_sim.server_level.workloads import RandomRequests, persistent_keys, recorded_key_request
+from leto_sim.server_level.workloads import RandomKeyClient, persistent_keys, recorded_key_request
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
@@ -90,11 +90,11 @@ class SplitRun(ServerLevelRun):
                 source: RequestSource
                 match prefix:
                     case "c":
-                        source = RandomRequests(name, workload, history, rng)
+                        source = RandomKeyClient(name, workload, history, rng)
                     case "s":
                         source = clients.SessionForKey(name, workload, history, rng, session_ids)
                     case "l":
-                        source = ListRequests(self._lists, name, rng)
+                        source = ListAppendClient(self._lists, name, rng)
                     case _:
                         source = clients.Worker(self._jobs, rng)
                 outstanding_max = 1 if prefix in "lq" else scenario.manners.outstanding_max

@@ -43,12 +43,12 @@ class Call:
     check: Callable[[Reply], None]
 
     @property
-    def logged(self) -> Request:
+    def logged_request(self) -> Request:
         """The request as it appears in the log, with its database prefix."""
         return in_database(self.db_index, self.request)
 
 
-def alone(twin: Twin, command: ClientCommand) -> Call:
+def single_call(twin: Twin, command: ClientCommand) -> Call:
     """Build a call that sends one command by itself; `twin` supplies the expected reply."""
     return Call(command.db_index, command.request, partial(twin.check, command))
 
@@ -59,7 +59,7 @@ def is_scriptable(command: ClientCommand) -> bool:
     return not blocks and "noscript" not in command.definition.flags
 
 
-def in_script(
+def script_call(
     twin: Twin, commands: Sequence[ClientCommand], *, is_function: bool, may_fail: bool
 ) -> Call:
     """Build a call that runs the commands in one Lua script or function.
@@ -76,25 +76,25 @@ def in_script(
 
     def check(reply: Reply) -> None:
         if not (may_fail and isinstance(reply, ErrorReply)):
-            for command, item in zip(commands, _items(reply, len(commands)), strict=True):
+            for command, item in zip(commands, _require_array(reply, len(commands)), strict=True):
                 twin.check(command, item, is_from_lua=True)
 
     start = (b"FCALL", b"all") if is_function else (b"EVAL", _BODY)
     return Call(commands[0].db_index, (*start, b"0", *arguments), check)
 
 
-def in_transaction(calls: Sequence[Call]) -> Call:
+def transaction_call(calls: Sequence[Call]) -> Call:
     """Combine calls into one transaction, whose check passes each reply to its call's check."""
 
     def check(reply: Reply) -> None:
-        for call, item in zip(calls, _items(reply, len(calls)), strict=True):
+        for call, item in zip(calls, _require_array(reply, len(calls)), strict=True):
             call.check(item)
 
-    arguments = encode_transaction({}, [call.logged for call in calls])
+    arguments = encode_transaction({}, [call.logged_request for call in calls])
     return Call(0, control_command(TRANSACTION, *arguments), check)
 
 
-def _items(reply: Reply, count: int) -> tuple[Reply, ...]:
+def _require_array(reply: Reply, count: int) -> tuple[Reply, ...]:
     """Return the elements of an array reply, or fail the test unless there are `count`."""
     if not isinstance(reply, tuple) or len(reply) != count:
         raise PropertyViolated(MATCHES_TWIN, f"{count} commands return {reply!r}")
@@ -107,20 +107,20 @@ class ClientSession:
 
     session_id: int
     active_ms: int
-    _last_number: int = 0
+    _last_sequence_number: int = 0
     _unacknowledged: dict[int, tuple[Call, Reply]] = attrs.Factory(dict)
 
-    def perform(self, call: Call) -> Call:
+    def wrap_call(self, call: Call) -> Call:
         """Return the call wrapped in `SESSION PERFORM`. Its check saves the reply for retries."""
-        number = self._last_number = self._last_number + 1
+        number = self._last_sequence_number = self._last_sequence_number + 1
 
         def check(reply: Reply) -> None:
             self._unacknowledged[number] = call, reply
             call.check(reply)
 
-        return Call(call.db_index, self._request(number, call), check)
+        return Call(call.db_index, self._build_request(number, call), check)
 
-    def repeat(self, rng: Random) -> Call | None:
+    def draw_retry(self, rng: Random) -> Call | None:
         """Build a retry of a random unacknowledged call, or return None if there is none.
 
         The retry must get the original reply. Half of the time, also acknowledge the oldest call.
@@ -129,7 +129,7 @@ class ClientSession:
             return None
         sequence_number = rng.choice(list(self._unacknowledged))
         call, original_reply = self._unacknowledged[sequence_number]
-        request = self._request(sequence_number, call)
+        request = self._build_request(sequence_number, call)
         if rng.randrange(2):
             del self._unacknowledged[min(self._unacknowledged)]
 
@@ -142,7 +142,7 @@ class ClientSession:
 
         return Call(call.db_index, request, check)
 
-    def _request(self, sequence_number: int, call: Call) -> Request:
+    def _build_request(self, sequence_number: int, call: Call) -> Request:
         """Wrap a call in `SESSION PERFORM`: session id, sequence number, oldest unacknowledged."""
         header = self.session_id, sequence_number, min([sequence_number, *self._unacknowledged])
         return (b"SESSION", b"PERFORM", *(b"%d" % part for part in header), *call.request)

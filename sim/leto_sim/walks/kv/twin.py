@@ -77,7 +77,7 @@ class Twin:
         self.now_ms = now_ms
         with usual_constants():
             run_to_end(self._machine.advance_time(now_ms))
-            self._read_contents()
+            self._refresh_contents()
 
     def execute(self, command: ClientCommand) -> Reply:
         """Execute a command, check the rules for all commands, and return its reply."""
@@ -85,7 +85,7 @@ class Twin:
         with usual_constants():
             reply = execute_alone(self._machine, command, self.now_ms)
             if not command.is_read:
-                self._read_contents()
+                self._refresh_contents()
         _check_changes(command, reply, before, self.contents)
         return reply
 
@@ -101,8 +101,8 @@ class Twin:
         else:
             check_reply(command, actual, self.execute(command), is_from_lua=is_from_lua)
 
-    def _read_contents(self) -> None:
-        self.contents = contents_of(self._machine, self.now_ms)
+    def _refresh_contents(self) -> None:
+        self.contents = read_checked_contents(self._machine, self.now_ms)
 
 
 def execute_alone(machine: KeyValueMachine, command: ClientCommand, now_ms: int) -> Reply:
@@ -174,12 +174,12 @@ def changed_keys(before: Contents, after: Contents) -> Sequence[Key]:
     return [key for key in {**before, **after} if before.get(key) != after.get(key)]
 
 
-def contents_of(machine: KeyValueMachine, now_ms: int) -> Contents:
+def read_checked_contents(machine: KeyValueMachine, now_ms: int) -> Contents:
     """Read all keys as a client would, and check that none of them should be gone."""
     contents: dict[Key, tuple[object, ...]] = {}
     for db_index, keyspace in list(machine.keyspaces()):
         for key in list(keyspace) if keyspace.key_count else ():
-            content = contents[db_index, key] = _content_of(machine, db_index, key, now_ms)
+            content = contents[db_index, key] = _read_key_content(machine, db_index, key, now_ms)
             expires_at_ms = machine.key_expires_at_ms(db_index, key)
             is_expired = expires_at_ms is not None and expires_at_ms < now_ms
             if is_expired or (content[0] in ((), []) and not content[2]):
@@ -188,7 +188,7 @@ def contents_of(machine: KeyValueMachine, now_ms: int) -> Contents:
     return contents
 
 
-def _content_of(
+def _read_key_content(
     machine: KeyValueMachine, db_index: int, key: bytes, now_ms: int
 ) -> tuple[object, ...]:
     """Read a key; return (value, expiry time, a stream's metadata or None, type name).

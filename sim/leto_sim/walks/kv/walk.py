@@ -31,7 +31,7 @@ from leto_sim.walks.kv.twin import (
     Twin,
     changed_keys,
     check_reply,
-    contents_of,
+    read_checked_contents,
 )
 from leto_sim.walks.limits import usual_constants
 from leto_sim.walks.scenario import WalkScenario
@@ -87,7 +87,9 @@ class KeyValueWalk(Walk):
         )
         self._session: ClientSession | None = None
         self._has_library = False
-        self._long_reads: list[Callable[[], None]] = []  # each finishes a read, and checks it
+        self._pending_read_checks: list[
+            Callable[[], None]
+        ] = []  # each finishes a read, and checks it
         self._scans: dict[Key, tuple[bytes, list[bytes]]] = {}  # the cursor, and what is missing
 
     def finish(self) -> None:
@@ -103,41 +105,45 @@ class KeyValueWalk(Walk):
     @action(share=0.9, weight=6)
     def send(self, rng: Random) -> None:
         """Send one command. A read does not enter the log, and may finish after later writes."""
-        command = self._draw(rng)
+        command = self._draw_command(rng)
         if not command.is_read:
-            self._commit([calls.alone(self._twin, command)])
+            self._commit_and_check([calls.single_call(self._twin, command)])
             return
         request = in_database(command.db_index, command.request)
         started = self._replicas.leader.machine.begin_read(request, self._twin.now_ms)
         expected = self._twin.execute(command)
         if isinstance(started, Incremental):
-            self._long_reads.append(
+            self._pending_read_checks.append(
                 lambda: check_reply(command, run_steps(started.steps), expected)
             )
         else:
             check_reply(command, started, expected)
         if command.definition.name == "dump" and isinstance(expected, bytes):
-            self._commands.generator.learned["dump"] = expected
+            self._commands.generator.values_from_replies["dump"] = expected
 
     @action(share=0.5, weight=4)
     def script(self, rng: Random) -> None:
         """Send an entry with scripts and other commands, so that the scripts see their writes."""
-        self._commit([call for _ in range(rng.randint(1, 2)) for call in self._draw_calls(rng)])
+        self._commit_and_check(
+            [call for _ in range(rng.randint(1, 2)) for call in self._draw_calls(rng)]
+        )
 
     @action(share=0.2, weight=2)
     def oversized_script(self, rng: Random) -> None:
         """Send scripts whose effects may not fit into the entry."""
         if not self._commands.recorded:
             drawn = [call for _ in range(2) for call in self._draw_calls(rng, may_fail=True)]
-            self._commit(drawn, rng.randrange(400))
+            self._commit_and_check(drawn, rng.randrange(400))
 
     @action(share=0.4, weight=3)
     def transaction(self, rng: Random) -> None:
         """Commit a transaction of a few random commands, which sometimes includes a script."""
-        queued = [calls.alone(self._twin, self._draw(rng)) for _ in range(rng.randint(1, 3))]
+        queued = [
+            calls.single_call(self._twin, self._draw_command(rng)) for _ in range(rng.randint(1, 3))
+        ]
         if not rng.randrange(4):
             queued += self._draw_calls(rng)
-        self._commit([calls.in_transaction(queued)])
+        self._commit_and_check([calls.transaction_call(queued)])
 
     @action(share=0.4, weight=4)
     def use_session(self, rng: Random) -> None:
@@ -147,16 +153,16 @@ class KeyValueWalk(Walk):
             [session_id] = self._replicas.commit([(b"SESSION", b"REGISTER")], now_ms)
             assert isinstance(session_id, int), session_id
             session = self._session = ClientSession(session_id, now_ms)
-        if rng.randrange(2) and (repetition := session.repeat(rng)):
+        if rng.randrange(2) and (repetition := session.draw_retry(rng)):
             self.journal.log_event(f"repeat {repetition.request[:5]}")
             session.active_ms = now_ms
-            self._commit([repetition])
+            self._commit_and_check([repetition])
             return
         drawn = self._draw_calls(rng) if rng.randrange(2) else [self._draw_call(rng)]
         for call in drawn:
             is_write = ClientCommand(0, call.request).definition.kind is Kind.WRITE
             session.active_ms = now_ms if is_write else session.active_ms
-            self._commit([session.perform(call) if is_write else call])
+            self._commit_and_check([session.wrap_call(call) if is_write else call])
 
     @action(share=0.5, weight=2)
     def set_expiry(self, rng: Random) -> None:
@@ -168,7 +174,7 @@ class KeyValueWalk(Walk):
             if self._twin.contents[key][3] == "hash" and rng.randrange(2):
                 request = (b"HPEXPIRE", name, ttl, b"FIELDS", b"1", self._elements_of(key)[0])
             self.journal.log_event(str(command := ClientCommand(db_index, request)))
-            self._commit([calls.alone(self._twin, command)])
+            self._commit_and_check([calls.single_call(self._twin, command)])
 
     @action(share=0.7, weight=5)
     def replay_transcript(self, rng: Random) -> None:
@@ -176,7 +182,7 @@ class KeyValueWalk(Walk):
         with usual_constants():  # tiny buckets would change the order of replies
             replay_any_transcript(rng, self._replicas.sandbox, _START_MS, self.journal)
 
-    def _draw(self, rng: Random) -> ClientCommand:
+    def _draw_command(self, rng: Random) -> ClientCommand:
         """Draw the next command, and log it."""
         command = self._commands.draw(rng)
         self.journal.log_event(str(command))
@@ -184,19 +190,19 @@ class KeyValueWalk(Walk):
 
     def _draw_call(self, rng: Random) -> Call:
         """Draw the next command, and return a call that sends it by itself."""
-        return calls.alone(self._twin, self._draw(rng))
+        return calls.single_call(self._twin, self._draw_command(rng))
 
     def _draw_calls(self, rng: Random, *, may_fail: bool = False) -> Sequence[Call]:
         """Draw a few commands, and put them into one script if scripts may call them."""
-        commands = [self._draw(rng) for _ in range(rng.randint(1, 4))]
+        commands = [self._draw_command(rng) for _ in range(rng.randint(1, 4))]
         if not rng.randrange(5) or not all(map(calls.is_scriptable, commands)):
-            return [calls.alone(self._twin, command) for command in commands]
+            return [calls.single_call(self._twin, command) for command in commands]
         is_function = not rng.randrange(4)
         if is_function and not self._has_library:
             self._has_library = True
             self._replicas.commit([calls.LOAD_LIBRARY], self._twin.now_ms)
         self.journal.log_event(f"the last {len(commands)} commands are one script")
-        return [calls.in_script(self._twin, commands, is_function=is_function, may_fail=may_fail)]
+        return [calls.script_call(self._twin, commands, is_function=is_function, may_fail=may_fail)]
 
     # --- What the twin never sees ---
 
@@ -224,7 +230,7 @@ class KeyValueWalk(Walk):
             ways.append([(db_index, (b"RESTORE", key, ttl, payload, b"REPLACE", b"ABSTTL"))])
         requests = [in_database(*step) for step in rng.choice(ways)]
         self.journal.log_event(f"the {type_name} {key!r} is moved: {requests!r:.100}")
-        self._commit([Call(0, request, _expect_success) for request in requests])
+        self._commit_and_check([Call(0, request, _expect_success) for request in requests])
 
     @action(share=0.6, weight=2)
     def snapshot(self, rng: Random) -> None:
@@ -239,8 +245,8 @@ class KeyValueWalk(Walk):
     @action(share=0.7)
     def finish_reads(self, _rng: Random) -> None:
         """Complete the incremental reads that are still pending, and check their replies."""
-        while self._long_reads:
-            self._long_reads.pop()()
+        while self._pending_read_checks:
+            self._pending_read_checks.pop()()
 
     @action(share=0.3, weight=4)
     def scan(self, rng: Random) -> None:
@@ -292,7 +298,7 @@ class KeyValueWalk(Walk):
             seen = self._replicas.leader.machine.begin_stale_read(request, self._twin.now_ms)
             command = ClientCommand(db_index, (b"EXISTS", key))
             check_reply(command, run_to_end(seen), self._twin.execute(command))
-        self._commit([], before=before)
+        self._commit_and_check([], before=before)
 
     # --- Applying and checking a log entry ---
 
@@ -300,7 +306,7 @@ class KeyValueWalk(Walk):
         machine = self._replicas.leader.machine
         return machine.read(in_database(db_index, request), machine.unix_ms)
 
-    def _commit(
+    def _commit_and_check(
         self,
         entry: Sequence[Call],
         bytes_max: int = ENTRY_BYTES_MAX,
@@ -321,10 +327,12 @@ class KeyValueWalk(Walk):
             leader.machine.add_blocking_key(*key)
         leader.machine.pop_ready_keys()
         leader.dirty_keys.clear()
-        replies = self._replicas.commit([call.logged for call in entry], twin.now_ms, bytes_max)
+        replies = self._replicas.commit(
+            [call.logged_request for call in entry], twin.now_ms, bytes_max
+        )
         for call, reply in zip(entry, replies, strict=True):
             call.check(reply)
-        actual = contents_of(leader.machine, twin.now_ms)
+        actual = read_checked_contents(leader.machine, twin.now_ms)
         for key in changed_keys(twin.contents, actual):
             explanation = f"{key} holds {actual.get(key)}, not {twin.contents.get(key)}"
             raise PropertyViolated(MATCHES_TWIN, explanation)

@@ -24,7 +24,7 @@ _CALLS_BEFORE_TIMEOUT: Final = 400  # most waits are shorter, and need not watch
 class WalkedCluster(NodeLevelRun):
     """A simulated Raft cluster whose requests and faults come from a randomized test's steps."""
 
-    def propose_drawn(
+    def propose_random_commands(
         self, process: Process, rng: Random, listener: OutcomeListener, *, is_reckless: bool = False
     ) -> None:
         """Propose a batch of the workload's commands, and pass each outcome to `listener`.
@@ -67,27 +67,27 @@ class WalkedCluster(NodeLevelRun):
         if not self.operator.is_recovering and (quorum := self._choose_quorum(rng)):
             self._healed_quorum = quorum
             self.nemesis.heal_quorum(quorum, rng)
-            self._demand_write(rng)
+            self._require_committed_write(rng)
             self._healed_quorum = ()
         self.nemesis.heal_all()
         self.wait_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
-        self._demand_write(rng)
+        self._require_committed_write(rng)
         self.wait_until(self._are_clients_answered, "requests are not answered")
         self.wait_until(
             lambda: has_converged(cluster.leader, cluster.live_processes),
             "the members do not converge",
         )
-        self._demand_read(rng.choice(self._members() or cluster.running))
+        self._require_served_read(rng.choice(self._members() or cluster.running))
         self.wait_until(self._have_members_compacted, "the members do not compact their logs")
         for process in self._members():
-            index, content = process.machine_runner.index, process.machine.snapshot()
+            index, content = process.machine_runner.last_applied, process.machine.snapshot()
             cluster.checker_set.safety.check_content(process, index, content)
         self._invariants.check_all()
         if watches:
             self._check_liveness()
             self._check_idle_memory()
 
-    def _demand_write(self, rng: Random) -> None:
+    def _require_committed_write(self, rng: Random) -> None:
         """Fail the test unless a write commits, retrying at every leader once per heartbeat."""
         cluster, next_retry_at, also_reads = self.cluster, 0, rng.randrange(2)
         outcomes: list[Outcome | None] = []
@@ -99,7 +99,7 @@ class WalkedCluster(NodeLevelRun):
                 next_retry_at = self.scheduler.now + cluster.scenario.config.heartbeat_interval_us
                 for process in cluster.running:
                     if process.status.role is RoleName.LEADER:
-                        self.propose_drawn(process, rng, outcomes.append)
+                        self.propose_random_commands(process, rng, outcomes.append)
                         if also_reads:
                             read_id = cluster.new_request_id()
                             process.request(ReadRequested(read_id), {read_id: ignore_outcome})
@@ -109,7 +109,7 @@ class WalkedCluster(NodeLevelRun):
 
         self.wait_until(retry_until_committed, "no write is committed")
 
-    def _demand_read(self, process: Process) -> None:
+    def _require_served_read(self, process: Process) -> None:
         """Fail unless the node serves a read or leaves the cluster; retry rejected reads."""
         outcomes: list[Outcome | None] = []
 

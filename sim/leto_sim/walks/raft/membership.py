@@ -44,7 +44,7 @@ def request_changes(
         is_new = len(cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
         host = cluster.add_blank_host() if is_new else choose_host()
         changes.append(_draw_change(host, before, cluster, rng))
-    expected = _changed_plainly(before, changes)
+    expected = _expected_configuration(before, changes)
     alive = [host.node_id for host in cluster.hosts if not host.is_gone]
     could_lead = any(member.is_voter and member.priority for member in expected.members)
     if could_lead and not can_lead(expected, alive.__contains__):
@@ -75,7 +75,7 @@ def _draw_change(
     return rng.choices(candidates, (6, 6, 3, 2, 2, 1))[0]
 
 
-def _changed_plainly(
+def _expected_configuration(
     before: Configuration, changes: Sequence[ConfigurationChange]
 ) -> Configuration:
     """Return the configuration that valid changes lead to."""

@@ -85,8 +85,12 @@ class RaftWalk(Walk):
         self._run = WalkedCluster(_node_scenario(scenario), system, traced=traced)
         self._cluster, self._nemesis = self._run.cluster, self._run.view
         self.scheduler, self.journal = self._run.scheduler, self._run.journal
-        self._seen = Counter[tuple[object, ...]]()  # how often each kind of event has happened
-        self._sent: dict[type, list[tuple[NodeId, Send]]] = {}  # by the type of message
+        self._signature_counts = Counter[
+            tuple[object, ...]
+        ]()  # how often each kind of event has happened
+        self._sent_by_message_type: dict[
+            type, list[tuple[NodeId, Send]]
+        ] = {}  # by the type of message
 
     def start(self) -> None:
         """In most walks, let a leader be elected first."""
@@ -104,12 +108,12 @@ class RaftWalk(Walk):
         if not stop_factor:
             return
         for _ in range(_EVENTS_PER_STEP_MAX):
-            signature = self._next_event()
-            self._seen[signature] += 1
-            if rng.random() < stop_factor * (0.05 + 0.4 / self._seen[signature]):
+            signature = self._run_next_event()
+            self._signature_counts[signature] += 1
+            if rng.random() < stop_factor * (0.05 + 0.4 / self._signature_counts[signature]):
                 return
 
-    def _next_event(self) -> tuple[object, ...]:
+    def _run_next_event(self) -> tuple[object, ...]:
         """Run until a node has handled an event, and return the event's signature.
 
         The signature is the type of the event or message, followed by the types of the node's
@@ -123,7 +127,7 @@ class RaftWalk(Walk):
                 process, event, actions = handled
                 for send in actions:
                     if type(send) is Send:
-                        self._sent.setdefault(type(send.message), []).append(
+                        self._sent_by_message_type.setdefault(type(send.message), []).append(
                             (process.node_id, send)
                         )
                 cause = event.message if type(event) is ev.MessageReceived else event
@@ -139,7 +143,7 @@ class RaftWalk(Walk):
 
     # --- Choosing nodes and times ---
 
-    def _host(self, rng: Random) -> Host:
+    def _choose_host(self, rng: Random) -> Host:
         """Choose the host that was active last, the leader, or any host."""
         last_handled, leader = self._cluster.last_turn, self._cluster.leader
         last_active = last_handled and last_handled[0]
@@ -147,11 +151,15 @@ class RaftWalk(Walk):
         host = process and self._cluster.host_of(process.node_id)
         return host if host and not host.is_gone else rng.choice(self._nemesis.machines)
 
-    def _server(self, rng: Random) -> Process | None:
+    def _choose_request_target(self, rng: Random) -> Process | None:
         """Choose a node for a request: mostly one that believes that it leads."""
         processes = self._cluster.live_processes
         leaders = [process for process in processes if process.status.role is RoleName.LEADER]
-        return rng.choice(leaders) if leaders and rng.randrange(8) else self._host(rng).live_process
+        return (
+            rng.choice(leaders)
+            if leaders and rng.randrange(8)
+            else self._choose_host(rng).live_process
+        )
 
     def _inject(self, host: Host, fault: Callable[..., faults.Fault], *arguments: object) -> None:
         """Inject `fault(index of the host, *arguments)`, and log it."""
@@ -169,33 +177,35 @@ class RaftWalk(Walk):
     @action(share=0.95, weight=5)
     def write(self, rng: Random) -> None:
         """Propose random commands with random options, mostly to a leader."""
-        if process := self._server(rng):
-            self._run.propose_drawn(process, rng, ignore_outcome, is_reckless=True)
+        if process := self._choose_request_target(rng):
+            self._run.propose_random_commands(process, rng, ignore_outcome, is_reckless=True)
 
     @action(share=0.6, weight=3)
     def read(self, rng: Random) -> None:
         """Request a read with a random policy from a leader or any other node."""
-        process = rng.choice((self._server(rng), self._host(rng).live_process))
+        process = rng.choice(
+            (self._choose_request_target(rng), self._choose_host(rng).live_process)
+        )
         policy = rng.choice((*ev.ReadPolicy, ev.ReadPolicy.INDEX, ev.ReadPolicy.LEASE))
         self._request(process, partial(ev.ReadRequested, policy=policy))
 
     @action()
     def snapshot(self, rng: Random) -> None:
-        self._request(self._host(rng).live_process, ev.SnapshotRequested)
+        self._request(self._choose_host(rng).live_process, ev.SnapshotRequested)
 
     @action(share=0.4)
     def transfer(self, rng: Random) -> None:
         """Request a leadership transfer to a random node, or to one of the leader's choice."""
         target = rng.choice([None, *(host.node_id for host in self._cluster.hosts)])
-        self._request(self._server(rng), partial(ev.TransferRequested, to=target))
+        self._request(self._choose_request_target(rng), partial(ev.TransferRequested, to=target))
 
     @action(share=0.5, weight=3)
     def change_members(self, rng: Random) -> None:
         """Request random membership changes, unless the node is paused or a recovery is running."""
-        process = self._server(rng)
+        process = self._choose_request_target(rng)
         # A paused node might apply the request to another configuration than the one checked.
         if process and not (process.processor.is_deferring or self._run.operator.is_recovering):
-            request_changes(self._cluster, process, partial(self._host, rng), rng)
+            request_changes(self._cluster, process, partial(self._choose_host, rng), rng)
 
     @action(share=0.1, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
@@ -206,29 +216,29 @@ class RaftWalk(Walk):
     @action(share=0.1)
     def force_needlessly(self, rng: Random) -> None:
         """Attempt a forced quorum recovery on a random node, although no quorum was lost."""
-        self._inject(self._host(rng), faults.AttemptNeedlessRecovery)
+        self._inject(self._choose_host(rng), faults.AttemptNeedlessRecovery)
 
     # --- Faults ---
 
     @action(share=0.6, weight=1.5)
     def crash(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.Crash, rng.choice((1, _duration_us(rng))))
+        self._inject(self._choose_host(rng), faults.Crash, rng.choice((1, _draw_duration_us(rng))))
 
     @action(share=0.25)
     def pause(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.Pause, _duration_us(rng))
+        self._inject(self._choose_host(rng), faults.Pause, _draw_duration_us(rng))
 
     @action(share=0.6, weight=1.5)
     def cut_links(self, rng: Random) -> None:
         """Cut some or all network links of a node for a random duration."""
-        links, for_us = self._draw_links(rng), _duration_us(rng)
+        links, for_us = self._draw_links(rng), _draw_duration_us(rng)
         self._log_links("cut", links, for_us)
         self._nemesis.after(for_us, self._nemesis.sever(links))
 
     @action(share=0.5, weight=1.5)
     def delay_links(self, rng: Random) -> None:
         """Hold back messages. Half of the time, later messages overtake them."""
-        links, for_us = self._draw_links(rng), _duration_us(rng)
+        links, for_us = self._draw_links(rng), _draw_duration_us(rng)
         self._log_links("delayed", links, for_us)
         if rng.randrange(2):
             for link in links:
@@ -239,7 +249,7 @@ class RaftWalk(Walk):
 
     def _draw_links(self, rng: Random) -> Sequence[tuple[str, str]]:
         """Choose all links of a node, or some of them."""
-        name, share = self._host(rng).name, rng.choice((0.5, 1))
+        name, share = self._choose_host(rng).name, rng.choice((0.5, 1))
         others = [host.name for host in self._nemesis.machines if host.name != name]
         links = [link for other in others for link in ((name, other), (other, name))]
         return [link for link in links if rng.random() < share]
@@ -253,33 +263,33 @@ class RaftWalk(Walk):
         """Lose, duplicate and reorder messages on all links."""
         loss, duplication = rng.choice((0, 0.2)), rng.choice((0, 0.5))
         degradation = faults.DegradeNetwork(
-            loss, duplication, rng.choice((MS, HEARTBEAT_US)), _duration_us(rng)
+            loss, duplication, rng.choice((MS, HEARTBEAT_US)), _draw_duration_us(rng)
         )
         self._nemesis.log_and_inject(degradation)
 
     @action(share=0.4)
     def stall_disk(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.StallDisk, _duration_us(rng))
+        self._inject(self._choose_host(rng), faults.StallDisk, _draw_duration_us(rng))
 
     @action(share=0.3)
     def stall_machine(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.StallMachine, _duration_us(rng))
+        self._inject(self._choose_host(rng), faults.StallMachine, _draw_duration_us(rng))
 
     @action(share=0.15)
     def fill_disk(self, rng: Random) -> None:
         """Report a full disk to a random node, and free space again after a random duration."""
-        if process := self._host(rng).live_process:
+        if process := self._choose_host(rng).live_process:
             process.deliver(ev.DiskSpaceChanged(has_room=False, has_reserve=bool(rng.randrange(2))))
             has_room = ev.DiskSpaceChanged(has_room=True)
-            self._nemesis.after(2 * _duration_us(rng), process.deliver, has_room)
+            self._nemesis.after(2 * _draw_duration_us(rng), process.deliver, has_room)
 
     @action(share=0.1, weight=0.5)
     def fail_disk(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.FailDisk, _duration_us(rng))
+        self._inject(self._choose_host(rng), faults.FailDisk, _draw_duration_us(rng))
 
     @action(share=0.1)
     def corrupt_chunk(self, rng: Random) -> None:
-        self._inject(self._host(rng), faults.CorruptChunks, 1)
+        self._inject(self._choose_host(rng), faults.CorruptChunks, 1)
 
     @action(share=0.5, weight=0.5)
     def disturb_clock(self, rng: Random) -> None:
@@ -287,16 +297,16 @@ class RaftWalk(Walk):
         if not self.scenario.option("has_bad_clocks"):
             return
         if rng.randrange(2):
-            self._inject(self._host(rng), faults.AdvanceClock, _duration_us(rng))
+            self._inject(self._choose_host(rng), faults.AdvanceClock, _draw_duration_us(rng))
         else:
             rate = rng.choice((0, TRUE_RATE // 3, 3 * TRUE_RATE))
-            self._inject(self._host(rng), faults.DriftClock, rate, _duration_us(rng))
+            self._inject(self._choose_host(rng), faults.DriftClock, rate, _draw_duration_us(rng))
 
     @action(share=0.5, weight=3)
     def repeat_message(self, rng: Random) -> None:
         """Send any earlier message again. Each type of message is equally likely."""
-        if self._sent:
-            messages = rng.choice(list(self._sent.values()))
+        if self._sent_by_message_type:
+            messages = rng.choice(list(self._sent_by_message_type.values()))
             source, send = rng.choice(rng.choice((messages, messages[-4:])))
             self.journal.log_event(f"an earlier {type(send.message).__name__} is sent again")
             self._cluster.network.send(source, send.to, send.message)
@@ -312,7 +322,7 @@ class RaftWalk(Walk):
         if rng.randrange(2):
             self._nemesis.heal_links()
         self._nemesis.isolate(leader.name)
-        self._nemesis.after(_duration_us(rng) + 8 * HEARTBEAT_US, self._nemesis.heal_links)
+        self._nemesis.after(_draw_duration_us(rng) + 8 * HEARTBEAT_US, self._nemesis.heal_links)
         for _ in range(rng.randrange(3)):
             rng.choice((self.write, self.write, self.read, self.change_members))(rng)
         self._wait_until(lambda: cluster.leader not in (None, leader))
@@ -339,7 +349,7 @@ class RaftWalk(Walk):
         """Run the cluster until the condition holds, but only for a bounded number of events."""
         for _ in range(_EVENTS_PER_STEP_MAX):
             if not is_reached():
-                self._next_event()
+                self._run_next_event()
 
     # --- Inspection ---
 
@@ -356,7 +366,7 @@ class RaftWalk(Walk):
         return self._run.record()
 
 
-def _duration_us(rng: Random) -> Micros:
+def _draw_duration_us(rng: Random) -> Micros:
     """Draw the duration of a fault: from a few messages to a few elections."""
     return 1 + rng.randrange(rng.choice((1, 5, 15)) * HEARTBEAT_US)
 

@@ -46,7 +46,7 @@ PUSHES_ARRIVE: Final = "a cache is invalidated, and a subscriber gets every mess
 MESSAGES_IN_ORDER: Final = "a subscriber receives every message once, in order"
 _PENDING_MAX: Final = 12  # unanswered calls
 # Errors that a correct server may give, although the cluster is healthy. They have no effect.
-_REFUSALS: Final = (
+_EXPECTED_ERRORS: Final = (
     "NOSCRIPT",
     "NOPERM",
     "user executing the script",
@@ -76,7 +76,7 @@ def outcome_of(reply: Reply) -> RequestOutcome:
     if type(reply) is tuple and reply and isinstance(reply[0], ErrorReply):
         reply = reply[0]  # EXEC denies each command if the user has lost access since MULTI
     is_expected_error = isinstance(reply, ErrorReply) and any(
-        fragment in reply.message for fragment in _REFUSALS
+        fragment in reply.message for fragment in _EXPECTED_ERRORS
     )
     return RequestOutcome.REJECTED if is_expected_error else request_outcome_of(reply)
 
@@ -126,7 +126,7 @@ class Client:
         requests += [words(feature.value) for feature in setup]
         self.is_ready = not requests  # its features are enabled, so it may send operations
         if requests:
-            self.connection.queue(Call(requests, self._on_set_up))
+            self.connection.queue(Call(requests, self._on_setup_replies))
             self.connection.flush()
 
     @property
@@ -136,7 +136,7 @@ class Client:
         has_space = connection.pending_count < _PENDING_MAX
         return connection.is_open and not connection.is_leaving and has_space
 
-    def _on_set_up(self, replies: Sequence[Reply]) -> None:
+    def _on_setup_replies(self, replies: Sequence[Reply]) -> None:
         """Handle the replies to the setup commands: start sending, or close after an error."""
         if any(isinstance(reply, ErrorReply) for reply in replies):
             self.connection.close()
@@ -219,17 +219,17 @@ class Client:
         store = incarnation and incarnation.server.status.store
         return store.shard_map if store else None
 
-    def _last_seen(self, operation: Operation) -> int:
+    def _last_seen_position(self, operation: Operation) -> int:
         """Return the twin's position that the client has reached for the operation's first key."""
         return max(self._position, self._position_by_key.get(operation.keys[0], 0))
 
-    def _advance(self, attempt: _Attempt, position: int) -> None:
+    def _record_seen_position(self, attempt: _Attempt, position: int) -> None:
         """Record that the client has seen the twin's state at `position`.
 
         If a shard split while the attempt was under way, the order holds only for the attempt's
         key.
         """
-        position = max(position, self._last_seen(attempt.operation))
+        position = max(position, self._last_seen_position(attempt.operation))
         if attempt.shard_map == self._shard_map:
             self._position = position
         else:
@@ -265,7 +265,7 @@ class Client:
         self._check_access(attempt, start_position)
         self.result_count += 1
         if Feature.CACHE in self.features or Feature.BROADCAST_CACHE in self.features:
-            self._remember(operation, results)
+            self._cache_results(operation, results)
 
     def _check_write(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
         """Check that a write is committed, has the twin's results, and keeps the client's order.
@@ -283,10 +283,10 @@ class Client:
                 raise self._violation(
                     REPLY_MATCHES_TWIN, operation, f"{result!r}, not {expected!r}"
                 )
-        if position <= self._last_seen(operation) and not attempt.is_retry:
+        if position <= self._last_seen_position(operation) and not attempt.is_retry:
             explanation = f"{results}, which precedes what the connection has sent before"
             raise self._violation(IN_CLIENT_ORDER, operation, explanation)
-        self._advance(attempt, position)
+        self._record_seen_position(attempt, position)
         return position - 1
 
     def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
@@ -305,11 +305,11 @@ class Client:
             )
 
         committed_min = 0 if Feature.STALE_READS in self.features else attempt.committed_position
-        oldest_allowed = max(committed_min, self._last_seen(operation))
+        oldest_allowed = max(committed_min, self._last_seen_position(operation))
         position = next(filter(matches_results, range(oldest_allowed, len(states))), None)
         if position is not None:
             self._check_expiry(attempt, filter(matches_results, range(position, len(states))))
-            self._advance(attempt, position)
+            self._record_seen_position(attempt, position)
             return position
         newest_match = next(filter(matches_results, reversed(range(len(states)))), None)
         if newest_match is None:
@@ -367,7 +367,7 @@ class Client:
 
     # --- Caches and subscriptions ---
 
-    def _remember(self, operation: Operation, results: Sequence[Reply]) -> None:
+    def _cache_results(self, operation: Operation, results: Sequence[Reply]) -> None:
         """Add the results of a read-only operation to the client-side cache."""
         if not operation.writes:
             self._cache.update(zip(operation.commands, results, strict=True))

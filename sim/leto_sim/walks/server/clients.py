@@ -52,13 +52,13 @@ class Clients:
         self._is_sharded = bool(run.cluster.scenario.divisions)
         self._workload = Workload(rng, is_sharded=self._is_sharded)
         self._operations: dict[bytes, Operation] = {}  # by token
-        self._all: list[Client] = []
-        self._active: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
+        self._all_clients: list[Client] = []
+        self._active_clients: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
         features = [Feature.RESP3] if self._is_sharded else [*Feature]  # others are per shard
         self._features = [feature for feature in features if not rng.randrange(3)]
         if self._workload.has_expiry and Feature.STALE_READS in self._features:
             self._features.remove(Feature.STALE_READS)  # stale reads hide expired keys too early
-        self._start_history(())
+        self._reset_model(())
         self._cluster.checker_set.on_change = self._follow_log
         self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
         run.server_operator.on_forced = self._on_forced_recovery
@@ -70,7 +70,7 @@ class Clients:
 
     # --- Following the log ---
 
-    def _start_history(self, entries: Sequence[Entry]) -> None:
+    def _reset_model(self, entries: Sequence[Entry]) -> None:
         """Reset the twin, the queue and the session, and replay `entries` into the new twin."""
         true_time_ms = self._true_time_ms if self._trusts_clocks else None
         self._twin = Twin(self._workload, self._operations.get, true_time_ms)
@@ -91,7 +91,7 @@ class Clients:
         """
         shards = self._run.shards
         for shard in shards[len(self._logs) :]:
-            parent, split_index = [*shard.inherited.items()][-1]
+            parent, split_index = [*shard.last_shared_indexes.items()][-1]
             self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:split_index]))
         for shard, log in zip(shards, self._logs, strict=True):
             self._catch_up(shard.checker_set, log)
@@ -115,34 +115,34 @@ class Clients:
     def _on_forced_recovery(self, last_kept_index: Index) -> None:
         """Disconnect all clients and roll the twin back, after RAFT RECOVER discards entries."""
         self._cluster.reply_checker.on_forced_recovery(last_kept_index)
-        for client in self._all:
+        for client in self._all_clients:
             client.connection.close(abort=True)
         for operation in self._operations.values():
             operation.position = None
-        self._start_history(self._logs[0].entries[:last_kept_index])
+        self._reset_model(self._logs[0].entries[:last_kept_index])
 
     # --- Requests ---
 
     def choose(self, rng: Random, machine: ServerMachine) -> Client:
         """Choose a client, and replace it with one at `machine` if it cannot be used any more."""
-        client_index = rng.randrange(len(self._active))
-        client = self._active[client_index]
+        client_index = rng.randrange(len(self._active_clients))
+        client = self._active_clients[client_index]
         if client is None or not client.can_send_more:
             features = [feature for feature in self._features if rng.randrange(3)]
             if Feature.CACHE in features and Feature.BROADCAST_CACHE in features:
                 features.remove(Feature.BROADCAST_CACHE)
             db_index = rng.choice(self._workload.db_indexes)
-            client = self._active[client_index] = self._connect(machine, db_index, features)
+            client = self._active_clients[client_index] = self._connect(machine, db_index, features)
         return client
 
     def _connect(
         self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
     ) -> Client:
         """Create a client that connects to `machine`, and register it for the final checks."""
-        self._all.append(Client(self._cluster, machine, self._twin, db_index, features))
-        return self._all[-1]
+        self._all_clients.append(Client(self._cluster, machine, self._twin, db_index, features))
+        return self._all_clients[-1]
 
-    def _draw(
+    def _draw_operation(
         self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
     ) -> Operation:
         """Draw a random operation for `client`, and register it so that the twin can find it."""
@@ -158,7 +158,7 @@ class Clients:
         self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
     ) -> None:
         """Queue a random operation. `writes` forces writes or reads; None allows both."""
-        operation = self._draw(rng, client, wrapping, writes=writes)
+        operation = self._draw_operation(rng, client, wrapping, writes=writes)
         client.queue(operation, operation.requests(rng))
 
     def queue_watched_transaction(self, rng: Random, client: Client) -> None:
@@ -166,10 +166,10 @@ class Clients:
 
         With shards, the read is drawn again until it has the transaction's key.
         """
-        read = self._draw(rng, client, Wrapping.PLAIN, writes=False)
-        transaction = self._draw(rng, client, Wrapping.TRANSACTION)
+        read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+        transaction = self._draw_operation(rng, client, Wrapping.TRANSACTION)
         while self._is_sharded and read.keys[0] != transaction.keys[0]:
-            read = self._draw(rng, client, Wrapping.PLAIN, writes=False)
+            read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
         client.queue_watch(read)
         client.queue(transaction, transaction.requests(rng), is_watched=True)
 
@@ -194,7 +194,7 @@ class Clients:
         if is_retry:
             operation = rng.choice(recent)
         else:
-            operation = self._draw(rng, client, Wrapping.SESSION, writes=True)
+            operation = self._draw_operation(rng, client, Wrapping.SESSION, writes=True)
             session.operations.append(operation)
         sequence_number = session.operations.index(operation) + 1
         prefix = (b"SESSION", b"PERFORM", b"%d" % session.id, b"%d" % sequence_number, b"1")
@@ -210,12 +210,12 @@ class Clients:
         """Queue a push to the job list or a blocking pop from it. The list is in database 0."""
         if client.db_index == 0:
             client.connection.queue(
-                self._queue.push() if rng.randrange(2) else self._queue.pop(rng)
+                self._queue.create_push() if rng.randrange(2) else self._queue.create_pop(rng)
             )
 
     # --- The end ---
 
-    def demand(self, machines: Sequence[ServerMachine], *, writes: bool = True) -> None:
+    def await_success(self, machines: Sequence[ServerMachine], *, writes: bool = True) -> None:
         """Run the simulation until a write (or else a read) succeeds; fail the run on a timeout.
 
         Operations are sent repeatedly to the leaders among `machines`, or to all if none leads.
@@ -265,15 +265,20 @@ class Clients:
             """Push one element through a leader if pops are waiting and the list is empty."""
             is_pushing = pushers and pushers[-1].connection.pending_count
             leaders = self._run.leaders()
-            if self._queue.pops and leaders and not is_pushing and not self._remaining_jobs():
+            if (
+                self._queue.unresolved_pops
+                and leaders
+                and not is_pushing
+                and not self._remaining_jobs()
+            ):
                 pushers.append(self._connect(self._rng.choice(leaders)))
-                pushers[-1].connection.queue(self._queue.push())
+                pushers[-1].connection.queue(self._queue.create_push())
                 pushers[-1].connection.flush()
 
-        for client in self._all:
+        for client in self._all_clients:
             client.flush()
         self._repeat_until(
-            lambda: not any(client.connection.pending_count for client in self._all),
+            lambda: not any(client.connection.pending_count for client in self._all_clients),
             unblock_pops,
             "requests are not answered",
         )
@@ -282,11 +287,11 @@ class Clients:
         """Return the elements that are in the job list according to the committed logs."""
         return [job for log in self._logs for job in queue.remaining_in(log.machine)]
 
-    def demand_service(self) -> None:
+    def check_all_nodes_serve(self) -> None:
         """Check that every node serves reads, and writes too if nodes forward them."""
         mode = self._cluster.scenario.writes
         for machine in self._cluster.machines:
-            self.demand(
+            self.await_success(
                 [machine], writes=mode is WriteMode.FORWARD and bool(self._rng.randrange(2))
             )
 
@@ -297,7 +302,7 @@ class Clients:
         """
 
         def missing() -> Sequence[str]:
-            return [text for client in self._all for text in client.missing_pushes()]
+            return [text for client in self._all_clients for text in client.missing_pushes()]
 
         scheduler = self._cluster.scheduler
         deadline = scheduler.now + _PUSH_DELAY_MAX_US
@@ -306,5 +311,5 @@ class Clients:
             raise PropertyViolated(PUSHES_ARRIVE, missing()[0])
         if not self._cluster.reply_checker.has_forced_recovery:
             self._queue.check(self._remaining_jobs(), had_faults=had_faults or self._is_sharded)
-        for client in self._all:
+        for client in self._all_clients:
             client.connection.close()

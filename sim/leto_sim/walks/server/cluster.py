@@ -42,8 +42,8 @@ class TurnRecorder(EventRecorder):
     def __init__(self, journal: Journal) -> None:
         super().__init__(journal)
         self.last_process = ""
-        self.last_kind: frozenset[object] = frozenset()
-        self._kind: set[object] = set()
+        self.last_signature: frozenset[object] = frozenset()
+        self._signature: set[object] = set()
 
     def on_order(self, process: Process, order: world.Fact | world.Order) -> None:
         """Record an order (an I/O request of the server), and add its kind to the turn's signature.
@@ -53,18 +53,18 @@ class TurnRecorder(EventRecorder):
         """
         self.on_fact(process, order)
         if type(order) is world.DiskJob:
-            self._kind.update(map(type, order.steps))
+            self._signature.update(map(type, order.steps))
         elif type(order) is world.LogLine:
-            self._kind.add(order.event)
+            self._signature.add(order.event)
             if order.level is world.LogLevel.ERROR and not order.event.startswith(_EXPECTED_ERRORS):
                 raise PropertyViolated(NO_ERROR_LOGGED, f"{order}", node=process.name)
         else:
-            self._kind.add(type(order))
+            self._signature.add(type(order))
 
     def after_turn(self, process: Process) -> None:
         """Publish the finished turn's process and signature, and start an empty signature."""
-        self.last_process, self.last_kind = process.name, frozenset(self._kind)
-        self._kind.clear()
+        self.last_process, self.last_signature = process.name, frozenset(self._signature)
+        self._signature.clear()
         super().after_turn(process)
 
 
@@ -85,7 +85,7 @@ class WalkedCluster(ServerLevelRun):
         """Return the machines that believe that they lead."""
         return [machine for machine in self.cluster.machines if machine.is_leader]
 
-    def form(self) -> None:
+    def form_cluster(self) -> None:
         """Run the simulation until all nodes have joined the cluster."""
         self.run_until(lambda: self.operator.is_idle, "no cluster is formed")
 
@@ -153,7 +153,7 @@ class WalkedShards(WalkedServers, SplitRun):
     def shards(self) -> Sequence[Shard]:
         return self.cluster.shards
 
-    def form(self) -> None:
+    def form_cluster(self) -> None:
         """Run the simulation until all nodes, including those to be split off, have joined."""
         self.run_until(self._have_all_joined, "the nodes do not join")
 

@@ -47,7 +47,7 @@ class Connection:
         self._network, self._scheduler = cluster.network, cluster.scheduler
         self._on_push = on_push
         self._sockets = Sockets(_HOST, self._on_fact)
-        self._end: ConnectionEnd | None = None  # this side's socket; None while connecting
+        self._socket: ConnectionEnd | None = None  # this side's socket; None while connecting
         self._is_closed = False
         self.is_leaving = False  # set after QUIT or a half-close
         self._parser = ReplyParser()
@@ -59,7 +59,7 @@ class Connection:
     @property
     def is_open(self) -> bool:
         """False once either side has ended the connection, even if the other has not noticed."""
-        return not (self._is_closed or (self._end is not None and self._end.peer.is_gone))
+        return not (self._is_closed or (self._socket is not None and self._socket.peer.is_gone))
 
     @property
     def pending_count(self) -> int:
@@ -84,29 +84,31 @@ class Connection:
 
     def stop_reading(self, for_us: Micros) -> None:
         """Stop reading from the socket for `for_us`, so that the server's output backs up."""
-        if self._end is not None:
-            self._network.pause(self._sockets, self._end.connection)
-            self._scheduler.after(for_us, self._network.resume, self._sockets, self._end.connection)
+        if self._socket is not None:
+            self._network.pause(self._sockets, self._socket.connection)
+            self._scheduler.after(
+                for_us, self._network.resume, self._sockets, self._socket.connection
+            )
 
     def leave(self, *, quits: bool) -> None:
         """Send the queued requests and then QUIT or a half-close, and wait for the replies."""
         self.is_leaving = True
-        if quits or self._end is None:
+        if quits or self._socket is None:
             self.queue(Call([words("QUIT")]))
         self.flush()
-        if not quits and self._end is not None:
-            self._network.half_close(self._sockets, self._end.connection)
+        if not quits and self._socket is not None:
+            self._network.half_close(self._sockets, self._socket.connection)
 
     def close(self, *, abort: bool = False) -> None:
         """Hang up, without waiting for replies."""
         self._is_closed = True
-        if self._end is not None:
-            self._network.close(self._sockets, self._end.connection, abort=abort)
+        if self._socket is not None:
+            self._network.close(self._sockets, self._socket.connection, abort=abort)
 
     def _transmit(self) -> None:
         """Write the buffered output to the socket, if the connection is established."""
-        if self._end is not None:
-            self._network.transmit(self._sockets, self._end.connection, self._output)
+        if self._socket is not None:
+            self._network.transmit(self._sockets, self._socket.connection, self._output)
             self._output = b""
 
     def _on_fact(self, fact: world.Fact) -> None:
@@ -123,7 +125,7 @@ class Connection:
                 if self._parser.error is not None:
                     raise self._violation(f"sends a malformed reply: {self._parser.error}")
             case world.ConnectionDialled(connection=connection):
-                self._end = self._sockets.ends[connection]
+                self._socket = self._sockets.ends[connection]
                 self._transmit()
                 if self._is_closed:
                     self.close()

@@ -45,8 +45,10 @@ class ClusterWalk(Walk):
         self._run = run
         self._cluster, self._nemesis, self._operator = run.cluster, run.nemesis, run.server_operator
         self.scheduler, self.journal = run.scheduler, run.journal
-        self._turns = self._cluster.event_recorder = TurnRecorder(self.journal)
-        self._seen = Counter[frozenset[object]]()  # how often each kind of turn has happened
+        self._turn_recorder = self._cluster.event_recorder = TurnRecorder(self.journal)
+        self._signature_counts = Counter[
+            frozenset[object]
+        ]()  # how often each kind of turn has happened
         self._is_calm = bool(scenario.option("is_calm"))
         self._loses_data = bool(scenario.option("loses_data"))
         # A node of an older release and a new shard need a membership that the simulator controls.
@@ -56,7 +58,7 @@ class ClusterWalk(Walk):
     def start(self) -> None:
         """Let all nodes join, unless the walk starts without that, and enable leases if chosen."""
         if not (self.scenario.option("starts_unformed") and self._is_reckless):
-            self._run.form()
+            self._run.form_cluster()
         if lease_us := self.scenario.option("lease_us"):
             for leader in self._run.leaders():
                 self._operator.send(leader, f"RAFT LEASE {lease_us // MS}")
@@ -69,12 +71,14 @@ class ClusterWalk(Walk):
         super().take(step, rng)
         stop_bias = rng.choice((0, 0.2, 0.5, 1, 1))
         for _ in range(_EVENTS_PER_STEP_MAX if stop_bias else 0):
-            self._next_turn()
-            self._seen[self._turns.last_kind] += 1
-            if rng.random() < stop_bias * (0.1 + 0.5 / self._seen[self._turns.last_kind]):
+            self._run_next_turn()
+            self._signature_counts[self._turn_recorder.last_signature] += 1
+            if rng.random() < stop_bias * (
+                0.1 + 0.5 / self._signature_counts[self._turn_recorder.last_signature]
+            ):
                 return
 
-    def _next_turn(self) -> None:
+    def _run_next_turn(self) -> None:
         """Run the scheduler until the journal records an event, for a bounded number of calls."""
         event_count_before = self.journal.events
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
@@ -84,13 +88,15 @@ class ClusterWalk(Walk):
 
     # --- Choosing machines ---
 
-    def _victim(self, rng: Random) -> ServerMachine:
+    def _choose_victim(self, rng: Random) -> ServerMachine:
         """Choose the machine that was active last, a leader, or any machine."""
         machines = self._cluster.machines
-        recent = [machine for machine in machines if machine.name == self._turns.last_process]
+        recent = [
+            machine for machine in machines if machine.name == self._turn_recorder.last_process
+        ]
         return rng.choice(rng.choice((recent, recent, self._run.leaders(), machines)) or machines)
 
-    def _server(self, rng: Random) -> ServerMachine:
+    def _choose_server(self, rng: Random) -> ServerMachine:
         """Choose a machine for a request: a leader, or any that runs."""
         machines = self._cluster.machines
         running = [machine for machine in machines if machine.process is not None]
@@ -102,29 +108,29 @@ class ClusterWalk(Walk):
         until = self.scheduler.now + draw_duration_us(rng)
         for _ in range(2 * _EVENTS_PER_STEP_MAX):
             if self.scheduler.now < until:
-                self._next_turn()
+                self._run_next_turn()
 
     # --- The operator ---
 
     def _administer(self, rng: Random, command: str) -> None:
         """Send an administrative command to a random server, unless the walk has no faults."""
         if not self._is_calm:
-            self._operator.send(self._server(rng), command)
+            self._operator.send(self._choose_server(rng), command)
 
     @action(share=0.3)
     def snapshot(self, rng: Random) -> None:
         """Tell a random server to take a snapshot."""
-        self._operator.send(self._victim(rng), "SNAPSHOT")
+        self._operator.send(self._choose_victim(rng), "SNAPSHOT")
 
     @action(share=0.3)
     def transfer(self, rng: Random) -> None:
         """Request a leadership transfer to a random node, or to one that the leader chooses."""
-        self._administer(rng, f"RAFT TRANSFER {rng.choice((self._victim(rng).name, ''))}")
+        self._administer(rng, f"RAFT TRANSFER {rng.choice((self._choose_victim(rng).name, ''))}")
 
     @action(share=0.2)
     def change_role(self, rng: Random) -> None:
         """Make a random node a voter or a learner, or change its election priority."""
-        name, priority = self._victim(rng).name, rng.randrange(3)
+        name, priority = self._choose_victim(rng).name, rng.randrange(3)
         changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
         if self._is_reckless:
             self._administer(rng, f"RAFT {rng.choice(changes)}")
@@ -133,9 +139,9 @@ class ClusterWalk(Walk):
     def remove_node(self, rng: Random) -> None:
         """Remove a random node from the cluster, or destroy its disk if the walk may lose data."""
         if self._loses_data:
-            self._inject(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
+            self._inject_at_victim(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
         elif self._is_reckless:
-            self._operator.remove(self._victim(rng), self._server(rng))
+            self._operator.remove(self._choose_victim(rng), self._choose_server(rng))
 
     @action(share=0.15, weight=0.5)
     def add_node(self, rng: Random) -> None:
@@ -150,7 +156,7 @@ class ClusterWalk(Walk):
     def move_node(self, rng: Random) -> None:
         """Restart a random server at a new address, in walks that may lose data."""
         if self._loses_data:
-            self._inject(rng, faults.MoveServer, _downtime_us(rng))
+            self._inject_at_victim(rng, faults.MoveServer, _draw_downtime_us(rng))
 
     @action(share=0.3, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
@@ -167,18 +173,18 @@ class ClusterWalk(Walk):
     def recover_needlessly(self, rng: Random) -> None:
         """Send RAFT RECOVER to a node that still has a leader, and so must reject it."""
         if self._loses_data:
-            self._inject(rng, faults.AttemptNeedlessRecovery)
+            self._inject_at_victim(rng, faults.AttemptNeedlessRecovery)
 
     # --- Faults ---
 
-    def _inject(
+    def _inject_at_victim(
         self, rng: Random, fault: Callable[..., faults.ServerFault], *fields: object
     ) -> None:
         """Inject a fault at a random machine, unless the walk has no faults.
 
         The fault is built from that machine's index, followed by `fields`.
         """
-        self._inject_fault(fault(self._cluster.machines.index(self._victim(rng)), *fields))
+        self._inject_fault(fault(self._cluster.machines.index(self._choose_victim(rng)), *fields))
 
     def _inject_fault(self, fault: faults.ServerFault) -> None:
         """Log and inject a fault, unless the walk has no faults."""
@@ -191,7 +197,10 @@ class ClusterWalk(Walk):
         One side is a single machine, and the other is all or some of the rest.
         """
         machines = self._cluster.machines
-        all_mask, victim_mask = (1 << len(machines)) - 1, 1 << machines.index(self._victim(rng))
+        all_mask, victim_mask = (
+            (1 << len(machines)) - 1,
+            1 << machines.index(self._choose_victim(rng)),
+        )
         masks = (
             victim_mask,
             all_mask & ~victim_mask & rng.choice((all_mask, rng.getrandbits(len(machines)))),
@@ -213,18 +222,20 @@ class ClusterWalk(Walk):
 
     @action(share=0.3)
     def reset_connections(self, rng: Random) -> None:
-        self._inject(rng, faults.ResetConnections)
+        self._inject_at_victim(rng, faults.ResetConnections)
 
     @action(share=0.4, weight=0.7)
     def crash(self, rng: Random) -> None:
         """Kill a random server's process or cut its machine's power. It restarts later."""
-        self._inject(rng, rng.choice((faults.Crash, faults.CutPower)), _downtime_us(rng))
+        self._inject_at_victim(
+            rng, rng.choice((faults.Crash, faults.CutPower)), _draw_downtime_us(rng)
+        )
 
     @action(share=0.1, weight=0.3)
     def cut_all_power(self, rng: Random) -> None:
         """Cut the power of all machines at once, unless the walk has no faults."""
         if not self._is_calm:
-            self._cut_all_power(_downtime_us(rng))
+            self._cut_all_power(_draw_downtime_us(rng))
 
     def _cut_all_power(self, down_us: Micros) -> None:
         for victim in range(len(self._cluster.machines)):
@@ -233,45 +244,47 @@ class ClusterWalk(Walk):
     @action(share=0.15, weight=0.7)
     def shut_down(self, rng: Random) -> None:
         """Stop a random server gracefully, and restart it."""
-        self._inject(rng, faults.StopServer, 0)
+        self._inject_at_victim(rng, faults.StopServer, 0)
 
     @action(share=0.2)
     def pause(self, rng: Random) -> None:
         """Freeze a random server's process for a while."""
-        self._inject(rng, faults.Pause, draw_duration_us(rng))
+        self._inject_at_victim(rng, faults.Pause, draw_duration_us(rng))
 
     @action(share=0.15)
     def slow_down(self, rng: Random) -> None:
         """Slow down a random server for a while."""
-        self._inject(rng, faults.SlowDown, rng.choice((MS, 10 * MS)), draw_duration_us(rng))
+        self._inject_at_victim(
+            rng, faults.SlowDown, rng.choice((MS, 10 * MS)), draw_duration_us(rng)
+        )
 
     @action(share=0.4)
     def stall_disk(self, rng: Random) -> None:
-        self._inject(rng, faults.StallDisk, draw_duration_us(rng))
+        self._inject_at_victim(rng, faults.StallDisk, draw_duration_us(rng))
 
     @action(share=0.2)
     def fill_disk(self, rng: Random) -> None:
         """Make a random server's disk full for a while."""
-        self._inject(rng, faults.FillDisk, draw_duration_us(rng), bool(rng.randrange(2)))
+        self._inject_at_victim(rng, faults.FillDisk, draw_duration_us(rng), bool(rng.randrange(2)))
 
     @action(share=0.1, weight=0.5)
     def fail_disk(self, rng: Random) -> None:
         """Make an operation on a random server's disk fail with an I/O error."""
-        self._inject(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
+        self._inject_at_victim(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
 
     @action(share=0.4, weight=0.5)
     def damage_disk(self, rng: Random) -> None:
         """Corrupt the stored data of a random server, in walks that may lose data."""
         if self._loses_data:
             damage = rng.choice([*faults.DiskDamage])
-            self._inject(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
+            self._inject_at_victim(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
 
     @action(share=1)
     def set_clock(self, rng: Random) -> None:
         """Make a random machine's wall clock jump forwards or backwards, if the walk allows it."""
         if self.scenario.option("has_bad_clocks"):
             by_ms = rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000))
-            self._inject(rng, faults.JumpClock, by_ms)
+            self._inject_at_victim(rng, faults.JumpClock, by_ms)
 
     @action(share=0.6, weight=1.5)
     def heal(self, _rng: Random) -> None:
@@ -284,7 +297,7 @@ class ClusterWalk(Walk):
     def result(self, error: PropertyViolated | None = None) -> RunResult:
         """Return the run's result. After an `error`, record the interrupted turn first."""
         if error is not None:
-            self._turns.flush_partial_event()
+            self._turn_recorder.flush_partial_event()
         return attrs.evolve(self._run.result(error), level=self.level)
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
@@ -299,6 +312,6 @@ def draw_duration_us(rng: Random) -> Micros:
     return 1 + rng.randrange(rng.choice((1, 5, 15, 30)) * HEARTBEAT_US)
 
 
-def _downtime_us(rng: Random) -> Micros:
+def _draw_downtime_us(rng: Random) -> Micros:
     """Draw how long a machine stays down: an immediate restart, or a fault's usual duration."""
     return rng.choice((1, draw_duration_us(rng)))

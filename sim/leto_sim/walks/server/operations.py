@@ -121,20 +121,20 @@ class Workload:
             rng.choice(allowed_types[:-1]),
             *rng.choices(allowed_types, k=rng.choice((0, 1, 2)) + is_sharded),
         ]
-        self._types = {
+        self._type_by_key = {
             b"{%c}%b" % (tag, key_type.encode()): key_type
             for tag, key_type in enumerate(key_types, ord("a"))
         }
         self._is_sharded = is_sharded
         self._padding = b"." * rng.choice((0, 0, 0, 100))
         self._read_share = rng.choice((0.2, 0.5, 0.7))
-        self._numbers = count(1)
+        self._token_numbers = count(1)
         self.db_indexes = (0,) if is_sharded else rng.choice(((0,), (0,), (0,), (1,), (0, 1)))
-        self.keys = [key for key, key_type in self._types.items() if _COMMANDS[key_type][0]]
+        self.keys = [key for key, key_type in self._type_by_key.items() if _COMMANDS[key_type][0]]
         self.reads = [
-            self._fill(read, key, b"")
+            self._fill_template(read, key, b"")
             for key in self.keys
-            for read in _COMMANDS[self._types[key]][0]
+            for read in _COMMANDS[self._type_by_key[key]][0]
         ]
         self.has_expiry = "expiring" in key_types
 
@@ -152,7 +152,7 @@ class Workload:
         `writes` forces all of its commands to be writes (True) or reads (False). `may_publish`
         allows PUBLISH as a write. With shards, all commands use the same key.
         """
-        token = b"<#%d>" % next(self._numbers)
+        token = b"<#%d>" % next(self._token_numbers)
         command_count = (
             rng.randint(1, 3) if wrapping in (Wrapping.TRANSACTION, Wrapping.SCRIPT) else 1
         )
@@ -161,13 +161,13 @@ class Workload:
             for _ in range(command_count)
         ]
         keys = [
-            rng.choice([*self._types] if is_write and may_publish else self.keys)
+            rng.choice([*self._type_by_key] if is_write and may_publish else self.keys)
             for is_write in write_flags
         ]
         if self._is_sharded:
             keys = (self.keys if wrapping is Wrapping.SESSION else keys)[:1] * command_count
         commands = [
-            self._fill(rng.choice(_COMMANDS[self._types[key]][is_write]), key, token)
+            self._fill_template(rng.choice(_COMMANDS[self._type_by_key[key]][is_write]), key, token)
             for key, is_write in zip(keys, write_flags, strict=True)
         ]
         return Operation(
@@ -179,7 +179,7 @@ class Workload:
             writes=any(write_flags),
         )
 
-    def _fill(self, template: str, key: bytes, token: bytes) -> Request:
+    def _fill_template(self, template: str, key: bytes, token: bytes) -> Request:
         """Return the request for a command template, with its placeholders replaced.
 
         `k` is the key, `k2` a missing key in the same hash slot, `v` a value that contains the

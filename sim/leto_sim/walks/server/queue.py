@@ -32,12 +32,12 @@ class Queue:
     """The record of what was pushed and popped."""
 
     def __init__(self) -> None:
-        self.pops: list[Call] = []  # the pops whose outcome is still unknown
+        self.unresolved_pops: list[Call] = []  # the pops whose outcome is still unknown
         self._pushes: dict[bytes, RequestOutcome] = {}
         self._transmitted: set[bytes] = set()  # the jobs that a server has sent in a reply
         self._received = Counter[bytes]()  # how often clients have received each job
 
-    def push(self) -> Call:
+    def create_push(self) -> Call:
         """Return a call that pushes a unique job and records the outcome. The caller sends it."""
         job = b"%b%d" % (_PREFIX, len(self._pushes))
         self._pushes[job] = RequestOutcome.OPEN
@@ -47,7 +47,7 @@ class Queue:
 
         return Call([(b"RPUSH", KEY, job)], on_replies)
 
-    def pop(self, rng: Random) -> Call:
+    def create_pop(self, rng: Random) -> Call:
         """Return a call with a random blocking pop, which records its job. The caller sends it.
 
         Its reply fails the run unless it is an error, a timeout or exactly one job.
@@ -58,14 +58,14 @@ class Queue:
         def on_replies(replies: Sequence[Reply]) -> None:
             reply, outcome = replies[0], outcome_of(replies[0])
             if outcome is not RequestOutcome.UNKNOWN:
-                self.pops.remove(call)
+                self.unresolved_pops.remove(call)
             has_result = outcome is RequestOutcome.ACKNOWLEDGED and reply not in (None, NULL_ARRAY)
             if has_result and len(_jobs_in(reply)) != 1:
                 raise PropertyViolated(REPLY_MATCHES_TWIN, f"{request} is answered with {reply!r}")
             self._received.update(_jobs_in(reply))
 
         call = Call([request], on_replies)
-        self.pops.append(call)
+        self.unresolved_pops.append(call)
         return call
 
     def on_server_reply(self, reply: Reply) -> None:
@@ -91,7 +91,7 @@ class Queue:
             for job, outcome in self._pushes.items()
             if outcome is RequestOutcome.ACKNOWLEDGED and job not in {*counts, *self._transmitted}
         ]
-        if len(lost) > (len(self.pops) if had_faults else 0):
+        if len(lost) > (len(self.unresolved_pops) if had_faults else 0):
             raise PropertyViolated(POPPED_ONCE, f"{lost} were neither delivered nor kept")
 
 

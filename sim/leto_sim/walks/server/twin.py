@@ -26,7 +26,7 @@ from leto.steps import run_to_end
 from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.reply_checker import ONLY_REQUESTED_APPLIED, REFUSED_NEVER_APPLIED
-from leto_sim.server_level.server_log import stamp_of
+from leto_sim.server_level.server_log import timestamp_of
 from leto_sim.walks.server.operations import TOKEN, Operation, Workload, Wrapping
 from leto_sim.world.result import PropertyViolated
 
@@ -66,9 +66,9 @@ class LogReplay:
             return ()
         data, machine = entry.payload.data, self.machine
         machine.begin_entry(entry.id.index)
-        run_to_end(machine.advance_time(stamp_of(data)))
+        run_to_end(machine.advance_time(timestamp_of(data)))
         return [
-            (request, machine.apply(request, stamp_of(data)))
+            (request, machine.apply(request, timestamp_of(data)))
             for request in client_requests_in(data)
         ]
 
@@ -95,7 +95,7 @@ class Twin:
         self._workload = workload
         self._find_operation = find_operation
         self._machine = KeyValueMachine()
-        self._stamp_ms = 0
+        self._timestamp_ms = 0
         self._admits_guest = False
         self._record_state(0)
 
@@ -118,13 +118,13 @@ class Twin:
         requests_and_replies, index = log.append(entry), entry.id.index
         if not isinstance(entry.payload, Command):
             return
-        self._stamp_ms = max(self._stamp_ms, stamp_of(entry.payload.data))
+        self._timestamp_ms = max(self._timestamp_ms, timestamp_of(entry.payload.data))
         self._advance_time(index)
         for request, reply in requests_and_replies:
             if isinstance(reply, ErrorReply) or reply is NULL_ARRAY:
                 continue
             if request[0] == DATABASE and request[2] in (LEVEL, CLOCK):
-                self._machine.apply(request, self._stamp_ms)
+                self._machine.apply(request, self._timestamp_ms)
                 self._advance_time(index)
             elif request[0] == DATABASE and request[2] == CHANGE_USERS:
                 self._admits_guest = GRANT in request or b"~*" in request
@@ -140,7 +140,7 @@ class Twin:
         time.
         """
         key_count_before = self._machine.key_count
-        run_to_end(self._machine.advance_time(self._stamp_ms))
+        run_to_end(self._machine.advance_time(self._timestamp_ms))
         if self._machine.key_count != key_count_before:
             self._record_state(index)
         if self.true_time_ms is not None:
@@ -165,22 +165,22 @@ class Twin:
             raise PropertyViolated(REFUSED_NEVER_APPLIED, explanation)
         self.messages += [command[2] for command in operation.commands if command[0] == b"PUBLISH"]
         operation.results = [
-            self._reply_to(operation.db_index, command) for command in operation.commands
+            self._run_command(operation.db_index, command) for command in operation.commands
         ]
         self._record_state(index)
         operation.position = self.position
 
-    def _reply_to(self, db_index: int, command: Request) -> Reply:
+    def _run_command(self, db_index: int, command: Request) -> Reply:
         """Execute a command, and return its reply as a client would parse it."""
         run = self._machine.read if command in self._workload.reads else self._machine.apply
         return decode_reply(
-            encode_reply(run(in_database(db_index, command), self._stamp_ms), RESP2)
+            encode_reply(run(in_database(db_index, command), self._timestamp_ms), RESP2)
         )
 
     def _record_state(self, index: Index) -> None:
         """Append a state with the current reply to every read, as of log entry `index`."""
         replies = {
-            (db_index, read): self._reply_to(db_index, read)
+            (db_index, read): self._run_command(db_index, read)
             for db_index in self._workload.db_indexes
             for read in self._workload.reads
         }

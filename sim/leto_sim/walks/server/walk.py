@@ -71,20 +71,20 @@ class ServerWalk(ClusterWalk):
         """
         run, clients = self._run, self._clients
         if self._loses_data and not self._has_limited_memory and run.heal_only_quorum():
-            clients.demand(self._cluster.machines)
+            clients.await_success(self._cluster.machines)
         run.heal()
         if self._has_limited_memory:
             run.run_until(
                 lambda: self._operator.has_no_pending_change, "the operator is not answered"
             )
             run.execute(words("CONFIG SET maxmemory 0"))
-        clients.demand(self._cluster.machines)
+        clients.await_success(self._cluster.machines)
         clients.await_replies()
         run.settle()
         if self.scenario.option("restarts_in_the_end"):  # some damage shows only at a start
             self._cut_all_power(1)
-            clients.demand(self._cluster.machines)
-        clients.demand_service()
+            clients.await_success(self._cluster.machines)
+        clients.check_all_nodes_serve()
         run.settle()
         clients.check_settled(had_faults=not self._is_calm)
         run.settle()
@@ -98,7 +98,7 @@ class ServerWalk(ClusterWalk):
         The client may hold some back until it is chosen again, and may disconnect right after
         sending.
         """
-        client = self._clients.choose(rng, self._server(rng))
+        client = self._clients.choose(rng, self._choose_server(rng))
         for _ in range(rng.choice((1, 1, 2, 3, 6))):
             queue_requests(rng, client)
         client.flush(keep=rng.choice((0, 0, 0, 1, 1, 100)))
@@ -143,19 +143,19 @@ class ServerWalk(ClusterWalk):
     @action(share=0.4, weight=2)
     def hang_up(self, rng: Random) -> None:
         """Close or reset a random client's connection, without waiting for its replies."""
-        client = self._clients.choose(rng, self._server(rng))
+        client = self._clients.choose(rng, self._choose_server(rng))
         client.connection.close(abort=bool(rng.randrange(2)))
 
     @action(share=0.2)
     def stop_reading(self, rng: Random) -> None:
         """Let a random client stop reading its replies for a while."""
-        client = self._clients.choose(rng, self._server(rng))
+        client = self._clients.choose(rng, self._choose_server(rng))
         client.connection.stop_reading(draw_duration_us(rng))
 
     @action(share=0.3)
     def leave(self, rng: Random) -> None:
         """Let a random client end its connection gracefully, with QUIT or a half-close."""
-        client = self._clients.choose(rng, self._server(rng))
+        client = self._clients.choose(rng, self._choose_server(rng))
         if client.is_ready:
             client.connection.leave(quits=bool(rng.randrange(2)))
 
@@ -164,14 +164,14 @@ class ServerWalk(ClusterWalk):
     @action(share=0.05)
     def compare(self, rng: Random) -> None:
         """Send RAFT COMPARE, which makes the nodes compare their data."""
-        self._operator.send(self._server(rng), "RAFT COMPARE")
+        self._operator.send(self._choose_server(rng), "RAFT COMPARE")
 
     @action(share=1, weight=3)
     def change_user(self, rng: Random) -> None:
         """Grant or revoke the `guest` user's access to all keys, if some clients log in as it."""
         if self._clients.has_guests:
             rule = rng.choice((GRANT.decode(), "resetkeys"))
-            self._operator.send(self._server(rng), f"ACL SETUSER guest {rule}")
+            self._operator.send(self._choose_server(rng), f"ACL SETUSER guest {rule}")
 
     @action(share=0.1)
     def limit_memory(self, rng: Random) -> None:
@@ -179,7 +179,7 @@ class ServerWalk(ClusterWalk):
         if not self._cluster.scenario.divisions:  # each shard has its own limit
             self._has_limited_memory = True
             self._operator.send(
-                self._server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
+                self._choose_server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
             )
 
     @action(share=0.6, weight=0.5)
@@ -191,7 +191,7 @@ class ServerWalk(ClusterWalk):
         if self._cluster.scenario.older_level:
             if rng.randrange(2):
                 self._cluster.upgrade()
-            self._operator.send(self._server(rng), "RAFT UPGRADE")
+            self._operator.send(self._choose_server(rng), "RAFT UPGRADE")
 
 
 class ShardWalk(ServerWalk):

@@ -50,7 +50,7 @@ class ObjectWalk(SessionClients):
         """Choose the operations that this run uses, and create both nodes and the plain object."""
         super().__init__(scenario, system, traced=traced)
         rng, names = stream(scenario.seed, "operations"), list(sample.OPERATIONS)
-        self._names = [
+        self._operation_names = [
             "dict set",
             "list append",
             "set add",
@@ -63,7 +63,7 @@ class ObjectWalk(SessionClients):
         # The log's length when the snapshot began, and its chunks.
         self._snapshot: tuple[int, Iterator[bytes]] | None = None
         # The time of first use and the result of each idempotency key.
-        self._named: list[tuple[int, bytes | None]] = []
+        self._idempotent_calls: list[tuple[int, bytes | None]] = []
 
     def start(self) -> None:
         """Apply the entries that start every log: the behaviour version, and the initial state."""
@@ -86,10 +86,10 @@ class ObjectWalk(SessionClients):
         cancellation.
         """
         since_ms = self._now_ms - idempotency_keys.NAME_TTL_MS
-        recent = list(enumerate(self._named))[-idempotency_keys.NAMES_MAX :]
+        recent = list(enumerate(self._idempotent_calls))[-idempotency_keys.NAMES_MAX :]
         remembered_keys = [key_number for key_number, (at_ms, _) in recent if at_ms >= since_ms]
         key_number, command = (
-            rng.choice((len(self._named), *remembered_keys[:1], *remembered_keys[-1:])),
+            rng.choice((len(self._idempotent_calls), *remembered_keys[:1], *remembered_keys[-1:])),
             None,
         )
         request: Request = (requests.SETTLE, b"%d" % key_number)
@@ -97,14 +97,14 @@ class ObjectWalk(SessionClients):
             command = self._draw_command(rng)
             request = (requests.NAMED, b"%d" % key_number, command)
         self.journal.log_event(f"{request!r:.150}")
-        reply = self._apply(request, self._now_ms - self._lag_ms)
-        if key_number == len(self._named):
-            self._named.append((self._now_ms, command and self._execute_plainly(command)))
-        outcome = _outcome_of(reply) if isinstance(reply, bytes) else reply
-        if outcome != self._named[key_number][1]:
-            explanation = (
-                f"{request!r:.150} returns {outcome!r}, not {self._named[key_number][1]!r}"
+        reply = self._apply(request, self._now_ms - self._leader_clock_lag_ms)
+        if key_number == len(self._idempotent_calls):
+            self._idempotent_calls.append(
+                (self._now_ms, command and self._execute_on_reference(command))
             )
+        outcome = _outcome_of(reply) if isinstance(reply, bytes) else reply
+        if outcome != self._idempotent_calls[key_number][1]:
+            explanation = f"{request!r:.150} returns {outcome!r}, not {self._idempotent_calls[key_number][1]!r}"
             raise PropertyViolated(EXECUTED_ONCE, explanation)
 
     @action(share=0.8, weight=3)
@@ -130,30 +130,32 @@ class ObjectWalk(SessionClients):
         self._log.append((request, stamp_ms))
         return run_to_end(self._node.begin(request, stamp_ms))
 
-    def _session_reply(self, request: Request, stamp_ms: int) -> Reply:
+    def _apply_session_request(self, request: Request, stamp_ms: int) -> Reply:
         """Apply a session request with the given timestamp, and return its decoded reply."""
         encoded = self._apply(request, stamp_ms)
         assert isinstance(encoded, bytes), encoded
         return reply_of(encoded)
 
-    def _register(self, stamp_ms: int) -> Reply:
+    def _register_session(self, stamp_ms: int) -> Reply:
         """Open a session, in a log entry with the timestamp `stamp_ms`."""
-        return self._session_reply((requests.OPEN,), stamp_ms)
+        return self._apply_session_request((requests.OPEN,), stamp_ms)
 
-    def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+    def _apply_in_session(
+        self, position: tuple[int, int, int], command: bytes, stamp_ms: int
+    ) -> Reply:
         """Apply a command in a session; return the reply, with the result in comparable form.
 
         `position` is (session id, sequence number, oldest unacknowledged sequence number).
         """
         header = requests.CALL_HEADER.pack(*position)
-        reply = self._session_reply((requests.CALL, header, command), stamp_ms)
+        reply = self._apply_session_request((requests.CALL, header, command), stamp_ms)
         is_done = reply.verdict is Verdict.DONE
         return Reply(Verdict.DONE, _outcome_of(reply.result)) if is_done else reply
 
     def _draw_command(self, rng: Random) -> bytes:
         """Draw and encode a call of a few operations, and remember them for the plain object."""
         operations = tuple(
-            (rng.choice(self._names), rng.randint(-2, 4), rng.choice(sample.VALUES))
+            (rng.choice(self._operation_names), rng.randint(-2, 4), rng.choice(sample.VALUES))
             for _ in range(rng.randint(1, 4))
         )
         operations += (("raise", 0, None),) * (not rng.randrange(5))
@@ -161,7 +163,7 @@ class ObjectWalk(SessionClients):
         self._operations[body] = operations
         return body
 
-    def _execute_plainly(self, command: bytes) -> bytes:
+    def _execute_on_reference(self, command: bytes) -> bytes:
         """Run a command on the plain object; return its result or the name of its exception.
 
         The object stays unchanged if the command raises.

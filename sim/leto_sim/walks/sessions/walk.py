@@ -57,15 +57,17 @@ class SessionClients(Walk):
         super().__init__(scenario, system, traced=traced)
         self._sessions_max = scenario.option("sessions_max", sessions.SESSIONS_MAX)
         self._now_ms = 10 * sessions.SESSION_TTL_MS  # the latest timestamp in the log
-        self._lag_ms = 0  # by how much the leader's clock is behind that
+        self._leader_clock_lag_ms = 0  # by how much the leader's clock is behind that
         self._clients: list[_Client] = []  # the most recently used is last
 
     @abstractmethod
-    def _register(self, stamp_ms: int) -> Reply:
+    def _register_session(self, stamp_ms: int) -> Reply:
         """Open a session, in a log entry with the timestamp `stamp_ms`."""
 
     @abstractmethod
-    def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+    def _apply_in_session(
+        self, position: tuple[int, int, int], command: bytes, stamp_ms: int
+    ) -> Reply:
         """Apply a command in a session, in a log entry with the timestamp `stamp_ms`.
 
         `position` is (session id, sequence number, oldest unacknowledged sequence number).
@@ -75,13 +77,15 @@ class SessionClients(Walk):
     def _draw_command(self, rng: Random) -> bytes | None: ...
 
     @abstractmethod
-    def _execute_plainly(self, command: bytes) -> bytes:
+    def _execute_on_reference(self, command: bytes) -> bytes:
         """Execute a command on the reference machine, which has no sessions; return its result."""
 
     @action(share=1)
     def open_session(self, _rng: Random) -> None:
         """Open a session, check that its id is new, and model any eviction of the oldest one."""
-        session_id = sessions.registered(self._register(self._now_ms - self._lag_ms))
+        session_id = sessions.registered(
+            self._register_session(self._now_ms - self._leader_clock_lag_ms)
+        )
         self.journal.log_event(f"session {session_id} is opened")
         if any(client.session_id == session_id for client in self._clients):
             raise PropertyViolated(EXECUTED_ONCE, f"session {session_id} is opened twice")
@@ -120,10 +124,10 @@ class SessionClients(Walk):
         ttl_ms = sessions.SESSION_TTL_MS
         delay_ms = rng.choice((1, ttl_ms // 4, ttl_ms // 4, ttl_ms // 2, ttl_ms))
         self.journal.log_event(f"{delay_ms} ms pass")
-        self._now_ms, self._lag_ms = self._now_ms + delay_ms, 0
+        self._now_ms, self._leader_clock_lag_ms = self._now_ms + delay_ms, 0
         # An entry for no session, only to advance the log's timestamp.
-        self._perform((0, 1, 1), b"", self._now_ms)
-        self._lag_ms = rng.choice((0, 0, ttl_ms // 2))
+        self._apply_in_session((0, 1, 1), b"", self._now_ms)
+        self._leader_clock_lag_ms = rng.choice((0, 0, ttl_ms // 2))
 
     def _choose_client(self, rng: Random) -> _Client | None:
         return rng.choice(self._clients[-4:]) if self._clients else None
@@ -140,13 +144,13 @@ class SessionClients(Walk):
         """
         header = client.session_id, sequence_number, waiting_from
         self.journal.log_event(f"session, number, waiting from {header}: {command!r:.100}")
-        reply = self._perform(header, command, self._now_ms - self._lag_ms)
-        expected = self._expected_reply(client, sequence_number, waiting_from, command)
+        reply = self._apply_in_session(header, command, self._now_ms - self._leader_clock_lag_ms)
+        expected = self._apply_to_model(client, sequence_number, waiting_from, command)
         if reply != expected:
             explanation = f"{command!r:.100} as {header} returns {reply}, not {expected}"
             raise PropertyViolated(EXECUTED_ONCE, explanation)
 
-    def _expected_reply(
+    def _apply_to_model(
         self, client: _Client, sequence_number: int, waiting_from: int, command: bytes
     ) -> Reply:
         """Update the session model for a command that has arrived, and return the expected reply.
@@ -165,7 +169,7 @@ class SessionClients(Walk):
             cached_count = sum(earlier >= client.waiting_from for earlier in client.results)
             if cached_count >= table.COMMANDS_IN_FLIGHT_MAX:
                 return Reply(Verdict.TOO_MANY)
-            client.results[sequence_number] = self._execute_plainly(command)
+            client.results[sequence_number] = self._execute_on_reference(command)
         return Reply(Verdict.DONE, client.results[sequence_number])
 
 
@@ -193,7 +197,7 @@ class SessionWalk(SessionClients):
     def close_session(self, rng: Random) -> None:
         if client := self._choose_client(rng):
             self.journal.log_event(f"session {client.session_id} is closed")
-            self._apply(sessions.close(client.session_id, self._now_ms - self._lag_ms))
+            self._apply(sessions.close(client.session_id, self._now_ms - self._leader_clock_lag_ms))
             client.is_open = False
 
     @action(share=0.7, weight=2)
@@ -211,11 +215,13 @@ class SessionWalk(SessionClients):
     def _apply(self, command: bytes) -> Reply:
         return reply_of(call_checked("the node", "apply", self._sessions.apply, command))
 
-    def _register(self, stamp_ms: int) -> Reply:
+    def _register_session(self, stamp_ms: int) -> Reply:
         """Open a session, in a log entry with the timestamp `stamp_ms`."""
         return self._apply(sessions.register(stamp_ms))
 
-    def _perform(self, position: tuple[int, int, int], command: bytes, stamp_ms: int) -> Reply:
+    def _apply_in_session(
+        self, position: tuple[int, int, int], command: bytes, stamp_ms: int
+    ) -> Reply:
         """Apply a command; `position` is (session id, sequence number, oldest unacknowledged)."""
         return self._apply(sessions.perform(*position, command, stamp_ms=stamp_ms))
 
@@ -227,7 +233,7 @@ class SessionWalk(SessionClients):
                 return workload.encode(request, self.journal.events)[workload.header_bytes :]
         return None
 
-    def _execute_plainly(self, command: bytes) -> bytes:
+    def _execute_on_reference(self, command: bytes) -> bytes:
         """Execute a command on the reference machine, which has no sessions; return its result."""
         return call_checked("the twin", "apply", self._twin.apply, command)
 

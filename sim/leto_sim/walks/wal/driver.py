@@ -36,7 +36,7 @@ from leto_sim.reports.trace import Journal
 from leto_sim.server_level.damage import NO_DAMAGE_RESTORED
 from leto_sim.server_level.disk import SimulatedDirectory
 from leto_sim.walks.wal.damage import Damage
-from leto_sim.walks.wal.model import Stored, content_of
+from leto_sim.walks.wal.model import StoredState, content_of
 from leto_sim.world.result import PropertyViolated
 
 RECOVERS: Final = "a node can start after any crash"
@@ -59,7 +59,7 @@ class LogDriver:
 
     log: WriteAheadLog
 
-    def __init__(self, sizes: Sizes, initial_state: Stored, journal: Journal) -> None:
+    def __init__(self, sizes: Sizes, initial_state: StoredState, journal: Journal) -> None:
         """Start with an empty directory. `initial_state` is what a newly created log will hold."""
         self.directory = SimulatedDirectory()
         self.sizes = sizes
@@ -72,18 +72,18 @@ class LogDriver:
         self._had_peers = False  # according to an acknowledged write
         # Positions in `_states`: the last acknowledged one, the last one that a later frame proves
         # to be durable, and the last one that a later segment proves to be durable.
-        self._acknowledged = self._proven_by_frame = self._proven_by_segment = 0
+        self._acknowledged_state_index = self._proven_by_frame = self._proven_by_segment = 0
         self._last_frame = Position(0, 0)  # the start of the last durable frame
 
     @property
-    def latest(self) -> Stored:
+    def latest_state(self) -> StoredState:
         """The state once all issued writes are durable."""
         return self._states[-1]
 
     @property
-    def possible(self) -> list[Stored]:
+    def possible_states(self) -> list[StoredState]:
         """The states that a crash may leave: the last acknowledged one, and all later ones."""
-        return self._states[self._acknowledged :]
+        return self._states[self._acknowledged_state_index :]
 
     # --- The disk queue ---
 
@@ -93,7 +93,7 @@ class LogDriver:
         if then is not None:
             self._queue.append(then)
 
-    def work(self, steps_max: int = 1 << 30) -> None:
+    def run_disk_steps(self, steps_max: int = 1 << 30) -> None:
         """Perform up to `steps_max` queued steps."""
         while self._queue and steps_max:
             step, steps_max = self._queue.popleft(), steps_max - 1
@@ -121,12 +121,12 @@ class LogDriver:
         """
         start, acknowledged, state_index_before = (
             self.log.end,
-            self._acknowledged,
+            self._acknowledged_state_index,
             len(self._states) - 1,
         )
         steps, end = make_steps(), self.log.end
         if write is not None and end != start:
-            self._states.append(self.latest.after(write))
+            self._states.append(self.latest_state.after(write))
         state_index_after = len(self._states) - 1
 
         def on_durable() -> None:
@@ -138,7 +138,7 @@ class LogDriver:
             elif end != start:
                 self._proven_by_frame, self._last_frame = acknowledged, start
             if write is not None:
-                self._acknowledged = state_index_after
+                self._acknowledged_state_index = state_index_after
                 self._had_peers |= _has_peers(self._states[state_index_after])
                 self.log.synced(end)
             if then is not None:
@@ -156,7 +156,7 @@ class LogDriver:
             if then is not None:
                 then()
 
-        if _has_peers(self.latest.after(write)):
+        if _has_peers(self.latest_state.after(write)):
             self.log.record_has_peers()
         self.append(lambda: self.log.steps_for(write), write, on_written)
 
@@ -198,7 +198,7 @@ class LogDriver:
         def on_opened() -> None:
             log.synced(log.end)
             self.is_open, self._incarnation, self._states = True, restored.incarnation, [state]
-            self._acknowledged = self._proven_by_frame = self._proven_by_segment = 0
+            self._acknowledged_state_index = self._proven_by_frame = self._proven_by_segment = 0
 
         self.submit(opened.steps, on_opened)
         return restored.part
@@ -275,7 +275,7 @@ class LogDriver:
         """Return the position in `_states` of the oldest state that recovery may return."""
         last_frame = self._last_frame
         if damage is None:
-            return self._acknowledged
+            return self._acknowledged_state_index
         spares_last_frame = (
             damage.file != segment_name(last_frame.segment) or damage.end <= last_frame.offset
         )
@@ -284,11 +284,11 @@ class LogDriver:
         return self._proven_by_segment
 
 
-def _state_of(recovered: Recovered) -> Stored:
+def _state_of(recovered: Recovered) -> StoredState:
     """Convert the result of a recovery to the model's representation."""
     head = recovered.head
     assert head is not None, "the directory has a log"
-    return Stored(
+    return StoredState(
         hard_state=head.hard_state,
         snapshot=head.snapshot,
         entries=recovered.entries,
@@ -296,7 +296,7 @@ def _state_of(recovered: Recovered) -> Stored:
     )
 
 
-def _has_peers(state: Stored) -> bool:
+def _has_peers(state: StoredState) -> bool:
     """Return whether an entry or the snapshot has a configuration with several members."""
     payloads = [entry.payload for entry in state.entries]
     if state.snapshot is not None:

@@ -11,7 +11,7 @@ from leto.raft.types import BEFORE_LOG, EntryId
 
 
 @attrs.frozen(kw_only=True)
-class Stored:
+class StoredState:
     """The state that recovery must return after some sequence of writes."""
 
     hard_state: HardState = attrs.field(factory=HardState)

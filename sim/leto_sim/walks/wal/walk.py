@@ -25,7 +25,7 @@ from leto_sim.server_level.disk import SimulatedDirectory
 from leto_sim.walks.scenario import Step, WalkScenario
 from leto_sim.walks.wal.damage import damage_a_file, flip_bit
 from leto_sim.walks.wal.driver import READS_WHAT_WAS_WRITTEN, LogDriver, Sizes
-from leto_sim.walks.wal.model import Stored, content_of
+from leto_sim.walks.wal.model import StoredState, content_of
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.result import PropertyViolated
 
@@ -39,11 +39,11 @@ _SNAPSHOT_SIZES: Final = (1, 100, 250, 400, 700)
 class _Incarnation:
     """The snapshot work of the running node, which a crash forgets."""
 
-    taking: SnapshotWriter | None = None
-    receiving: EntryId | None = None
+    snapshot_writer: SnapshotWriter | None = None
+    incoming_snapshot_id: EntryId | None = None
     received_bytes: int = 0
     is_chunk_pending: bool = False
-    is_recording: bool = False  # a write with snapshot metadata is not durable yet
+    is_metadata_write_pending: bool = False  # a write with snapshot metadata is not durable yet
     verifier: SnapshotVerifier = attrs.field(factory=SnapshotVerifier)
 
 
@@ -66,8 +66,10 @@ class WalWalk(Walk):
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         """Create the driver of a node that bootstraps a cluster or joins with an empty log."""
         super().__init__(scenario, system, traced=traced)
-        bootstrapped = Stored(snapshot=SnapshotMark(configuration=_configuration(1)), cluster_id=1)
-        initial_state = Stored() if scenario.option("joins") else bootstrapped
+        bootstrapped = StoredState(
+            snapshot=SnapshotMark(configuration=_configuration(1)), cluster_id=1
+        )
+        initial_state = StoredState() if scenario.option("joins") else bootstrapped
         self._driver = LogDriver(scenario.settings("sizes", Sizes()), initial_state, self.journal)
         self._node = _Incarnation()
         self._commit_index: Index = 0  # entries up to here are never truncated
@@ -78,7 +80,7 @@ class WalWalk(Walk):
         partial_snapshot = self._driver.start()
         self._node = _Incarnation()
         if partial_snapshot is not None:
-            self._node.receiving, self._node.received_bytes = (
+            self._node.incoming_snapshot_id, self._node.received_bytes = (
                 partial_snapshot.last_included,
                 partial_snapshot.size_bytes,
             )
@@ -86,28 +88,38 @@ class WalWalk(Walk):
     def take(self, step: Step, rng: Random) -> None:
         """Perform the action, and some disk steps. Only a crash can interrupt the log's opening."""
         if not self._driver.is_open and step.action not in ("crash", "crash_a_copy"):
-            self._driver.work()
-        self._commit_index = max(self._commit_index, self._driver.latest.last_included.index)
+            self._driver.run_disk_steps()
+        self._commit_index = max(self._commit_index, self._driver.latest_state.last_included.index)
         self.journal.log_event(step.action)
         super().take(step, rng)
-        self._driver.work(rng.choice((0, 1, 2, 3, 5, 8, 100)))
+        self._driver.run_disk_steps(rng.choice((0, 1, 2, 3, 5, 8, 100)))
 
     def finish(self) -> None:
         """Restart, compact the whole log, and check that only a few files remain."""
         driver, rng = self._driver, Random(self.scenario.seed)
-        driver.work()
+        driver.run_disk_steps()
         if rng.randrange(2):
             self.crash(rng)
-            driver.work()
+            driver.run_disk_steps()
         node = self._node
-        index = max(self._highest_index, 0 if node.receiving is None else node.receiving.index) + 1
+        index = (
+            max(
+                self._highest_index,
+                0 if node.incoming_snapshot_id is None else node.incoming_snapshot_id.index,
+            )
+            + 1
+        )
         last_included = EntryId(self._term + 1, index)
-        node.taking, node.receiving, node.received_bytes = None, last_included, 0
-        while driver.latest.last_included != last_included:
+        node.snapshot_writer, node.incoming_snapshot_id, node.received_bytes = (
+            None,
+            last_included,
+            0,
+        )
+        while driver.latest_state.last_included != last_included:
             self.receive_chunk(rng)
-            driver.work()
+            driver.run_disk_steps()
         self.compact(rng)
-        driver.work()
+        driver.run_disk_steps()
         driver.recover(driver.directory)
         names = [file.name for file in driver.directory.listing()]
         if len(names) > _FILES_AFTER_COMPACTION_MAX:
@@ -117,12 +129,12 @@ class WalWalk(Walk):
 
     @property
     def _term(self) -> int:
-        return self._driver.latest.hard_state.current_term
+        return self._driver.latest_state.hard_state.current_term
 
     @property
     def _durable_entries(self) -> list[Entry]:
         """The entries that every crash leaves in the log."""
-        first, *later = self._driver.possible
+        first, *later = self._driver.possible_states
         ids = [{entry.id for entry in state.entries} for state in later]
         return [entry for entry in first.entries if all(entry.id in kept for kept in ids)]
 
@@ -133,7 +145,7 @@ class WalWalk(Walk):
     @action(share=0.6, weight=2)
     def truncate(self, rng: Random) -> None:
         """Replace the uncommitted entries from a random index on, if there are any."""
-        last_index = self._driver.latest.last.index
+        last_index = self._driver.latest_state.last.index
         if self._commit_index < last_index:
             self._append(rng, rng.randint(self._commit_index + 1, last_index))
 
@@ -142,7 +154,7 @@ class WalWalk(Walk):
         write = Write(seq=0, truncate_from=truncate_from)
         if not self._term or not rng.randrange(4):
             write.hard_state = HardState(self._term + 1)
-        state = self._driver.latest.after(write)
+        state = self._driver.latest_state.after(write)
         term = rng.randint(max(state.last.term, 1), state.hard_state.current_term)
         count = rng.choice((0 if truncate_from else 1, 1, 1, 2, 5))
         ids = [EntryId(term, state.last.index + 1 + offset) for offset in range(count)]
@@ -169,7 +181,7 @@ class WalWalk(Walk):
     def change_cluster(self, rng: Random) -> None:
         """Join a cluster, or move to a new shard."""
         driver, cluster_id = self._driver, ClusterId(rng.getrandbits(64) | 1)
-        write = Write(seq=0, hard_state=driver.latest.hard_state, cluster_id=cluster_id)
+        write = Write(seq=0, hard_state=driver.latest_state.hard_state, cluster_id=cluster_id)
         if rng.randrange(2):
             driver.write(write)
         else:
@@ -201,25 +213,25 @@ class WalWalk(Walk):
     def snapshot(self, rng: Random) -> None:
         """Start a snapshot of this node, or record the one that was started."""
         node, driver = self._node, self._driver
-        if node.is_recording:
+        if node.is_metadata_write_pending:
             return
-        if node.taking is not None:
-            self._record_own_snapshot(node.taking, rng)
+        if node.snapshot_writer is not None:
+            self._record_own_snapshot(node.snapshot_writer, rng)
             return
-        newer = [e.id for e in self._durable_entries if e.id > driver.latest.last_included]
+        newer = [e.id for e in self._durable_entries if e.id > driver.latest_state.last_included]
         if newer:
             last = rng.choice((newer[-1], rng.choice(newer)))
             self._commit_index = max(self._commit_index, last.index)
             if not driver.has_space:
                 driver.append(driver.log.steps_before_snapshot)
-            node.taking = driver.log.snapshots.take(last)
+            node.snapshot_writer = driver.log.snapshots.take(last)
             content, size = content_of(last, rng.choice((0, *_SNAPSHOT_SIZES))), 300
             for offset in range(0, len(content), size):
-                driver.submit(node.taking.append(content[offset : offset + size]))
+                driver.submit(node.snapshot_writer.append(content[offset : offset + size]))
 
     def _record_own_snapshot(self, writer: SnapshotWriter, rng: Random) -> None:
         """Make a written snapshot current, unless a leader's snapshot has superseded it."""
-        state, taken, self._node.taking = self._driver.latest, writer.taken, None
+        state, taken, self._node.snapshot_writer = self._driver.latest_state, writer.taken, None
         last = taken.last_included
         if state.last_included.index < last.index:
             older = [entry.id for entry in state.entries if entry.id <= last]
@@ -230,15 +242,15 @@ class WalWalk(Walk):
                 checksum=taken.checksum,
                 before_log=rng.choice((last, last, rng.choice([state.before_log, *older]))),
             )
-            self._record(Write(seq=0, snapshot=mark), rng)
+            self._write_snapshot_metadata(Write(seq=0, snapshot=mark), rng)
 
-    def _record(self, write: Write, rng: Random) -> None:
+    def _write_snapshot_metadata(self, write: Write, rng: Random) -> None:
         """Write snapshot metadata. Mostly compact as soon as it is durable, as a node does."""
         node = self._node
-        node.is_recording, compacts = True, rng.randrange(4)
+        node.is_metadata_write_pending, compacts = True, rng.randrange(4)
 
         def on_recorded() -> None:
-            node.is_recording = False
+            node.is_metadata_write_pending = False
             if compacts:
                 self.compact(rng)
 
@@ -248,11 +260,14 @@ class WalWalk(Walk):
     def receive_chunk(self, rng: Random) -> None:
         """Store the next chunk of a leader's snapshot. With the last one, install the snapshot."""
         node, driver = self._node, self._driver
-        if node.is_chunk_pending or node.is_recording:
+        if node.is_chunk_pending or node.is_metadata_write_pending:
             return
-        if node.receiving is None or node.receiving.index <= self._commit_index:
+        if (
+            node.incoming_snapshot_id is None
+            or node.incoming_snapshot_id.index <= self._commit_index
+        ):
             self.restart_transfer(rng)
-        last, offset = node.receiving, node.received_bytes
+        last, offset = node.incoming_snapshot_id, node.received_bytes
         assert last is not None, "a transfer was started"
         content = content_of(last, _SNAPSHOT_SIZES[last.index % len(_SNAPSHOT_SIZES)])
         data = content[offset : offset + driver.sizes.chunk_bytes]
@@ -262,8 +277,8 @@ class WalWalk(Walk):
             node.is_chunk_pending = True
             driver.write(write, lambda: setattr(node, "is_chunk_pending", False))
             return
-        if all(entry.id != last for entry in driver.latest.entries):
-            write.truncate_from = driver.latest.before_log.index + 1
+        if all(entry.id != last for entry in driver.latest_state.entries):
+            write.truncate_from = driver.latest_state.before_log.index + 1
         write.hard_state = HardState(last.term) if last.term > self._term else None
         write.snapshot = SnapshotMark(
             last_included=last,
@@ -272,34 +287,41 @@ class WalWalk(Walk):
             checksum=crc32(content),
             before_log=last,
         )
-        node.receiving = None
-        self._record(write, rng)
+        node.incoming_snapshot_id = None
+        self._write_snapshot_metadata(write, rng)
 
     @action(share=0.3)
     def restart_transfer(self, rng: Random) -> None:
         """Start to receive another snapshot, or the same one again."""
-        node, last = self._node, self._driver.latest.last
+        node, last = self._node, self._driver.latest_state.last
         index = rng.randint(self._commit_index + 1, max(last.index, self._commit_index) + 3)
-        candidates = [EntryId(self._term + 1, index), last, node.receiving]
+        candidates = [EntryId(self._term + 1, index), last, node.incoming_snapshot_id]
         newer = [item for item in candidates if item and item.index > self._commit_index]
-        node.receiving, node.received_bytes = rng.choice(newer), 0
+        node.incoming_snapshot_id, node.received_bytes = rng.choice(newer), 0
         self._highest_index = max(self._highest_index, index)
 
     @action(share=0.7)
     def compact(self, _rng: Random) -> None:
         """Delete what the latest snapshot replaces, unless another snapshot is being written."""
-        node, driver, state = self._node, self._driver, self._driver.latest
-        if node.taking is None and not node.is_recording and state.snapshot is not None:
+        node, driver, state = self._node, self._driver, self._driver.latest_state
+        if (
+            node.snapshot_writer is None
+            and not node.is_metadata_write_pending
+            and state.snapshot is not None
+        ):
             compact, has_space = Compact(state.before_log, state.last_included), driver.has_space
-            if node.receiving is not None and node.receiving <= state.last_included:
-                node.receiving = None
+            if (
+                node.incoming_snapshot_id is not None
+                and node.incoming_snapshot_id <= state.last_included
+            ):
+                node.incoming_snapshot_id = None
             driver.append(lambda: driver.log.steps_for_compaction(compact, has_space=has_space))
 
     @action(share=0.3)
     def send_snapshot(self, rng: Random) -> None:
         """Read snapshot chunks as for a follower, maybe damaging one, which must be detected."""
-        driver, mark = self._driver, self._driver.possible[0].snapshot
-        if mark is None or not mark.size_bytes or self._node.is_recording:
+        driver, mark = self._driver, self._driver.possible_states[0].snapshot
+        if mark is None or not mark.size_bytes or self._node.is_metadata_write_pending:
             return
         offsets, transfer_id = range(0, mark.size_bytes, driver.sizes.chunk_bytes), rng.randrange(3)
         damaged_offset = rng.choice((None, rng.choice(offsets)))
@@ -337,9 +359,9 @@ class WalWalk(Walk):
     @action(share=0.3)
     def stop(self, rng: Random) -> None:
         """Shut down cleanly, after which any damage must be detected, and start again."""
-        self._driver.work()
+        self._driver.run_disk_steps()
         self._driver.append(self._driver.log.steps_to_stop)
-        self._driver.work(rng.choice((100, rng.randrange(8))))
+        self._driver.run_disk_steps(rng.choice((100, rng.randrange(8))))
         self.damage_a_copy(rng)
         self.crash(rng)
 

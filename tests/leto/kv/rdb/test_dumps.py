@@ -98,8 +98,10 @@ def test_what_was_written_is_read_however_it_is_cut():
 
     assert max(map(len, pieces)) < 20_000
     assert dump[30:-8] == dump_of(again)[30:-8]  # but for the time and the checksum
-    assert databases.first.get(b"stream").dump
-    assert list(databases.first.get(b"stream").dump()) == list(again.first.get(b"stream").dump())
+    assert databases.database_0.get(b"stream").dump
+    assert list(databases.database_0.get(b"stream").dump()) == list(
+        again.database_0.get(b"stream").dump()
+    )
 
 
 def test_a_dump_that_is_cut_short_or_changed_is_refused():
@@ -213,9 +215,9 @@ def test_a_stream_of_redis_8_keeps_what_was_released_pending():
 
     databases = loaded(RdbInput([dump]))
 
-    (group,) = databases.first.get(b"s").groups.values()
+    (group,) = databases.database_0.get(b"s").groups.values()
     assert [True, False] == [Delivery.decode(one).is_released for one in group.pending]
-    assert b"v" == databases.first.get(b"k")
+    assert b"v" == databases.database_0.get(b"k")
 
 
 def test_an_array_is_named_and_what_follows_is_read():

@@ -29,7 +29,7 @@ def keyspace_of(entries):
 
 
 def entries_of(databases):
-    return list(databases.first.freeze().entries())
+    return list(databases.database_0.freeze().entries())
 
 
 def test_the_bytes_are_those_of_the_format():
@@ -61,7 +61,7 @@ def test_what_was_written_is_read_however_it_is_cut(entries, chunk_bytes, cuts):
     reader.finish()
 
     assert list(keyspace.freeze().entries()) == entries_of(databases)
-    assert 7 == databases.first.stamp_ms
+    assert 7 == databases.database_0.stamp_ms
 
 
 @pytest.mark.parametrize("size", [0, 10, 100, 1_000])

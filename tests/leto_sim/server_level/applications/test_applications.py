@@ -10,7 +10,7 @@ from leto.resp import OK, ErrorReply
 from leto_sim.server_level.applications.blocking_workers import WorkerRound
 from leto_sim.server_level.applications.consumers import DeliveryChecker
 from leto_sim.server_level.applications.grammar import RequestGenerator, load_syntaxes
-from leto_sim.server_level.applications.list_append import ListAppendHistory, ListRequests
+from leto_sim.server_level.applications.list_append import ListAppendClient, ListAppendHistory
 from leto_sim.world.result import PropertyViolated
 
 NOW_MS = 1_700_000_000_000
@@ -29,7 +29,7 @@ def test_each_command_of_the_table_is_sent_and_does_something():
             if not isinstance(reply, ErrorReply):
                 done.add(form.name)
             if form.name == "dump" and reply is not None:
-                words.learned["dump"] = reply
+                words.values_from_replies["dump"] = reply
 
     assert {command.name for command in COMMANDS} - done <= {
         "swapdb",
@@ -180,7 +180,7 @@ def test_who_listens_is_told_what_is_published():
 
 def test_what_clients_of_lists_see_in_a_machine_has_an_order():
     lists, machine = ListAppendHistory(), KeyValueMachine()
-    clients = [ListRequests(lists, f"l{number}", Random(number)) for number in range(3)]
+    clients = [ListAppendClient(lists, f"l{number}", Random(number)) for number in range(3)]
     for _ in range(100):
         for client in clients:
             queue = None

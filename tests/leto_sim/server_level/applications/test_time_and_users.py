@@ -10,8 +10,8 @@ from leto.kv.script_effects import ScriptEffects
 from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, encode_requests
 from leto.steps import run_steps
-from leto_sim.server_level.applications.acl_revocation import GuestRequests, Owner
-from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryRequests
+from leto_sim.server_level.applications.acl_revocation import GuestClient, Owner
+from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryClient
 from leto_sim.server_level.server_log import ReferenceKeyValueMachine
 from leto_sim.world.result import PropertyViolated
 
@@ -25,7 +25,7 @@ SCRIPT = (b"EVAL", b"return {ARGV[1], redis.call('INCR', 'n')}", b"0", b"<script
 def test_a_key_lives_for_as_long_as_its_client_has_said(after_s, reply, complaint):
     now = [0]
     lifetimes = ExpiringKeys(lambda: now[0])
-    client = ExpiryRequests(lifetimes, Random(4))
+    client = ExpiryClient(lifetimes, Random(4))
     while not lifetimes.keys or lifetimes.keys[-1].ttl_us < 100_000:
         for asked in client():
             asked.on_reply(OK if asked.arguments[0] == b"SET" else 1)
@@ -52,7 +52,7 @@ def loan():
 
 
 def test_a_guest_does_not_see_what_the_owner_has_taken_back(loan):
-    guest = GuestRequests(loan, Random(1))
+    guest = GuestClient(loan, Random(1))
     guest.connected("10.0.0.1:5379")
     guest()[-1].on_reply(OK)
 
@@ -64,7 +64,7 @@ def test_a_node_that_has_taken_a_new_password_takes_no_older_one(loan):
     taken = set()
     with pytest.raises(PropertyViolated, match="pw1 where pw2 was taken"):  # noqa: PT012 - chance
         for seed in range(20):
-            guest = GuestRequests(loan, Random(seed))
+            guest = GuestClient(loan, Random(seed))
             guest.connected("10.0.0.1:5379")
             _hello, asked = guest()
             taken.add(asked.arguments[2])

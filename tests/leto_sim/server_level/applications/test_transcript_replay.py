@@ -9,8 +9,8 @@ from leto.kv import KeyValueMachine
 from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, RESP2, ErrorReply, Push, decode_reply, encode_reply
 from leto_sim.server_level.applications.transcript_replay import (
+    TranscriptClient,
     TranscriptReplay,
-    TranscriptRequests,
 )
 from leto_sim.server_level.applications.transcripts import (
     Step,
@@ -55,7 +55,7 @@ def client():
         Step((b"GET", b"k"), b"1"),
         Step((b"EXISTS", b"k"), 1),
     ]
-    client = TranscriptRequests("x1", conversation, Random(1))
+    client = TranscriptClient("x1", conversation, Random(1))
     client.connected("somewhere")
     for question in client():
         question.on_reply(OK)
@@ -67,7 +67,7 @@ def say(client, way, steps, replies):
     client._rng = type(
         "Chosen", (), {"randrange": lambda *_: way, "choice": lambda _, some: some[0]}
     )()
-    for question, reply in zip(client._send_steps(steps), replies, strict=True):
+    for question, reply in zip(client._build_steps_pipeline(steps), replies, strict=True):
         question.on_reply(reply)
 
 

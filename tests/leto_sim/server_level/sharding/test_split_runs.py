@@ -63,7 +63,7 @@ def test_a_node_that_is_given_up_comes_back_empty_and_joins_the_new_group():
 @pytest.mark.parametrize("index, is_common", [(10, True), (11, False)])
 def test_two_groups_execute_requests_of_one_slot_only_up_to_the_dividing_entry(index, is_common):
     owners, old = OwnershipChecker(), Shard("old", Checkers())
-    new = Shard("new", Checkers(), inherited={old: 10})
+    new = Shard("new", Checkers(), last_shared_indexes={old: 10})
     owners.on_executed(old, EntryId(1, index), (b"INCR", b"a"))
     owners.on_executed(new, EntryId(2, 14), (b"INCR", b"b"))
 
