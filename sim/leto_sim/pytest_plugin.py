@@ -66,9 +66,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--leto-shrink",
         type=float,
-        default=inf,
         metavar="SECONDS",
-        help="how long they may take (no limit)",
+        help="how long they may take (30 on simulated hosts, otherwise no limit)",
     )
     group.addoption(
         "--leto-view",
@@ -192,12 +191,13 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
 
     cluster = item.stash.get(_CLUSTER, None)
     rerun_command = _rerun_command(item, cluster)
+    shrink_s = cast("float | None", item.config.getoption("--leto-shrink"))
     failure_report = FailureReport(
         path=item.config.rootpath / FOLDER / file_name(item.nodeid),
         rerun_command=rerun_command,
         print_now=print_to_terminal,
         attempts_max=cast("int", item.config.getoption("--leto-attempts")),
-        shrink_s=cast("float", item.config.getoption("--leto-shrink")),
+        shrink_s=inf if shrink_s is None else shrink_s,
     )
     try:
         section_text = failure_report.describe(error, cluster)

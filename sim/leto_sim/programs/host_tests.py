@@ -4,7 +4,6 @@ import shlex
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -24,6 +23,8 @@ if TYPE_CHECKING:
 
 SEEDS: Final = 20
 _ATTEMPTS_MAX: Final = 100
+# Each attempt takes seconds, so all of them would delay the report by minutes.
+_SHRINK_TIMEOUT_S: Final = 30.0
 
 
 @attrs.frozen
@@ -77,7 +78,7 @@ class HostTest:
             failed,
             partial(self._attempt, seed),
             self._option("--leto-attempts", _ATTEMPTS_MAX),
-            self._option("--leto-shrink", inf),
+            self._option("--leto-shrink", _SHRINK_TIMEOUT_S),
         )
         shrinker.shrink()
         best = shrinker.best
