@@ -220,9 +220,12 @@ class LiveImport:
         self._reported_remedies.update(remedies)
         self._report.print_message(
             "not switched: Sentinel would promote a replica while the old server lets writers wait,"
-            " and what applications write there would be missing here. Run this first:\n  "
-            + "\n  ".join(remedies)
-            + "\nThen press Enter again. (Without these commands, that switches nevertheless.)"
+            " and what applications write there would be missing here. Run this first:"
+        )
+        for remedy in remedies:
+            self._report.print_message(f"  {remedy}")
+        self._report.print_message(
+            "Then press Enter again. (Without these commands, that switches nevertheless.)"
         )
         return False
 
