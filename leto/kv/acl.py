@@ -421,6 +421,9 @@ def _is_unsupported(rule: bytes, command_level: int) -> bool:
     That is true for Redis commands that Leto never supports. It is also true for commands of Redis
     7.2 or older that Leto added only at `REDIS_8_LEVEL`, while `command_level` is below that:
     clients expect such rules to be accepted everywhere. Rules for newer commands are kept.
+
+    `known_level` is the level from which every node knows the command's name, and `since` is the
+    Redis version that introduced the command.
     """
     if rule[:1] in {b"+", b"-"} and rule[1:].lower() in _UNSUPPORTED_COMMANDS.encode().split():
         return True
@@ -477,7 +480,7 @@ class Users:
         """Iterate over the names and users, sorted by name."""
         for name in sorted({DEFAULT_USER, *(self._databases.get_if_used(USERS_DB) or ())}):
             user = self[name]
-            assert user is not None, "it was just listed"
+            assert user is not None, "every listed name has a user"
             yield name, user
 
     @property
@@ -533,7 +536,7 @@ class Users:
 def _parse_user(text: bytes) -> User:
     """Rebuild a user from its stored rules."""
     user = User().with_rules(text.split(b" "))
-    assert isinstance(user, User), "it was written by a user"
+    assert isinstance(user, User), "stored rules come from a valid `User`"
     return user
 
 
@@ -600,6 +603,10 @@ def _with_command(rules: tuple[bytes, ...], rule: bytes) -> tuple[bytes, ...]:
 
     Earlier rules for the same name or its subcommands are dropped, because the new rule overrides
     them.
+
+    The first rule, `+@all` or `-@all`, always stays. In `name|argument`, the argument must be a
+    subcommand if the command has any. For other commands, such as in `+select|0`, only `+` is
+    valid.
     """
     name = rule[1:].decode("utf-8", "replace")
     if name == "@all":

@@ -233,7 +233,11 @@ class KeyspaceEvents:
         return write if write.keys else None
 
     def _record_write(self, write: _ObservedWrite | None, reply: Reply) -> None:
-        """Queue the events of a write that has ended with this reply."""
+        """Queue the events of a write that has ended with this reply.
+
+        `write` is None for a request that has no events. `t` is the event class for streams, and
+        `n` the one for new keys. If the write can still be rolled back, so are its queued events.
+        """
         if write is None:
             return
         db_index, keyspace = write.db_index, write.keyspace
@@ -252,7 +256,11 @@ class KeyspaceEvents:
             keyspace.undo.add(partial(self._truncate_events, old_event_count))
 
     def _record_command_events(self, write: _ObservedWrite, reply: Reply) -> None:
-        """Queue the command's own event for each key that it has modified."""
+        """Queue the command's own event for each key that it has modified.
+
+        `names` has one event name for each key, and its last name is repeated for any further keys.
+        A command that sets the expiry of hash fields can have several events for its one key.
+        """
         command, request, keys = write.command, write.request, write.keys
         names = _event_names(command, request)
         if command.name in _FIELD_EXPIRY_COMMANDS:
@@ -334,7 +342,11 @@ class KeyspaceEvents:
         del self._pending_events[count:]
 
     def _publish_events(self) -> None:
-        """Publish the queued events on the enabled keyspace and keyevent channels."""
+        """Publish the queued events on the enabled keyspace and keyevent channels.
+
+        The letter `K` enables the channels named after keys, and `E` those named after events. The
+        last argument of `publish` is False because these are not shard channels.
+        """
         events, self._pending_events = self._pending_events, []
         for db_index, event, key in events:
             if "K" in self._enabled_classes:
@@ -364,6 +376,9 @@ def _field_event_names(
 
     `value` is the hash after the command. An expiry time in the past deletes the fields, which
     gives `hdel`.
+
+    `field_args` are the arguments after `FIELDS numfields`: field names, which in HSETEX alternate
+    with values.
     """
     upper_args = [arg.upper() for arg in request]
     fields_index = upper_args.index(b"FIELDS", 2)

@@ -88,7 +88,7 @@ from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, run_steps, run_to_end
 
 _LIBRARY_COMMANDS: Final = frozenset({"fcall", "fcall_ro", "function"})
-_NOT_A_READ_MESSAGE: Final = "what changes the state goes through the log"
+_NOT_A_READ_MESSAGE: Final = "a write must go through the log"
 _NON_LOCAL_KEY: Final = ErrorReply(
     "ERR Script attempted to access a non local key in a cluster node"
 )
@@ -159,6 +159,10 @@ class KeyValueMachine(KeyValueState):
         """Start to apply a request. Return its reply, or an `Incremental` if it takes long.
 
         The caller must finish the steps of an `Incremental` before it applies anything else.
+
+        `correction_ms` converts the stamp to Unix time. A request for another shard's keys is
+        rejected. `meter.is_step_full` means that commands have done so much work that other clients
+        must be served before the reply is returned.
         """
         keyspace = self._databases.database_0
         if stamp_ms + self.correction_ms > keyspace.stamp_ms:
@@ -248,6 +252,10 @@ class KeyValueMachine(KeyValueState):
 
         It wraps plain execution in each check that applies: slot ownership, command level, full
         memory (the request's `DENY_GROWTH` prefix) and ACL rules (its `AS_USER` prefix).
+
+        `SESSION_OWNERS_LEVEL` is the level from which sessions belong to users, so that nested
+        requests must name their sender. `_recorder` is set only on a fork; elsewhere, old log
+        entries keep the old ACL check for SORT.
         """
         execute = self._restricted_to_shard(self._execute_nested)
         if self.command_level < REDIS_8_LEVEL:
@@ -323,6 +331,9 @@ class KeyValueMachine(KeyValueState):
         """Return a copy-on-write copy of the machine that records the writes of scripts.
 
         The fork may be changed, but must be discarded before this machine changes again.
+
+        The fork shares the users and the Lua sandbox. It copies the session table from
+        `_parent_sessions` only when it first needs it.
         """
         fork = KeyValueMachine(self._databases.fork(), self.users, self.sandbox)
         fork.correction_ms, fork.command_level = self.correction_ms, self.command_level
@@ -388,8 +399,12 @@ class KeyValueMachine(KeyValueState):
         """Start a read. Return its reply, or an `Incremental` if it takes long.
 
         The steps see the state as it is now, even if the machine changes between them.
+
+        While the read starts, its temporary memory is limited to `read_bytes_max`.
+        `meter.is_step_full` means that commands have done so much work that other clients must be
+        served before the reply is returned.
         """
-        assert self._snapshot_reader is None, "half a snapshot is not read"
+        assert self._snapshot_reader is None, "no reads while a snapshot is being restored"
         unix_ms = max(unix_ms, self.unix_ms)
         if self.shard_map is not None and (rejection := self.shard_map.check(request)):
             return rejection
@@ -416,7 +431,11 @@ class KeyValueMachine(KeyValueState):
         return self._end_step(reply) if meter.is_step_full else reply
 
     def _freeze_for_reads(self, unix_ms: int) -> Read:
-        """Return a function that starts reads on the state as it is now, even after changes."""
+        """Return a function that starts reads on the state as it is now, even after changes.
+
+        The reads run on a copy-on-write view. Client-side caching cannot see which keys scripts
+        read in that view, so this machine is marked in advance as if a script had read keys.
+        """
         view = KeyValueMachine(self._databases.view(), self.users, self.sandbox)
         view.correction_ms, view.command_level = self.correction_ms, self.command_level
         view.shard_map, view.read_bytes_max = self.shard_map, self.read_bytes_max
@@ -456,7 +475,7 @@ class KeyValueMachine(KeyValueState):
         if command.function is not None:
             return chunked.execute(command, keyspace, request, unix_ms)
         self._read_prng.state += unix_ms  # avoids repeating the same sequence after a restart
-        assert command.random_function is not None, "no other reads are left"
+        assert command.random_function is not None, "the only remaining reads are random ones"
         return command.random_function(keyspace, request, self._read_prng)
 
     def _read_to_end(self, unix_ms: int, db_index: int, request: Request) -> Reply:
@@ -599,6 +618,9 @@ def deny_growth(request: Request, error: ErrorReply) -> Request:
 
     The script's commands that could add data then fail with the given error. This is used while
     memory or a disk is full.
+
+    A `FORWARDED ticket` prefix (a write relayed by an older node, with its id) stays in front, and
+    an `AS user` prefix comes after the new one.
     """
     db_index, inner = split_database(request)
     forward_prefix, inner = (inner[:2], inner[2:]) if inner[0] == FORWARDED else ((), inner)

@@ -44,6 +44,10 @@ def needs_trial(meter: ResourceMeter, request: Request, *, is_queued: bool = Fal
 
     `is_queued` means that the request is part of such a transaction, where even reads run on every
     node. Scripts are not considered here, because they always run on the fork.
+
+    `command.expands` tells whether a request can store much more than its arguments. Long strings
+    may be stored in pages, which a command must copy in order to return the string. Commands
+    without Redis's `fast` flag can have large replies.
     """
     request = unwrap_envelope(request)
     if request[0] == TRANSACTION:
@@ -78,6 +82,11 @@ class MemoryGuard:
     """
 
     def __init__(self, machine: KeyValueState) -> None:
+        """Take the budgets from the machine's headroom: the memory that one entry may still use.
+
+        There is one budget for stored data, one for replies and temporary values, and one for CPU
+        work.
+        """
         headroom = machine.memory_headroom()
         self._data_bytes_max = machine.data_bytes + headroom.growth_bytes
         self._temporary_bytes_max = headroom.temporary_bytes
@@ -104,6 +113,9 @@ class MemoryGuard:
         """Return whether the sizes of a request's keys show that it fits, without a trial.
 
         This saves the leader from computing a large union or intersection twice.
+
+        This applies only to set, sorted set and geo commands that store a computed result
+        (`expands`). They need at most `_MEMBER_EXPANSION_MAX` times the size of their inputs.
         """
         db_index, inner = split_database(request)
         command = command_for(inner)
@@ -116,7 +128,12 @@ class MemoryGuard:
         return command.expands is not None and _MEMBER_EXPANSION_MAX * input_bytes < bytes_left
 
     def begin_trial(self, fork: KeyValueState, *, is_script: bool) -> None:
-        """Set the fork's memory limits for the next request, and note its current size and work."""
+        """Set the fork's memory limits for the next request, and note its current size and work.
+
+        A script may exceed the data limit by `_SCRIPT_OVERDRAFT_BYTES` while it runs, because it
+        may delete data before it ends. `meter.refusal`, the error for an exceeded limit, is
+        cleared.
+        """
         meter = fork.meter
         self._old_data_bytes, self._old_work = fork.data_bytes, meter.work_done
         data_bytes_max = max(self._data_bytes_max, self._old_data_bytes)
@@ -125,7 +142,11 @@ class MemoryGuard:
         meter.growth_bytes_left = meter.data_bytes_max - self._old_data_bytes
 
     def end_script_trial(self, fork: KeyValueState) -> ErrorReply | None:
-        """Remove the limits. Return the error if the script must not be applied, or else None."""
+        """Remove the limits. Return the error if the script must not be applied, or else None.
+
+        A `temporary_bytes_left` of None turns all limits off. `meter.refusal` is the error for a
+        limit that was exceeded during the trial.
+        """
         fork.meter.temporary_bytes_left = None
         if fork.data_bytes > max(self._data_bytes_max, self._old_data_bytes):
             return NEEDS_TOO_MUCH_MEMORY
@@ -137,6 +158,9 @@ class MemoryGuard:
         """Remove the limits, and deduct the command's work and reply size from the budgets.
 
         Return the error if the command must not be applied, or else None.
+
+        `meter.refusal` is the error for a limit that was exceeded; `reserve_for_reply` sets it if
+        the reply does not fit. A `temporary_bytes_left` of None turns all limits off.
         """
         meter = fork.meter
         if fork.data_bytes > meter.data_bytes_max and may_grow(request):

@@ -133,6 +133,9 @@ class ScriptEffects:
 
         With `may_postpone`, a script for which earlier ones have left too little space does not
         fail. The result ends before it or its transaction, and `is_partial` is set.
+
+        A *trial* is a dry run on the fork (a temporary copy of the machine) that rejects a request
+        if it needs too much memory. `growth_error` is given while memory or a disk is full.
         """
         self._may_reject, self.is_partial = may_reject, False
         may_postpone = may_postpone and self._machine.command_level >= PARTIAL_BATCHES_LEVEL
@@ -155,6 +158,11 @@ class ScriptEffects:
         """Run one request on the fork, and return the request that the log gets in its place.
 
         A request without a script is returned unchanged, unless it fails its trial.
+
+        A *trial* is a dry run on the fork that checks the request's memory use. Requests that need
+        none are *deferred*: the fork applies them only if a later request must run there.
+        `growth_error`, or else the request's `DENY_GROWTH` prefix, is the error for a script's
+        commands that add data while memory or a disk is full.
         """
         is_script = has_script(request)
         if not is_script and not self._needs_trial(request):
@@ -190,7 +198,12 @@ class ScriptEffects:
         return (yield from self._run_script((DATABASE, db_index, *inner), growth_error))
 
     def _needs_trial(self, request: Request) -> bool:
-        """Return whether a request without scripts may be rejected for the memory that it needs."""
+        """Return whether a request without scripts may be rejected for the memory that it needs.
+
+        If so, it gets a *trial*: a dry run under memory limits. `_transaction_start` is set while
+        the commands of a transaction are being processed. `_may_reject` is false if the sender of
+        the requests cannot handle a replacement.
+        """
         if not self._may_reject:
             return False
         if self._transaction_start is not None:
@@ -198,7 +211,13 @@ class ScriptEffects:
         return unwrap_envelope(request)[0] == TRANSACTION or needs_trial(self._fork.meter, request)
 
     def _try_command(self, request: Request) -> Steps[Request]:
-        """Give a command its trial. Return it unchanged if it fits, or else an error outcome."""
+        """Dry-run a command on the fork under memory limits, and return the request to log.
+
+        That is the command itself if it fits, or else an OUTCOME request that holds only the error.
+        A rejection rolls the fork back, and sets `_abort_reason` to discard any enclosing
+        transaction. A command that surely fits is not run now, but deferred until the fork needs
+        its changes.
+        """
         guard, fork = self._guard, self._fork
         rejection = guard.check_work()
         if rejection is None and guard.surely_fits(fork, request):
@@ -220,7 +239,11 @@ class ScriptEffects:
         return request if rejection is None else _outcome_command(rejection)
 
     def _catch_up(self) -> Steps[None]:
-        """Apply the deferred requests. Those at the end of an entry never run on the fork."""
+        """Bring the fork up to date by applying the requests that were accepted without being run.
+
+        These requests are deferred until a later script or dry run needs their changes, so those at
+        the end of an entry never run on the fork. Their work counts against the entry's budget.
+        """
         deferred, self._deferred_requests = self._deferred_requests, []
         old_work = self._fork.meter.work_done
         for request in deferred:
@@ -234,6 +257,9 @@ class ScriptEffects:
 
         If a watched key has changed, the commands are dropped. If a rejected command discards the
         transaction, the fork is rolled back and the result is an EXECABORT outcome.
+
+        A *trial* is a dry run on the fork that rejects a command if it needs too much memory.
+        `growth_error` is the error for scripts that add data while memory or a disk is full.
         """
         name, watched, commands, *rest = request
         if not self._fork.are_watched_keys_unchanged(watched):
@@ -277,6 +303,10 @@ class ScriptEffects:
         `growth_error` is the error for commands that can add data, if memory or a disk is full.
         `is_jit` selects LuaJIT for the run. If the script is rejected or exceeds a limit, its
         changes to keys are rolled back, and the outcome holds the error.
+
+        `record` collects the script's writes, `_guard` limits its memory, and `admission` decides
+        which writes may run while memory or a disk is full. `session_args` is empty unless the
+        script came in SESSION PERFORM. Setting `_abort_reason` discards any enclosing transaction.
         """
         record, session_args = (
             self._fork.script_record,
@@ -326,7 +356,12 @@ class ScriptEffects:
         return outcome
 
     def _exceeded_outcome(self, reason: str, session_args: Request) -> Request:
-        """Return the outcome of a script that has exceeded a limit, and postpone it if possible."""
+        """Return the outcome of a script that has exceeded a limit, and postpone it if possible.
+
+        The outcome is an OUTCOME request that holds the error. If the script only lacks space in
+        this log entry, it can be retried in a later one: `is_partial` then ends the entry before
+        the script, and `_abort_reason` discards its transaction.
+        """
         error = errors.script_limit_exceeded(reason)
         if reason == ENTRY_FULL_REASON and self._may_postpone:
             self.is_partial, self._abort_reason = True, error
@@ -334,7 +369,11 @@ class ScriptEffects:
         return _outcome_command(error, (), session_args)
 
     def _count_work(self, steps: int) -> bool:
-        """Count one request and `steps` of further work; return whether it is time to yield."""
+        """Count one request and `steps` of further work; return whether it is time to yield.
+
+        Work is measured in Lua steps, of about one Lua instruction each. Yielding lets the node
+        serve other clients.
+        """
         self._steps += _REQUEST_STEPS + steps
         if self._steps < STEPS_PER_TURN:
             return False
@@ -342,7 +381,13 @@ class ScriptEffects:
         return True
 
     def _roll_back(self) -> Steps[None]:
-        """Undo the unlogged changes: advance a checkpoint, and continue on a fork of it."""
+        """Discard the changes of a rejected request, by replacing the fork with a clean one.
+
+        A checkpoint is a copy of the machine that has applied only accepted requests. It is brought
+        up to date and then forked. Inside a transaction, the first checkpoint stops at the
+        transaction's start, which may still be discarded as a whole, and a second one covers the
+        commands since then.
+        """
         self._steps += _ROLLBACK_STEPS
         request_count, transaction_start = len(self._applied_requests), self._transaction_start
         checkpoint = self._checkpoint = self._checkpoint or _Checkpoint(self._machine, 0)

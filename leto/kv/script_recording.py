@@ -53,6 +53,10 @@ class ScriptRecorder:
 
         Return an error instead if the script has exceeded a limit, or would exceed it with this
         command.
+
+        `meter.refusal` is set once the script has exceeded a memory limit, and
+        `record.exceeded_reason` once it has exceeded any other. Commands inside a SESSION command
+        are not recorded separately.
         """
         record = self._record
         if not record.is_open or self._is_in_session:  # the caller is a session, not a script

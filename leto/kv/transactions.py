@@ -37,6 +37,10 @@ def execute_transaction(
     """Execute a transaction from the log in steps, and return the replies to its commands.
 
     `watched` holds the encoded WATCH tokens, and `requests` the encoded commands.
+
+    `begin` starts one command. The `on_progress` hook gets the index of each command before it
+    runs, and -1 at the end. `meter.is_step_full` means that enough work was done to let other
+    clients be served.
     """
     rejection = yield from _check_preconditions(state, watched, requests)
     if rejection is not None:
@@ -84,6 +88,8 @@ def _read_all(
 
     Before the first pause, switch from `read` to the function that `freeze` returns, which reads a
     point-in-time view. A reply that exceeds the memory limit is replaced with an error.
+
+    The `on_progress` hook gets the index of each read before it runs, and -1 at the end.
     """
     on_progress, meter, is_frozen = state.on_transaction_progress, state.meter.copy(), False
     replies: list[Reply] = []
@@ -135,7 +141,11 @@ def read_watch_tokens(keyspace: Keyspace, keys: Request) -> Reply | Incremental[
 
 
 def _watch_tokens_in_steps(keyspace: Keyspace, keys: Request) -> Steps[Reply]:
-    """Compute the WATCH tokens of keys. Before the first pause, switch to a point-in-time view."""
+    """Compute the WATCH tokens of keys. Before the first pause, switch to a point-in-time view.
+
+    A key that is named twice is hashed once. `meter.is_step_full` means that enough work was done
+    to let other clients be served.
+    """
     tokens: dict[bytes, bytes] = {}
     is_view = False
     for count, key in enumerate(keys, 1):

@@ -25,6 +25,9 @@ def categories_of(command: Command) -> tuple[str, ...]:
     """Return the ACL categories of a command or subcommand, from its flags and its group.
 
     A container command that cannot be called without a subcommand is only in `slow`.
+
+    An arity of -1 means that the name alone is a valid request. The command's group gives a
+    category only if no category other than `admin`, `dangerous` or `write` was declared explicitly.
     """
     if command.subcommands and command.arity != -1:
         return ("slow",)

@@ -40,6 +40,10 @@ class KeySpec:
         """Return the keys that this spec selects, or None if numkeys exceeds the arguments.
 
         `option_lengths` maps each option of the command to its number of arguments.
+
+        The keys start at index `first`, or after `keyword`, and are `step` arguments apart. `last`
+        is the last key's offset from the first, or from the end of the request if negative. With a
+        `limit`, only the first 1/limit of that range are keys, as in XREAD.
         """
         first = self._index_after_keyword(request, option_lengths) if self.keyword else self.first
         if self.has_numkeys:
@@ -56,6 +60,9 @@ class KeySpec:
 
         The values of options are skipped, so that they are not mistaken for the keyword. If an
         option with a single key is repeated, the last one counts.
+
+        The search starts at index `first`. A `last` of 0 means that the keyword is followed by a
+        single key; otherwise the search stops at the first match.
         """
         index, key_index = self.first, len(request)
         while index < len(request) and (key_index == len(request) or not self.last):
@@ -114,6 +121,9 @@ def _iter_key_specs(name: str, arguments: Sequence[Argument]) -> Iterator[tuple[
 
     `name` is the command's name, such as `get` or `object|encoding`, and `arguments` is its parsed
     syntax. `position` tracks the index in a request at which each argument starts.
+
+    An argument's `token` is the keyword before it, and a `block` is a group of arguments, such as
+    `key value`. In a spec, a negative `last` counts from the end of the request.
     """
     position = len(name.split("|"))
     follows_numkeys = False

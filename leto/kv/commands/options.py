@@ -206,6 +206,9 @@ def _iter_options(arguments: Iterable[Argument]) -> Iterator[tuple[str, _Option]
     """Yield the name and syntax of each option in these arguments, including nested ones.
 
     The alternatives of a `oneof` argument conflict with each other.
+
+    An argument's `token` is its keyword, which is the option's name. A `pure-token` is a keyword
+    without a value, and a `block` is a sequence of arguments, such as `LIMIT offset count`.
     """
     for argument in arguments:
         if argument.token:

@@ -56,6 +56,9 @@ def build_reply_from_parts(
 
     Each part is the output of one step, and may be empty. `count` is the number of elements that
     must be examined to produce all parts.
+
+    An `IncrementalAggregate` offers two ways to get a long reply: as one partial reply for each
+    part, or as a whole through `join_steps`.
     """
     keyspace.charge_work(_WORK_PER_ELEMENT * count)
     if count <= ELEMENTS_AT_ONCE:
@@ -87,7 +90,12 @@ def reserve_sample(keyspace: Keyspace, count: int, element_count: int) -> int:
 
 
 def _prepare_steps(keyspace: Keyspace, count: int) -> None:
-    """Check that `count` elements are not too many, and protect the values from later writes."""
+    """Check that `count` elements are not too many, and protect the values from later writes.
+
+    The check raises `CommandError` if the command would read far more than the database holds.
+    Values are copy-on-write: after `start_new_generation`, a write copies a value before it changes
+    it.
+    """
     keyspace.check_input(_ELEMENT_BYTES * count)
     keyspace.start_new_generation()
 
@@ -97,7 +105,11 @@ def _join_parts(
     parts: Iterator[list[Element]],
     make_reply: Callable[[tuple[Element, ...]], Reply],
 ) -> Steps[Reply]:
-    """Collect the elements of all parts, one part in each step, and build a reply from them."""
+    """Collect the elements of all parts, one part in each step, and build a reply from them.
+
+    If the meter has a memory limit, each part's size is deducted from it, which raises
+    `CommandError` once the reply is too large.
+    """
     elements: list[Element] = []
     for part in parts:
         if meter.temporary_bytes_left is not None:

@@ -73,7 +73,11 @@ def arity_of(name: str, arguments: tuple[Argument, ...]) -> int:
 
 
 def _parse_sequence(tokens: deque[str]) -> tuple[Argument, ...]:
-    """Consume and parse arguments up to a closing bracket, a `|` or the end of the tokens."""
+    """Consume and parse arguments up to a closing bracket, a `|` or the end of the tokens.
+
+    A keyword becomes the `token` of the value or choice that follows it. A keyword on its own is a
+    `pure-token`.
+    """
     arguments: list[Argument] = []
     while tokens and tokens[0] not in {"]", ")", "|"}:
         lexeme = tokens.popleft()

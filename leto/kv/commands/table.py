@@ -317,6 +317,9 @@ def _register(command: Command) -> None:
     """Add a command to the table, or a subcommand to its container.
 
     A container gets a HELP subcommand along with its first subcommand.
+
+    An arity of -N means at least N arguments, including the name. If a subcommand has a key, the
+    container reports the argument at index 2, just after the subcommand's name, as its only key.
     """
     container = _BY_NAME.get(command.name.partition("|")[0])
     if "|" not in command.name:

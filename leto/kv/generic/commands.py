@@ -174,7 +174,11 @@ def type_of(value: Value | None) -> Simple:
 
 @server_command("DBSIZE", "readonly fast @keyspace; 1.0.0", "Count the keys")
 def dbsize(keyspace: Keyspace, _arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    """Count the keys. While keys of other shards are still stored, count the rest one by one."""
+    """Count the keys. While keys of other shards are still stored, count the rest one by one.
+
+    `key_filter` is set only after a shard split, and hides the keys that now belong to the new
+    shard until they are deleted.
+    """
     if keyspace.key_filter is None:
         return keyspace.key_count
     return run_stepwise(keyspace, _count_visible_keys(keyspace.view()), keyspace.key_count)
@@ -200,6 +204,10 @@ def randomkey(keyspace: Keyspace, _arguments: Request, prng: Prng) -> Reply:
     "Return the keys that match a pattern",
 )
 def keys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Return the keys that match a glob pattern, in steps if the database is large.
+
+    Each key counts as 10 units of CPU work towards the limits of scripts and the next pause.
+    """
     if len(arguments[1]) > PATTERN_BYTES_MAX:
         return errors.PATTERN_TOO_LONG
     keyspace.charge_work(10 * keyspace.key_count)

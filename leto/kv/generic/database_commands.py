@@ -80,6 +80,11 @@ def swapdb(databases: Databases, _db_index: int, arguments: Request, _stamp_ms: 
     expands=always,
 ).with_databases
 def copy(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
+    """Copy a key with its expiry time. Return 1, or 0 if it is missing or the target exists.
+
+    REPLACE overwrites an existing target. The memory for the copy is reserved first, which raises
+    `CommandError` if it does not fit.
+    """
     key, new_key = arguments[1:3]
     options = read_options(arguments, DB=_read_db_index)
     target_index = options.get_int("DB", db_index)
@@ -111,7 +116,7 @@ def move(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int
     if source.get(key) is None or destination.get(key) is not None:
         return 0
     value = source.pop(key)
-    assert value is not None, "it was just seen"
+    assert value is not None, "the key exists, as checked above"
     destination.put(key, _copy_value(destination, value))
     if expires_at_ms is not None:
         destination.expire_at(key, expires_at_ms)
@@ -134,7 +139,10 @@ def flushdb(databases: Databases, db_index: int, arguments: Request, _stamp_ms: 
 
 
 def _copy_value(keyspace: Keyspace, value: Value) -> Value:
-    """Return a copy-on-write copy of a collection, or a string itself."""
+    """Return a copy-on-write copy of a collection, or a string itself.
+
+    The CPU time for copying is counted in `keyspace`, as one unit of work for each element.
+    """
     if isinstance(value, STRING_TYPES):
         return value
     keyspace.charge_work(len(value))

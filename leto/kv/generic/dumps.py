@@ -79,11 +79,15 @@ _LIBRARY_BYTES_MAX: Final = 64 * 1024 * 1024  # the total size of the sources in
 
 @command("DUMP key", "readonly; 2.6.0", "Serialize a value for RESTORE")
 def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    """Serialize a key's value, in Redis's format unless the cluster's command level is too old."""
+    """Serialize a key's value, in Redis's format unless the cluster's command level is too old.
+
+    `element_count` estimates the work, and the dump runs in steps if it exceeds `ELEMENTS_AT_ONCE`.
+    `charge_work` counts CPU time towards the limits of scripts and the next pause.
+    """
     value = keyspace.get(arguments[1])
     if value is None:
         return None
-    # The parts of the payload, and the payload.
+    # The payload is in memory twice while its parts are joined.
     keyspace.meter.reserve_temporary(2 * _dump_bytes_estimate(value))
     if keyspace.command_level >= REDIS_DUMP_FORMAT_LEVEL:
         element_count = (
@@ -322,6 +326,9 @@ def _open_dump(payload: bytes, command_level: int) -> Steps[_OpenedDump | None]:
     """Detect a payload's format, verify its checksum, and return its type and chunks.
 
     Return None if the checksum is wrong, or if this command level does not support the format.
+
+    The type is None for a string. For a type that this level does not know, iterating over the
+    chunks raises `MalformedRdb`.
     """
     content = _strip_leto_footer(payload)
     if content is not None:

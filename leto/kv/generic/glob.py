@@ -83,17 +83,27 @@ def filter_by_glob(pattern: bytes, keys: Iterable[bytes]) -> tuple[bytes, ...]:
 def filter_and_charge(
     meter: ResourceMeter, pattern: bytes, keys: Collection[bytes]
 ) -> tuple[bytes, ...]:
-    """Filter keys like `filter_by_glob`, and count the work towards the end of the step."""
+    """Return the keys that match a glob pattern, and report the estimated CPU time to `meter`.
+
+    The meter adds up the work of commands, and the server pauses to serve other clients when the
+    total is high enough; `shorten_step` brings that pause forward. The estimate covers compiling
+    the pattern and matching every byte of the keys. A pattern that is too long matches nothing.
+    """
     if len(pattern) <= PATTERN_BYTES_MAX:
-        cost_per_byte = compile_glob(pattern).cost_per_byte
-        cost = cost_per_byte * sum(map(len, keys)) if cost_per_byte else 0
-        meter.shorten_step(COMPILE_WORK_PER_BYTE * len(pattern) + cost // COST_PER_WORK_UNIT)
+        match_ns_per_byte = compile_glob(pattern).cost_per_byte
+        match_ns = match_ns_per_byte * sum(map(len, keys)) if match_ns_per_byte else 0
+        meter.shorten_step(COMPILE_WORK_PER_BYTE * len(pattern) + match_ns // COST_PER_WORK_UNIT)
     return filter_by_glob(pattern, keys)
 
 
 @lru_cache(maxsize=64)
 def compile_glob(pattern: bytes) -> Glob:
-    """Compile a glob pattern, choosing the fastest matcher that supports it."""
+    """Compile a glob pattern, choosing the fastest matcher that supports it.
+
+    The matchers are equality, a prefix test, substring searches for a pattern of only text and
+    stars, and an automaton. The third argument of `Glob` estimates the matcher's nanoseconds per
+    byte of a key.
+    """
     prefix_match = _PREFIX.match(pattern)
     assert prefix_match is not None, "the prefix may be empty"
     prefix, rest = prefix_match[0], pattern[prefix_match.end() :]
@@ -112,7 +122,11 @@ def compile_glob(pattern: bytes) -> Glob:
 
 
 def _match_texts(prefix: bytes, middle: list[bytes], suffix: bytes, key: bytes) -> bool:
-    """Match the texts between the stars in order. The first occurrence of each is always best."""
+    """Return whether `key` matches the pattern `prefix*middle[0]*middle[1]*...*suffix`.
+
+    Each middle text is matched at its first occurrence, which leaves the most space for the others.
+    As in Redis, the empty key does not match.
+    """
     if not (key and key.startswith(prefix) and key.endswith(suffix)):
         return False
     start, end = len(prefix), len(key) - len(suffix)
@@ -132,24 +146,35 @@ class _Automaton:
     """
 
     def __init__(self, prefix: bytes, tokens: Iterable[bytes]) -> None:
+        """Build the bit masks for `tokens`, the parts of the pattern after its literal `prefix`.
+
+        A token is a star, or matches one byte: `?`, a class such as `[a-z]`, or a literal. Each
+        one-byte token gets the next bit of the state, and `_final` is the bit that means a complete
+        match.
+        """
         self._prefix = prefix
         self._stars = 0  # the bits that stay set, because a star follows their token
-        places: dict[bytes, int] = {}  # the bits of each distinct token
+        bits_by_token: dict[bytes, int] = {}
         bit = 1
         for token in tokens:
             if token.startswith(b"*"):
                 self._stars |= bit
             else:
-                places[token] = places.get(token, 0) | bit
+                bits_by_token[token] = bits_by_token.get(token, 0) | bit
                 bit <<= 1
         self._final = bit
         # For each byte value, the bits of the tokens that accept it.
-        self._masks = _masks_by_byte(places)
+        self._masks = _masks_by_byte(bits_by_token)
         mask_bytes = _OBJECT_BYTES + bit.bit_length() // 7
         self.size_bytes = 8 * _BYTE_VALUES + len(set(self._masks)) * mask_bytes
 
     def matches(self, key: bytes) -> bool:
-        """Return whether the key matches the pattern."""
+        """Return whether the key matches the pattern.
+
+        This is the Shift-And algorithm: bit `i` of `state` is set if the bytes so far can match the
+        first `i` one-byte tokens. A set bit moves up if its token accepts the byte, and also stays
+        set where the pattern has a star. `_final` is the bit for a complete match.
+        """
         if not key.startswith(self._prefix):
             return False
         masks, stars, state = self._masks, self._stars, 1
@@ -161,19 +186,21 @@ class _Automaton:
         return state >= self._final
 
 
-def _masks_by_byte(places: dict[bytes, int]) -> list[int]:
-    """Return, for each byte value, the union of the `places` of the tokens that accept it.
+def _masks_by_byte(bits_by_token: dict[bytes, int]) -> list[int]:
+    """Return, for each byte value, a bit mask of the pattern's tokens that accept that byte.
 
-    Only the two ends of each range of bytes are visited, so a wide class costs no more than a byte.
+    `bits_by_token` maps each token, such as `?` or `[a-z]`, to a mask with one bit for each of its
+    occurrences in the pattern. Only the edges of each range of accepted bytes are visited, so a
+    wide class takes no longer than a single byte.
     """
     toggles: dict[int, int] = {}  # by byte value, the bits that differ from the previous value's
-    for token, bits in places.items():
+    for token, bits in bits_by_token.items():
         accepted = _accepted_bytes(token)
-        ends = accepted ^ (accepted << 1)
-        while ends:
-            value = ends.bit_length() - 1
+        range_edges = accepted ^ (accepted << 1)
+        while range_edges:
+            value = range_edges.bit_length() - 1
             toggles[value] = toggles.get(value, 0) ^ bits
-            ends ^= 1 << value
+            range_edges ^= 1 << value
     masks: list[int] = []
     mask = 0
     for value in sorted(toggles):
@@ -183,7 +210,10 @@ def _masks_by_byte(places: dict[bytes, int]) -> list[int]:
 
 
 def _accepted_bytes(token: bytes) -> int:
-    """Return the set of byte values that a `?`, a class, or a plain or escaped byte accepts."""
+    """Return the set of byte values that a `?`, a class, or a plain or escaped byte accepts.
+
+    The set is an integer in which bit `b` is set if the byte `b` is accepted.
+    """
     if token == b"?":
         return _ALL_BYTES
     if not token.startswith(b"["):

@@ -77,6 +77,9 @@ class HashCollisionCounter:
     def add(self, text: bytes, used_bytes: int) -> int:
         """Record a new string, and return how many existing strings collide with it.
 
+        Strings are grouped by a CRC of their length and of the characters that Lua would hash.
+        `_counts` has the number of strings in each such bucket.
+
         Args:
             text: The new string, at least `SAMPLED_BYTES` long.
             used_bytes: Lua's current memory use. It caps the result, because strings that would not

@@ -160,7 +160,13 @@ class Interpreter:
     ]
 
     def __init__(self, engine: Engine = LUA51, clock: Clock | None = None) -> None:
-        """Create a Lua runtime, load the sandbox's prelude into it, and keep its entry points."""
+        """Create a Lua runtime, load the sandbox's prelude into it, and keep its entry points.
+
+        The entry points are the Lua functions that load bytecode (`_prepare`), run a script,
+        library or function, and resume a paused script. `_lua_steps` counts Lua instructions, and
+        `_other_steps` the work of commands and libraries. A *guarded* engine limits Lua's
+        built-ins; only the engine for old logs does not.
+        """
         assert clock is None or engine.is_guarded, "all nodes must agree on how a script ends"
         self.engine = engine
         self.ignored_reply_fields = engine.ignored_reply_fields
@@ -207,7 +213,12 @@ class Interpreter:
         ) = entry_points
 
     def _run_prelude(self) -> tuple[Callable[..., Value], ...]:
-        """Load the Lua side of the sandbox, and return its entry points."""
+        """Load the Lua side of the sandbox, and return its entry points.
+
+        A *guarded* engine also loads `guards.lua` and `patterns.lua`, which limit the work of Lua's
+        built-ins. An engine's setup file returns a replacement for Lua's `next` that sorts the
+        keys.
+        """
         lua, read = self._lua, lupa_loader.read_lua_file
         setup_file = self.engine.setup_file
         ordered_next = None if setup_file is None else lua.execute(read(setup_file))
@@ -288,7 +299,11 @@ class Interpreter:
         return self._run_with_args(self._run_function, (function, name), keys, arguments)
 
     def run_library(self, code: bytes) -> ScriptResult | Incremental[ScriptResult]:
-        """Run a library's top-level code, which adds its functions to `self.registration`."""
+        """Run a library's top-level code, which adds its functions to `self.registration`.
+
+        There is no script name and no host, so the code cannot call Redis commands. The random seed
+        is 0. The run needs free memory for one value without string data: the loaded function.
+        """
         self._reset_for_run("", "@user_function", 0, _NO_SCRIPT_HOST)
         self.registration = Registration(self)
         function = self._load_function(code, is_library=True)
@@ -309,7 +324,11 @@ class Interpreter:
         self._seed(seed)
 
     def _load_function(self, code: bytes, *, is_library: bool) -> Value:
-        """Return the Lua function for this bytecode, loading it unless it is cached."""
+        """Return the Lua function for this bytecode, loading it unless it is cached.
+
+        `_prepare` is the prelude's function that loads bytecode. A full cache drops its oldest
+        entry.
+        """
         function = self._functions.get(code)
         if function is None:
             if len(self._functions) >= _CACHED_SCRIPTS_MAX:
@@ -347,6 +366,9 @@ class Interpreter:
 
         If the script pauses, return an `Incremental` that resumes it. Otherwise clean up after the
         script, and raise again any exception that one of its commands raised.
+
+        An interpreter that has exceeded a limit or retains much memory is marked as *tainted*,
+        which means that it is not reused for another script.
         """
         if self._clock is not None:
             self._last_clock_us = self._clock()
@@ -380,7 +402,11 @@ class Interpreter:
                 return result
 
     def _decode_result(self, lua_result: Value) -> ScriptResult:
-        """Convert the status code and values of a finished script to a `ScriptResult`."""
+        """Convert the status code and values of a finished script to a `ScriptResult`.
+
+        `_FLAT_ARRAY` is followed by the members of an array, and `_DONE` by one return value. Any
+        other status is a failure, followed by the error message and the line number.
+        """
         if not isinstance(lua_result, tuple):
             assert lua_result == _FLAT_ARRAY, lua_result
             return ()  # the code alone means an empty array
@@ -452,6 +478,10 @@ class Interpreter:
 
         Return the reply as a Lua value, followed by a control code if the prelude must pause, wait
         or abort.
+
+        `_other_steps` is the work outside of Lua since the last pause. `_WAIT` makes the prelude
+        pause and then call `_resume_command`. `_is_guarded` is false only for the engine of old
+        logs, which has no fast path.
         """
         if self._used_bytes() > self._bytes_max:
             return self._abort_script(TOO_MUCH_MEMORY)
@@ -474,6 +504,9 @@ class Interpreter:
 
         For OK and short flat arrays, return the parts and let the prelude build the table, which is
         faster than lupa. Large or nested replies go through `_return_reply`.
+
+        `_OK` is the pair of the text `OK` and the code for a status reply. An array is passed as
+        None, the code `_ARRAY`, and its members. As in Redis, a null becomes Lua's `false`.
         """
         steps = self._other_steps + self._host.call_steps
         if self._lua_steps + steps >= self._next_pause_steps or self._is_resp3:
@@ -520,6 +553,9 @@ class Interpreter:
 
         A control code follows the value if the script must abort, should pause, or must fetch a
         long array in chunks.
+
+        `_other_steps` is the work outside of Lua since the last pause, and `call_steps` the work of
+        this command. `_is_guarded` is false only for the engine of old logs, which gets no chunks.
         """
         self._other_steps += self._host.call_steps
         if self._other_steps >= STEPS_MAX and not self._host.may_pause:
@@ -608,6 +644,9 @@ class Interpreter:
         """Call `callback` with the first `count` values of a Lua table as its arguments.
 
         The prelude uses this when there are too many arguments to pass through lupa directly.
+
+        The script is aborted if it is already over its memory limit, which the check with an empty
+        reply tests, or if copying the table's strings out of Lua would need too much memory.
         """
         if not self._has_memory_for_reply(b""):
             return self._abort_script(TOO_MUCH_MEMORY)
@@ -622,6 +661,10 @@ class Interpreter:
         """Call a Python library function, such as `cjson.encode`, within the script's limits.
 
         Like Lua's `pcall`, return a success flag followed by the results or the error.
+
+        The check with an empty reply tests whether the script is still within its memory limit.
+        `_copied_bytes` counts the strings that this call copies out of Lua. If any limit is
+        exceeded, the result has the control code `_ABORT`.
         """
         if not self._has_memory_for_reply(b""):
             return self._abort_script(TOO_MUCH_MEMORY)
@@ -692,9 +735,9 @@ class Interpreter:
 
     def _check_syntax(self, text: Value, name: Value) -> bytes | None:
         """Compile `text` with Lua 5.1 within the limits; return the error message, or None."""
-        assert isinstance(text, bytes), "the prelude has checked it"
+        assert isinstance(text, bytes), "the prelude accepts only a string as the text"
         self.charge_steps(len(text))
-        assert isinstance(name, bytes), "the prelude has converted it"
+        assert isinstance(name, bytes), "the prelude converts the name to a string"
         free_bytes = max(self._bytes_max - self._used_bytes(), _RESERVE_BYTES)
         code = compile_to_bytecode(text, name, LUA51.module, free_bytes, self._clock)
         return code.message if isinstance(code, CompileError) else None
@@ -716,6 +759,9 @@ class Interpreter:
 
     def items(self, table: Value) -> list[tuple[Value, Value]]:
         """Return a table's key-value pairs in the order in which a script iterates over them.
+
+        Only LuaJIT has a `setup_file`, which makes scripts iterate in sorted order. The copy limit
+        applies to every engine except the unguarded one for old logs.
 
         Raises:
             LibraryError: The strings copied out of Lua exceed the memory allowance.
@@ -744,6 +790,9 @@ class Interpreter:
         """Charge the script for the hash collisions that the long strings in `values` cause.
 
         Sets `_exceeded_limit` once the estimated comparisons exceed `_COLLISIONS_MAX`.
+
+        Lua compares a new string with each existing one in its hash chain. Chains of up to
+        `_FREE_COLLISIONS` strings are not counted.
         """
         long_strings = [
             value for value in values if type(value) is bytes and len(value) >= SAMPLED_BYTES
@@ -796,7 +845,7 @@ def _jit_key_order(pair: tuple[Value, Value]) -> tuple[int, float, bytes]:
 
 def _sha1hex(text: Value) -> bytes:
     """Implement `redis.sha1hex`."""
-    assert isinstance(text, bytes), "the prelude has converted it"
+    assert isinstance(text, bytes), "the prelude converts the argument to a string"
     return sha1(text, usedforsecurity=False).hexdigest().encode()
 
 

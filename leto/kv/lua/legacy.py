@@ -108,7 +108,10 @@ def _encode_msgpack_float(value: float) -> bytes:
 
 
 def _cmsgpack(lua: LuaContext) -> Library:
-    """Build a `cmsgpack` library that checks and converts few of its arguments."""
+    """Build a `cmsgpack` library that checks and converts few of its arguments.
+
+    `unpack(data, limit, offset)` returns the next offset, followed by up to `limit` decoded values.
+    """
     codec = cmsgpack.MessagePackCodec(lua, _encode_msgpack_float, _reject_large_integer)
 
     def unpack(data: Value, limit: Value, offset: Value) -> tuple[Value, ...]:

@@ -117,6 +117,9 @@ class Sandbox:
         The nodes must agree even on whether a legacy script exceeds a limit, so each of those gets
         a new interpreter without a clock.
 
+        An engine that is not `is_guarded` is the one for legacy scripts. LuaJIT is used only to
+        retry a script that caused too many string hash collisions in Lua 5.1.
+
         Args:
             run: `Interpreter.run_script` or `Interpreter.run_function`.
             compiled: The script or library.
@@ -188,6 +191,9 @@ class Sandbox:
 
         Only libraries that are new since the last call are run. They share an interpreter, because
         creating one takes much longer than loading a typical library.
+
+        An interpreter is *tainted* if a library has left state in it that the next one could see.
+        It is then replaced.
         """
         libraries: dict[bytes, tuple[bytes, Functions]] = {}
         lua: Interpreter | None = None

@@ -312,6 +312,7 @@ class ScriptContext:
     _steps: int = 0  # total steps, counted here only if there is no `script_record`
 
     def __attrs_post_init__(self) -> None:
+        """Allow the script to pause for other clients only if the leader's record of it says so."""
         record = self._databases.script_record
         self.may_pause = record is not None and record.may_pause
 
@@ -353,6 +354,10 @@ class ScriptContext:
         """Execute a command that the script has called, or return why it is not allowed.
 
         Also set `call_steps` to the cost of the command.
+
+        `_admit` rejects a write while memory or a disk is full. A call that passes the checks is
+        also reported for client-side caching (`scripts_have_read`), statistics (`script_calls`) and
+        MONITOR (`on_script_call`).
         """
         is_legacy = self._mode is ScriptMode.LEGACY
         self.call_steps = legacy.CALL_STEPS if is_legacy else _CALL_STEPS
@@ -402,8 +407,10 @@ class ScriptContext:
         return None
 
     def _admit(self, command: Command, request: Request) -> ErrorReply | None:
-        """Return an error if memory or disk space is too low for this write; else note it as
-        allowed.
+        """Return an error if memory or disk space is too low for this write, or else None.
+
+        The record has an `admission` only while memory or a disk is full. That object decides on
+        each write, and remembers whether the script has already written.
         """
         record = self._databases.script_record
         admission = None if record is None else record.admission

@@ -73,11 +73,15 @@ class BlockingCommand:
         return self.name, *numkeys, *keys, *self.args
 
     def to_client_reply(self, reply: Reply) -> Reply:
-        """Convert the reply to the non-blocking request into the blocking command's reply."""
+        """Convert the reply to the non-blocking request into the blocking command's reply.
+
+        If `pops_one` is set, as for BLPOP and BZPOPMIN, the reply `(key, (element,))` of LMPOP or
+        ZMPOP is flattened to `(key, element)` or `(key, member, score)`.
+        """
         if not self.pops_one or not isinstance(reply, tuple):
             return reply
         key, popped = reply
-        assert isinstance(popped, tuple), "a key, and what was taken"
+        assert isinstance(popped, tuple), "the reply is a key and the popped elements"
         return (key, *popped[0]) if isinstance(popped[0], tuple) else (key, *popped)
 
     def undo_request(self, reply: Reply) -> Request | None:
@@ -109,13 +113,15 @@ def undo_with_expiry(undo: Request, expires_at_ms: int, command_level: int) -> R
 
     This is for a key that was deleted when its last element was popped. If the key exists again,
     the RESTORE changes nothing and fails with `BUSY_KEY`.
+
+    The payload is built by running `undo` and then DUMP on an empty keyspace, at time 0.
     """
     name, key, *_ = undo
     scratch = Keyspace()
     scratch.command_level = command_level
     _UNDO_FUNCTIONS[name](scratch, undo, 0)
     payload = dump(scratch, (b"DUMP", key), 0)
-    assert isinstance(payload, bytes), "something was taken"
+    assert isinstance(payload, bytes), "`undo` has created the key, so DUMP returns a payload"
     return b"RESTORE", key, b"%d" % expires_at_ms, payload, b"ABSTTL"
 
 

@@ -95,6 +95,10 @@ def _execute_in_chunks(
 
     Each smaller request repeats the first `prefix_length` arguments. The remaining arguments are
     items of `item_length` arguments each, such as score-member pairs.
+
+    `change_count` is the counter from which collections get their versions for WATCH. It is reset
+    for each chunk, so that it ends as if the request had run at once. MGET copies long strings that
+    are stored in pages, so its replies count against the memory limit.
     """
     function = command.function
     assert function is not None, "`execute` has checked this"
@@ -110,7 +114,7 @@ def _execute_in_chunks(
         keyspace.change_count = old_change_count  # all chunks together count as one change
         chunk_request = (*request[:prefix_length], *request[start : start + ELEMENTS_PER_STEP])
         reply = function(keyspace, chunk_request, stamp_ms)
-        assert not isinstance(reply, Incremental), "a part is short"
+        assert not isinstance(reply, Incremental), "a chunk is small enough to run at once"
         new_change_count = keyspace.change_count = max(new_change_count, keyspace.change_count)
         if isinstance(reply, ErrorReply):  # only the first chunk can fail
             return reply

@@ -203,5 +203,5 @@ def _to_redis_reply(outcome: SessionReply, session_id: int, sequence_number: int
         case Verdict.FORGOTTEN:
             return errors.reply_forgotten(sequence_number)
         case _:
-            assert outcome.verdict is Verdict.TOO_MANY, "MALFORMED is said of bytes alone"
+            assert outcome.verdict is Verdict.TOO_MANY, "a parsed request is never MALFORMED"
             return errors.too_many_unanswered(session_id)

@@ -118,6 +118,11 @@ class StoredShardMap:
         `args[0]` is the subcommand. `args[1]` is this shard's id, or for a sweep the first bucket.
         Store the updated map, restart the sweep if this shard's slots have changed, and set or
         clear the pending split.
+
+        `SPLIT` and `_LEARN` (news from other shards) carry rows to merge in their last argument.
+        `args[2]` is the new shard's first slot for `SPLIT`, the end of the bucket range for
+        `_SWEEP`, and the time for `_RESTORED`. A split is *pending* while it can still be
+        cancelled, before the sweep starts.
         """
         subcommand, shard_id_or_bucket = args[0], int(args[1])
         if subcommand == _SWEEP:

@@ -42,7 +42,12 @@ class Admission:
             raise CommandError(self.error)
 
     def admit_write(self, *, may_grow: bool) -> bool:
-        """Return whether the script may execute its next write, and record the decision."""
+        """Return whether the script may execute its next write, and record the decision.
+
+        `may_grow` means that the write can add data. Such a write is rejected unless the script has
+        the flag `allow-oom`. As in Redis, a script that has already written may finish when memory
+        is full, but not when a disk is full.
+        """
         must_finish = self._has_written and not self._is_disk_full
         if may_grow and not self._allows_oom and not must_finish:
             self._has_rejected_write = True
@@ -54,6 +59,9 @@ class Admission:
         """Return the error for the client if the finished script must not be applied, or None.
 
         `reply` is the reply with which the script ended.
+
+        A script that was refused its start always fails. One that had a write rejected fails if it
+        also wrote while a disk is full, or if it wrote nothing and ended with that error.
         """
         if self._has_rejected_start:
             return self.error

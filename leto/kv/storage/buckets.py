@@ -130,6 +130,9 @@ class BucketedDict(Generic[Value]):
     def scan(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
         """Return whole buckets from `cursor` on, until there are at least `count` elements.
 
+        `_shift` is the number of low checksum bits that do not affect the choice of an unsplit
+        bucket.
+
         Returns:
             The next cursor, which is 0 at the end, and the elements. A cursor is the lowest
             checksum that has not been visited, so it stays valid when buckets are split or merged.
@@ -195,7 +198,11 @@ class BucketedDict(Generic[Value]):
         self._replace_buckets(2 * self._split_count, 1, [low_bucket, high_bucket])
 
     def _merge_last_split(self) -> None:
-        """Merge the two buckets that were split most recently."""
+        """Merge the two buckets that were split most recently.
+
+        With `2**unsplit_bits + n` buckets, the first `n` have been split into adjacent pairs, so
+        the last pair starts at index `2 * (n - 1)`.
+        """
         unsplit_bits = (len(self._buckets) - 1).bit_length() - 1
         low_index = 2 * (len(self._buckets) - 1 - (1 << unsplit_bits))
         self._replace_buckets(
@@ -208,6 +215,10 @@ class BucketedDict(Generic[Value]):
         """Replace `count` buckets from index `first` on, and update the linear hashing state.
 
         The new buckets are marked as unshared.
+
+        `_is_unshared` has one byte for each bucket, which is 1 if no copy of the dictionary shares
+        it. `_shift` is the number of low checksum bits that do not affect the choice of an unsplit
+        bucket.
         """
         self._buckets[first : first + count] = new_buckets
         flags_before, flags_after = self._is_unshared[:first], self._is_unshared[first + count :]

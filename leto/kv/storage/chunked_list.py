@@ -150,6 +150,10 @@ class ChunkedList:
         return chunk
 
     def _insert_chunk(self, chunk_index: int, chunk: list[bytes]) -> None:
+        """Insert a new chunk, and mark it as not shared with any copy of the list.
+
+        The chunk holds only bytes, so the garbage collector need not track it.
+        """
         self._chunks.insert(chunk_index, untrack_gc(chunk))
         if self._is_unshared is not None:
             self._is_unshared.insert(chunk_index, True)

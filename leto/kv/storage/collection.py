@@ -47,6 +47,11 @@ class Collection(ABC):
     persists_when_empty: ClassVar[bool] = False
 
     def __init__(self) -> None:
+        """Initialize the bookkeeping of an empty collection that is not in a keyspace yet.
+
+        A keyspace starts a new *generation* whenever it hands out a copy-on-write view. A
+        collection from an older generation may be shared, so it is copied before it is changed.
+        """
         self.size_bytes = self.empty_bytes  # the estimated memory use
         self.generation = -1  # the keyspace generation in which it may be changed in place
         self.counted_bytes = 0  # the `size_bytes` that the keyspace last accounted for

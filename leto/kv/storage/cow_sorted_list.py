@@ -71,7 +71,12 @@ class CowSortedList(SortedList[Element]):
         self._is_fork = False
 
     def add(self, element: Element) -> None:
-        """Insert an element in sort order."""
+        """Insert an element in sort order.
+
+        In `SortedList`, `_maxes` has the last element of each chunk, `_load` is the usual chunk
+        length, and `_index` is a positional index. `_expand` splits a long chunk and updates that
+        index.
+        """
         if self._is_fork:
             self._detach_from_parent()
         maxes = self._maxes
@@ -101,7 +106,12 @@ class CowSortedList(SortedList[Element]):
     _clear = clear
 
     def update(self, elements: Iterable[Element]) -> None:
-        """Insert all these elements in sort order."""
+        """Insert all these elements in sort order.
+
+        For many new elements, `SortedList` rebuilds all chunks. A list with shared chunks is then
+        cleared and refilled, so that none of them is changed. New chunks are hidden from the
+        garbage collector, to keep its pauses short.
+        """
         if self._is_fork:
             self._detach_from_parent()
         new_elements = list(elements)
@@ -154,6 +164,9 @@ class CowSortedList(SortedList[Element]):
 
         `SortedList` merges a chunk that becomes too short with a neighbour, so the flags are
         adjusted in advance for that merge.
+
+        `_is_unshared` has a flag for each chunk, or is None if no chunk is shared. A chunk is too
+        short at half of `_load`, the usual chunk length.
         """
         if self._is_fork:
             self._detach_from_parent()

@@ -159,7 +159,12 @@ class Databases:
         self.on_flush: FlushHook = lambda _command, _key_count: None
 
     def __getitem__(self, db_index: int) -> Keyspace:
-        """Return the keyspace of a client or internal database, and create it on first use."""
+        """Return the keyspace of a client or internal database, and create it on first use.
+
+        A new keyspace inherits the shared state, such as the time, the feature version
+        (`command_level`), the current log index and the undo log. A client database also inherits
+        key tracking, any pause of expiry, and the filter that hides other shards' keys.
+        """
         keyspace = self._keyspaces.get(db_index)
         if keyspace is None:
             assert 0 <= db_index <= SHARD_MAP_DB, f"there is no database {db_index}"

@@ -59,7 +59,11 @@ class ExpiryIndex:
         return None if expires_at_ms is None else max(expires_at_ms, self.paused_until_ms)
 
     def remove_key(self, expires_at_ms: int, key: bytes, unix_ms: int) -> None:
-        """Remove a key's expiry time. `unix_ms` is the keyspace's current time."""
+        """Remove a key's expiry time. `unix_ms` is the keyspace's current time.
+
+        If that time has passed, the key was counted as expired but still stored, so that count
+        drops.
+        """
         self.keys.remove((expires_at_ms, key))
         if self.is_due(expires_at_ms, unix_ms):
             self.unswept_count -= 1
@@ -78,6 +82,7 @@ class ExpiryIndex:
         return self._with_lists(self.keys.fork(), self.elements.fork())
 
     def _with_lists(self, keys: _Expiries, elements: _Expiries) -> "ExpiryIndex":
+        """Return an index with these two lists, and this one's unswept count and pause."""
         index = ExpiryIndex(keys, elements)
         index.unswept_count, index.paused_until_ms = self.unswept_count, self.paused_until_ms
         return index

@@ -400,6 +400,9 @@ class Keyspace:
 
         Also free at least as much of the deleted collections. Otherwise, replacing a key again and
         again in one entry would pile up its old values.
+
+        Deleted collections wait in `_lazy_free`, and each `free_elements` call frees one batch.
+        Nothing is freed while an undo log is active, because a rollback may restore them.
         """
         self.meter.reserve_growth(size_bytes)
         if self.undo is None:  # a deleted collection may still come back
@@ -483,7 +486,11 @@ class Keyspace:
         return Prng(self.prng.state)
 
     def put(self, key: bytes, value: Value) -> None:
-        """Set the value of a key, and remove its expiry time."""
+        """Set the value of a key, and remove its expiry time.
+
+        `_writable_bucket` is skipped as a shortcut if the bucket is not shared, no expired key is
+        still stored, and no undo log is active.
+        """
         bucket_index = crc32(key) & _BUCKET_MASK
         bucket = self._rows[bucket_index >> _ROW_BITS].buckets[bucket_index & _COLUMN_MASK]
         if (
@@ -525,7 +532,7 @@ class Keyspace:
     def remove_hidden(self, buckets: range) -> None:
         """Delete the keys that belong to other shards from the buckets with these indexes."""
         is_own_key = self.key_filter
-        assert is_own_key is not None, "there are keys of other shards"
+        assert is_own_key is not None, "the filter is set while other shards' keys are stored"
         for bucket_index in buckets if self._key_count else ():
             for key in [key for key in self._bucket_at(bucket_index).values if not is_own_key(key)]:
                 self.remove(key)
@@ -732,7 +739,11 @@ class Keyspace:
                 )
 
     def free_some(self) -> None:
-        """Free a bounded number of queued buckets and of elements of deleted collections."""
+        """Free a bounded number of queued buckets and of elements of deleted collections.
+
+        A queued bucket may hold collections that the keyspace still uses. Only the others are
+        passed to `discard`, which queues large ones to be freed gradually.
+        """
         for values in self._lazy_free.take_buckets():
             for key, value in values.items():
                 if not isinstance(value, STRING_TYPES) and value is not self._get_stored(key):
@@ -770,7 +781,11 @@ class Keyspace:
         return fork
 
     def _copy(self, expiry: ExpiryIndex) -> "Keyspace":
-        """Return a keyspace that shares this one's buckets and uses the given expiry index."""
+        """Return a keyspace that shares this one's buckets and uses the given expiry index.
+
+        The copy's generation is raised by `_FORK_GENERATION`. Every shared bucket then belongs to
+        an older generation, and is copied before the copy writes to it.
+        """
         copy = Keyspace(self._rows.copy(), expiry)
         copy.stamp_ms, copy.meter = self.stamp_ms, self.meter
         copy.command_level, copy.entry_index = self.command_level, self.entry_index
@@ -832,6 +847,10 @@ class Keyspace:
 
         This updates the key count, the memory estimate and the index of element expiries, discards
         a replaced collection, and marks the key as ready and dirty.
+
+        *Ready* keys wake the clients that are blocked on them, and *dirty* keys are invalidated in
+        client-side caches. A collection's `counted_bytes` and `indexed_expiry_ms` are the size and
+        the next element expiry that this keyspace last recorded for it.
         """
         old = bucket.values.get(key)
         bucket.values[key] = value
@@ -886,7 +905,12 @@ class Keyspace:
         return value is not None
 
     def _pop_from_bucket(self, bucket: _Bucket, key: bytes) -> Value | None:
-        """Remove a key from a writable bucket, do the bookkeeping, and return its value or None."""
+        """Remove a key from a writable bucket, do the bookkeeping, and return its value or None.
+
+        The bookkeeping covers the key count, the memory estimate and the expiry index. A
+        collection's `counted_bytes` and `indexed_expiry_ms` are what this keyspace last recorded
+        for it.
+        """
         value = bucket.values.pop(key, None)
         if value is None:
             return None

@@ -81,9 +81,10 @@ class ResourceMeter:
             self.is_step_full = True
 
     def shorten_step(self, work: int) -> None:
-        """Count work that ends the step sooner, but is not part of `work_done`.
+        """Bring the next pause forward by `work` units, without adding them to `work_done`.
 
-        This is for work that must not make a script fail: an upper bound, or what varies by node.
+        `work_done` also counts against the limit of a script. This method is for work that must not
+        make a script fail, because it is only an upper estimate or differs between nodes.
         """
         self._step_end_work -= work
         if self.work_done >= self._step_end_work:
@@ -125,6 +126,7 @@ class ResourceMeter:
             self._raise_refusal(REPEATS_TOO_MUCH)
 
     def _raise_refusal(self, error: ErrorReply) -> NoReturn:
+        """Remember `error` as the reason for an exceeded limit, and end the command with it."""
         self.refusal = error
         raise CommandError(error)
 

@@ -104,6 +104,8 @@ def _write_parts(
 
     `command_level` is the cluster's feature version. The header's last field is the key count in
     the strings-only versions, and otherwise packs the end of the expiry pause with that level.
+
+    A database has a non-default `state` once it has held a collection or drawn a random number.
     """
     database_0 = databases[0]
     has_only_strings = (
@@ -122,7 +124,7 @@ def _write_parts(
         yield from write_sessions(sessions, with_owners=magic == _MAGIC_WITH_OWNERS)
     if has_only_strings:
         for key, value, expires_at_ms in database_0.entries():
-            assert isinstance(value, STRING_TYPES), "a collection has changed the state"
+            assert isinstance(value, STRING_TYPES), "a collection implies a non-default state"
             yield b"%b%b" % (_ENTRY.pack(len(key), len(value), expires_at_ms or 0), key)
             yield from iter_parts(value)
         return
@@ -233,7 +235,12 @@ class SnapshotReader:
             raise SnapshotUnreadable("the snapshot ends within an entry")
 
     def _read_part(self, data: bytes, offset: int) -> int:
-        """Read the next section, entry or run of strings, and return the offset after it."""
+        """Read the next section, entry or run of strings, and return the offset after it.
+
+        The reader's state decides what comes next: the header, the sessions, the rest of a partly
+        read collection or long string, an entry, or a database header. In formats with collections,
+        each entry starts with a type byte, which is 0 for a string.
+        """
         if self._remaining_entries is None:
             return self._read_header(data)
         if self._sessions_reader is not None:
@@ -309,6 +316,9 @@ class SnapshotReader:
 
         Stop at a collection or an incomplete entry. At a very long string, read only its key, and
         leave its value to `_read_pages`.
+
+        In formats with collections, each entry starts with a type byte, which is 0 for a string.
+        `_needed_bytes` is set to the input that the next read needs, or to 1 if any amount will do.
         """
         assert self._remaining_entries is not None, "entries follow the header"
         unpack, end, type_code_bytes = _ENTRY.unpack_from, len(data), int(self._has_collections)

@@ -231,4 +231,4 @@ def _encode_integer(value: int) -> bytes:
         bits = 8 * struct.calcsize(number_format) - (value < 0)
         if -(1 << bits) <= value < 1 << bits:
             return bytes([tag]) + struct.pack(number_format, value)
-    raise AssertionError("64 bits were checked before")
+    raise AssertionError("the caller passes only integers that fit in 64 bits")
