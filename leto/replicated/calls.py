@@ -84,21 +84,25 @@ class CommandEntry:
 
     @classmethod
     def from_command(cls, owner: Machine, command: Command[Any, Any, Any]) -> "CommandEntry":
-        """Build the entry for a command of `owner`: its codecs and the variables it can reach.
+        """Build the entry for a command of `owner`.
+
+        It has the codecs of the arguments and the result at both command levels. It also lists the
+        unreplicated variables (such as globals) that the method can reach, so that a change to them
+        can be detected.
 
         Raises:
             NotPlain: A parameter or the result has an unsupported or unresolvable type.
         """
         name = command.function.__qualname__
         try:
-            signature, variables = command.signature, machine_type_variables(owner)
+            signature, type_variables = command.signature, machine_type_variables(owner)
             return cls(
                 owner=owner,
                 function=command.function,
                 check=signature.check,
                 since=command.since,
                 codecs={
-                    level: Codecs.from_signature(signature, variables, level)
+                    level: Codecs.from_signature(signature, type_variables, level)
                     for level in (LEGACY_LEVEL, CURRENT_LEVEL)
                 },
                 external_variables=find_external_variables(
@@ -131,7 +135,10 @@ class CommandTable:
         return max((entry.since for entry in self._entries.values()), default=1)
 
     def names(self, since: int | None = None) -> list[str]:
-        """Return the names of the commands in program version `since`, or of all commands."""
+        """Return the names of all commands, or only of those that exist in program version `since`.
+
+        A command's own `since` is the program version that introduced it.
+        """
         return [
             name for name, entry in self._entries.items() if since is None or entry.since <= since
         ]

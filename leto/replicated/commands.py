@@ -63,6 +63,10 @@ class Command(Generic[S, P, R]):
     """
 
     def __init__(self, function: Callable[Concatenate[S, P], R], since: int = 1) -> None:
+        """Wrap a method, rejecting async and generator functions and an invalid `since`.
+
+        `since` is the version of the user's program that introduced the command, counted from 1.
+        """
         if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
             raise TypeError(
                 f"{function.__qualname__} cannot wait: every node does a command at once"
@@ -154,7 +158,10 @@ class Signature:
                 self.positional.append(annotation)
 
     def check(self, arguments: tuple[object, ...], keywords: Mapping[str, object]) -> None:
-        """Raise `TypeError` if these arguments do not match the command's parameters."""
+        """Raise `TypeError` if these arguments do not match the command's parameters.
+
+        None stands in for the method's `self`.
+        """
         self._signature.bind(None, *arguments, **keywords)
 
 

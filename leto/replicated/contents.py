@@ -50,7 +50,11 @@ class SharedDict(dict[K, V]):
         super().__setitem__(key, value)
 
     def __delitem__(self, key: K) -> None:
-        """Delete a key. If the dict is small, save a copy so that a rollback keeps its order."""
+        """Delete a key, and record how to undo that.
+
+        Reinserting the key would put it last. So unless it is already last, or the dict is too
+        large to copy, a copy of the whole dict is saved to restore the order.
+        """
         value = self[key]
         if len(self) > ORDERED_UNDO_ELEMENTS_MAX or next(reversed(self)) == key:
             self._undo_log.record(dict.__setitem__, self, key, value)
@@ -144,6 +148,7 @@ class SharedList(list[T]):
         super().insert(index, normalized)
 
     def pop(self, index: SupportsIndex = -1) -> T:
+        """Remove and return an element. Unless it is the last, a full copy is saved for undo."""
         if index == -1 and self:
             self._undo_log.record(list.append, self, self[-1])
         else:

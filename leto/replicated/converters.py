@@ -117,7 +117,11 @@ def _read_bytes(plain: Any, _: Type) -> bytes:  # noqa: ANN401 - bytes or text
 
 
 def create_converter(level: int) -> Converter:
-    """Create the cattrs converter for a command level. `tagged` adds unions and classes."""
+    """Create the cattrs converter for a command level.
+
+    The legacy level gets only the hooks for mappings, scalars, bytes and datetimes. The module
+    `tagged` later adds the hooks for unions and classes to the current level's converter.
+    """
     converter = make_converter()
     converter.register_unstructure_hook_factory(_is_mapping, _write_mapping)
     converter.register_structure_hook_factory(_is_mapping, _read_mapping)

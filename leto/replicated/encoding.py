@@ -16,6 +16,7 @@ class _HasBytes(Exception):
 
 
 def _raise_has_bytes(_value: object) -> object:
+    """Abort the fast encoder, which calls this for any value that JSON cannot represent."""
     raise _HasBytes
 
 

@@ -59,7 +59,11 @@ def encode_exception(error: Exception, level: int) -> bytes:
 
 
 def decode_exception(fields: Mapping[str, Any]) -> Exception:
-    """Rebuild a serialized exception, or return a `RuntimeError` with its text if that fails."""
+    """Rebuild a serialized exception, or return a `RuntimeError` with its text if that fails.
+
+    In `fields`, "raised" is the class name, and "made_of" holds the arguments and attributes. The
+    legacy format lacks "made_of".
+    """
     module, name, text = fields["module"], fields["raised"], fields["text"]
     error_type = _find_exception_class(module, name)
     if error_type is not None:
@@ -73,7 +77,10 @@ def decode_exception(fields: Mapping[str, Any]) -> Exception:
 
 
 def _add_text_note(error: Exception, text: str) -> Exception:
-    """Attach the original message as a note if `str(error)` lost it with a missing attribute."""
+    """Return `error`, with its original message `text` as a note if `str(error)` is now empty.
+
+    That happens when `__str__` needs an attribute that could not be serialized.
+    """
     if text and not _safe_str(error):
         error.add_note(f"its text was: {text}")
     return error
@@ -93,7 +100,9 @@ def _safe_str(error: Exception) -> str:
 def _encode_state(error: Exception, enclosing: tuple[Exception, ...]) -> list[Any]:
     """Encode an exception as [arguments, attributes, names of attributes that cannot be encoded].
 
-    `enclosing` holds the exceptions that contain this one, to detect reference cycles.
+    The arguments come from the builtin base class's `__reduce__`, and the attributes from that and
+    from `object.__getstate__`, so that overrides in subclasses are bypassed. `enclosing` holds the
+    exceptions that contain this one, to detect reference cycles.
     """
     _, arguments, *state = cast("tuple[Any, ...]", _builtin_base(type(error)).__reduce__(error))
     object_state = cast("Any", object).__getstate__(error)  # a pair if it has __slots__
@@ -191,7 +200,11 @@ def _rebuild_exception(
 
 
 def _decode_value(plain: Mapping[str, Any], enclosing: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything
-    """Decode the output of `_encode_value`. `enclosing` resolves references to outer exceptions."""
+    """Decode an exception's argument or attribute from `{tag: content}` (see `_encode_value`).
+
+    `enclosing` holds the exceptions that contain the value. The tag "around" marks a cyclic
+    reference to one of them, by index.
+    """
     ((tag, content),) = plain.items()
     match tag:
         case "error":

@@ -63,7 +63,9 @@ class Field:
     def convert(self, stored: object, old_field: "Field", undo_log: UndoLog) -> object:
         """Re-encode a value after the command level has changed, and return its new stored form.
 
-        `stored` is the value that `old_field`, this field's definition at the old level, held.
+        `old_field` is this field's definition at the old level, and `stored` is its current value.
+        The value is encoded by the old field and decoded by this one, as if restored from a
+        snapshot. If its type is the same in both encodings, it is only copied.
         """
         converted = self.empty_value(undo_log)
         if old_field.is_encoding_independent:
@@ -104,6 +106,7 @@ class DictField(Field):
     key: Codec
 
     def empty_value(self, undo_log: UndoLog) -> object:
+        """Return an empty dict that records its changes in `undo_log`."""
         return self.to_stored({}, undo_log)
 
     def to_stored(self, value: object, undo_log: UndoLog) -> object:
@@ -125,10 +128,12 @@ class DictField(Field):
             yield from [chunk] if size_bytes <= CHUNK_BYTES else ([pair] for pair in chunk)
 
     def add_chunk(self, stored: Any, chunk: Any) -> object:  # noqa: ANN401 - a SharedDict, and JSON
+        """Decode a chunk of [key, value] pairs into the partly restored dict; return it."""
         decode_key, decode_value = self.key.decode, self.codec.decode
         return self.fill(stored, [(decode_key(key), decode_value(value)) for key, value in chunk])
 
     def fill(self, stored: Any, values: Any) -> object:  # noqa: ANN401 - a SharedDict, and pairs
+        """Add decoded pairs to the stored dict, bypassing validation and the undo log."""
         dict.update(stored, values)
         return stored
 
@@ -143,6 +148,7 @@ class ListField(Field):
     """A field that holds a list. `codec` is the codec of its elements."""
 
     def empty_value(self, undo_log: UndoLog) -> object:
+        """Return an empty list that records its changes in `undo_log`."""
         return self.to_stored([], undo_log)
 
     def to_stored(self, value: object, undo_log: UndoLog) -> object:
@@ -163,9 +169,11 @@ class ListField(Field):
             yield from [chunk] if is_small else ([element] for element in chunk)
 
     def add_chunk(self, stored: Any, chunk: Any) -> object:  # noqa: ANN401 - a SharedList, and JSON
+        """Decode a chunk of elements onto the partly restored list, and return the list."""
         return self.fill(stored, map(self.codec.decode, chunk))
 
     def fill(self, stored: Any, values: Any) -> object:  # noqa: ANN401 - a SharedList, and a list
+        """Append decoded elements to the stored list, bypassing validation and the undo log."""
         list.extend(stored, values)
         return stored
 
@@ -175,6 +183,7 @@ class SetField(ListField):
     """A field that holds a set, in insertion order. It is serialized like a list."""
 
     def empty_value(self, undo_log: UndoLog) -> object:
+        """Return an empty set that records its changes in `undo_log`."""
         return self.to_stored(set(), undo_log)
 
     def to_stored(self, value: object, undo_log: UndoLog) -> object:
@@ -188,6 +197,7 @@ class SetField(ListField):
         return SharedSet(elements)
 
     def fill(self, stored: Any, values: Any) -> object:  # noqa: ANN401 - a SharedSet, and a list
+        """Add decoded elements to the stored set's backing dict, bypassing the undo log."""
         dict.update(stored._elements, dict.fromkeys(values))  # noqa: SLF001
         return stored
 

@@ -90,7 +90,10 @@ MachineT = TypeVar("MachineT", bound=Machine)
 
 
 def context_of(machine: Machine) -> MachineContext:
-    """Return the context that a machine shares with its nested machines."""
+    """Return the context (undo log, time and caller) that a machine shares with nested machines.
+
+    `_initialize` stores it under the key "_common".
+    """
     return cast("MachineContext", machine.__dict__["_common"])
 
 
@@ -154,7 +157,8 @@ def walk_machines(machine: Machine) -> Iterator[tuple[str, Machine]]:
 def convert_to_level(machine: Machine, level: int) -> None:
     """Switch a machine and its nested machines to another version of the value encoding.
 
-    `level` is that version, the *command level*. Each field's value is converted to it.
+    `level` is that version. Each machine's field definitions (`_fields`) are rebuilt for it, and
+    each value is converted. `_raw_setattr` bypasses the check that only commands change fields.
     """
     context = context_of(machine)
     if context.level == level:
@@ -178,7 +182,14 @@ def restore_field(machine: Machine, name: str, value: object) -> None:
 def _initialize(
     machine: Machine, context: MachineContext, path: str, variables: Mapping[Any, Any]
 ) -> None:
-    """Give a machine its context, name prefix and initial field values, and build nested ones."""
+    """Set up a machine's bookkeeping and initial field values, and build its nested machines.
+
+    Args:
+        machine: The machine to initialize.
+        context: The state that it shares with its nested machines, stored as "_common".
+        path: The dotted prefix of its field and command names; empty for the outermost machine.
+        variables: The types that the type variables of its class stand for.
+    """
     fields = fields_of(type(machine), Machine, variables, context.level)
     _raw_setattr(machine, "_common", context)
     _raw_setattr(machine, "_path", path)

@@ -49,7 +49,11 @@ SavedValues: TypeAlias = list[tuple[Variable, object, list[tuple[Container, Cont
 def find_external_variables(
     method: object, owner: type[Any], fields: frozenset[str]
 ) -> list[Variable]:
-    """Return the mutable variables that a method of `owner` can reach, other than `fields`."""
+    """Return the unreplicated variables that a method of the class `owner` could change.
+
+    These are globals, class attributes, closure variables and defaults. `fields` names the
+    replicated attributes, which are left out.
+    """
     return list(_VariableFinder(owner, fields).search(method))
 
 
@@ -89,6 +93,8 @@ def restore_values(saved_values: SavedValues) -> list[tuple[Variable, str]]:
 
 def raise_if_changed(changed: list[tuple[Variable, str]], class_name: str) -> None:
     """Reject a command that changed unreplicated variables, and explain how to use a field.
+
+    `changed` pairs each variable with a suggested type annotation. Only the first is reported.
 
     Raises:
         ReadOnly: `changed` is not empty.
@@ -136,6 +142,11 @@ class _VariableFinder:
     """A search through a command's bytecode for the unreplicated variables that it can reach."""
 
     def __init__(self, owner: type[Any], fields: Collection[str]) -> None:
+        """Prepare a search in the machine class `owner`, ignoring its replicated `fields`.
+
+        `_seen` collects the functions already searched and the locations of variables already
+        found.
+        """
         self._owner = owner
         self._fields = fields
         self._seen: set[object] = set()
@@ -143,7 +154,10 @@ class _VariableFinder:
     def search(self, function: Any) -> Iterator[Variable]:  # noqa: ANN401 - a function, or what holds one
         """Yield the mutable variables that a function, or a function that it calls, refers to.
 
-        This covers defaults, closures, globals, and attributes of modules and classes.
+        A command, property or class method is first unwrapped to its function. Every name in the
+        bytecode is then looked up in the module's globals, in the modules and classes among those,
+        and in the machine's class (`_owner`) and its bases. Methods and functions of the same
+        module are searched recursively.
         """
         for attribute in _WRAPPER_ATTRIBUTES:
             function = getattr(function, attribute, function)
@@ -187,7 +201,11 @@ class _VariableFinder:
                 yield from self.search(base.__dict__.get(name))
 
     def _search_defaults_and_closure(self, function: FunctionType) -> Iterator[Variable]:
-        """Yield the mutable containers in a function's defaults and closure variables."""
+        """Yield the mutable containers in a function's defaults and closure variables.
+
+        Each `Variable` gets a description for error messages, a getter that returns the container,
+        and a setter that does nothing, because only changes to its contents are tracked.
+        """
         defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
         names = function.__code__.co_freevars
         closure = dict(zip(names, map(_cell_contents, function.__closure__ or ()), strict=True))

@@ -34,7 +34,11 @@ def freeze(machine: Machine) -> FrozenFields:
 
 
 def encode_lines(fields: FrozenFields) -> Iterator[bytes]:
-    """Serialize frozen fields lazily, one chunk per line."""
+    """Serialize the (path, field, value) copies that `freeze` returns lazily, one chunk per line.
+
+    A line is `[path, chunk]`. A third element, True, marks a field that still has its default
+    value, so that a later version of the program may drop that field.
+    """
     for path, field, value in fields:
         has_no_chunks = True
         is_default = type(value) is type(field.default) and value == field.default

@@ -148,7 +148,12 @@ class _TagHooks:
         return write_member
 
     def read_union(self, annotation: Type) -> Structure:
-        """Return a hook that decodes a union's value, with or without a tag."""
+        """Return a hook that decodes a union's value, with or without a tag.
+
+        A JSON scalar stands for itself, and `{"index": content}` names the union's member by
+        position. Anything else was written without a tag by an earlier release: it is decoded as
+        the only member other than None, or else by that release's converter.
+        """
         member_types = get_args(annotation)
 
         def read_member(plain: Any, _: Type) -> Any:  # noqa: ANN401 - any member of the union

@@ -95,7 +95,12 @@ def _describe_unsupported_type(annotation: Type) -> str:
 
 @cache
 def _build_codec(annotation: Type, level: int) -> Codec:
-    """Build and cache a codec whose `encode` verifies that each value survives a round trip."""
+    """Build and cache a codec whose `encode` verifies that each value survives a round trip.
+
+    A `Codec` has four functions: `encode`, `encode_unchecked`, `decode`, and `normalize`, which
+    returns a value as it would be after a round trip. A scalar needs no conversion, so its
+    validator serves as all four. Other types are converted by cattrs.
+    """
     check = SCALARS.get(annotation)
     if check is None and annotation is bytes and level >= CURRENT_LEVEL:
         check = _check_bytes
@@ -207,7 +212,10 @@ def substitute_type_variables(annotation: Type, variables: Mapping[Any, Type]) -
 
 
 def _normalize_untyped(level: int, value: Any) -> object:  # noqa: ANN401 - anything
-    """Normalize a value for a field annotated as `Any`; raise `NotPlain` if it is mutable."""
+    """Validate a value for a field annotated as `Any`, and return it as a snapshot restores it.
+
+    Raise `NotPlain` if it is mutable. The legacy level accepts only JSON scalars.
+    """
     value_type = type(value)
     if value_type in SCALARS:
         return SCALARS[value_type](value)
@@ -231,8 +239,9 @@ def _is_equal_legacy(value: object, decoded: object) -> bool:
 def _is_identical(value: Any, decoded: Any) -> bool:  # noqa: ANN401 - anything
     """Return whether a decoded value matches the original in content and type.
 
-    The annotation may change the kind of sequence or dict, turn an int into a float, or turn a
-    scalar into an enum member.
+    Some changes of type are accepted, because an annotation may ask for them: between lists and
+    tuples (except into a named tuple, recognized by `_fields`), between kinds of dict, from int to
+    float, and from a scalar to an enum member.
     """
     decoded_type = type(decoded)
     if isinstance(value, list | tuple) and isinstance(decoded, list | tuple):

@@ -19,6 +19,10 @@ def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, .
     A plain request is a complete array of a few short bulk strings without CRLF in them. At most
     `limit` requests are parsed, and only from the next `WINDOW_BYTES` of the buffer.
 
+    The window is split at each CRLF, and every argument's length is checked against its `$n`
+    header. An unknown `*n` header gets the count `last_line`, which cannot fit and so ends the
+    loop.
+
     Returns:
         The offset of the first unparsed byte. This is `offset` if no plain request starts there.
     """

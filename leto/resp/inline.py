@@ -30,7 +30,11 @@ _NAMED_ESCAPES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a
 
 
 def split_inline(line: bytes) -> tuple[bytes, ...] | None:
-    """Split a line into arguments. Return None if its quotes are unbalanced."""
+    """Split a line into arguments. Return None if its quotes are unbalanced.
+
+    `_ARGUMENT` matches leading whitespace and one argument, which starts at group 1. It stops
+    before a quote that is not closed properly.
+    """
     arguments: list[bytes] = []
     offset = 0
     while (match := _ARGUMENT.match(line, offset)) and match.start(1) < len(line):

@@ -216,7 +216,9 @@ def is_large_reply(reply: Reply) -> bool:
 def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:
     """Encode a reply of any size in chunks, between which the server can do other work.
 
-    A long string is yielded as its own chunk, without being copied.
+    A long string is yielded as its own chunk, without being copied. An aggregate's members are
+    taken `ELEMENTS_AT_ONCE` at a time. They become one chunk if they are many and small, and are
+    otherwise regrouped by size.
     """
     if not is_large_reply(reply):
         yield encode_reply(reply, protocol)
@@ -224,7 +226,9 @@ def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:
     if isinstance(reply, bytes):
         yield from (b"$%d\r\n" % len(reply), reply, b"\r\n")
         return
-    assert not isinstance(reply, int | _Atom | None), "these are short"
+    assert not isinstance(reply, int | _Atom | None), (
+        "a scalar other than a bulk string is never large"
+    )
     header, members = _header_and_members(reply, protocol)
     yield header
     remaining = iter(members)
@@ -264,6 +268,13 @@ class IncrementalAggregate(Incremental[Reply]):
     __slots__ = ("parts",)
 
     def __init__(self, parts: Iterator[Reply], steps: Steps[Reply]) -> None:
+        """Offer one reply in two alternative forms, of which the caller must consume only one.
+
+        Args:
+            parts: Smaller aggregates whose members together make up the reply.
+            steps: A generator that builds and returns the whole reply, yielding to let the server
+                serve other clients.
+        """
         super().__init__(steps)
         self.parts = parts
 
@@ -271,7 +282,8 @@ class IncrementalAggregate(Incremental[Reply]):
 def chunk_memory_bytes(chunk: bytes) -> int:
     """Estimate the extra memory that an encoded chunk of a reply uses.
 
-    A very long chunk is a stored value itself, not a copy, so it counts with only 1/64 of its size.
+    A short chunk is a copy, and counts in full. A very long chunk is the same object as a value in
+    the database, so only a nominal 1/64 of its size is counted.
     """
     return len(chunk) if len(chunk) <= _COPIED_CHUNK_BYTES_MAX else len(chunk) // 64
 
@@ -288,7 +300,7 @@ def encode_parts(
     chunks = [b""]
     type_marker, count = b"*", 0
     for part in parts:
-        assert not isinstance(part, bytes | int | _Atom | None), "it has members"
+        assert not isinstance(part, bytes | int | _Atom | None), "every part is an aggregate"
         header, members = _header_and_members(part, protocol)
         type_marker, count = header[:1], count + int(header[1:])
         encoded: Iterable[bytes]

@@ -79,6 +79,7 @@ class ReplyParser(StreamParser):
     """
 
     def __init__(self, limits: ReplyLimits = DEFAULT_LIMITS, *, keeps_digits: bool = False) -> None:
+        """Create a parser. With `keeps_digits`, each parsed double also keeps its original text."""
         super().__init__(limits.line_bytes_max)
         self._limits = limits
         self._keeps_digits = keeps_digits
@@ -139,7 +140,11 @@ class ReplyParser(StreamParser):
                 return self._fail(f"unexpected reply type {type_marker!r}")
 
     def _parse_double(self, text: bytes) -> Double | None:
-        """Parse the text of a RESP3 double. Return None if it is invalid."""
+        """Parse the text of a RESP3 double. Return None if it is invalid.
+
+        With `_keeps_digits`, the result keeps the text for exact re-encoding, and a decimal number
+        beyond the range of a double is accepted too.
+        """
         number = math.nan if text.endswith(b"nan") else parse_double(text)
         if not self._keeps_digits:
             return None if number is None else Double(number)

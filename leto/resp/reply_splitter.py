@@ -40,7 +40,12 @@ class ReplySplitter(StreamParser):
         self._remaining_values = 1  # how many more values the current reply needs
 
     def take(self) -> list[bytes]:
-        """Return the raw bytes of all replies that are now complete, in order."""
+        """Return the raw bytes of all replies that are now complete, in order.
+
+        `_remaining_values` counts the values that the current reply still needs: each value
+        subtracts one, and an aggregate's header adds its members. The scanned bytes of an
+        incomplete reply are kept in `_partial_reply`, and are prepended once it is complete.
+        """
         replies: list[bytes] = []
         if not self._join_fed_chunks():
             return replies
@@ -49,7 +54,7 @@ class ReplySplitter(StreamParser):
             value_start = self._offset
             end = buffer.find(b"\r\n", value_start) + 2
             if end < 2:  # noqa: PLR2004 - no CRLF was found
-                if self._is_line_too_big(-1):
+                if self._is_line_too_big(end=-1):
                     self._fail("too big line")
                 break
             if buffer[value_start] not in _SCALARS:

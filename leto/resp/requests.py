@@ -111,7 +111,13 @@ class RequestParser(StreamParser):
         return len(self._buffer) - self._offset + self._unjoined_bytes + self._argument_bytes
 
     def take(self, limit: int) -> list[Request]:
-        """Parse and return up to `limit` complete requests, in order."""
+        """Parse and return up to `limit` complete requests, in order.
+
+        A partly parsed request is finished first. Then `take_plain`, the fast path, parses small
+        well-formed requests in bulk, and the slow path handles all others. If the fast path
+        consumed the whole buffer, `last_raw_requests` keeps those bytes, so that the caller need
+        not encode the requests again.
+        """
         requests: list[Request] = []
         self.last_raw_requests = b""
         if (self._unjoined_chunks or self._needed_bytes) and not self._join_fed_chunks():
@@ -150,7 +156,9 @@ class RequestParser(StreamParser):
     def _parse_slow_path(self, requests: list[Request]) -> bool:
         """Start or resume parsing one request of any kind, and append it once it is complete.
 
-        Return False on a protocol error, or if more bytes are needed.
+        Return False on a protocol error, or if more bytes are needed. `_bulk_bytes` is the current
+        argument's length, or `_UNKNOWN` before its header. In a request with many arguments,
+        `try_window` stays set while `_parse_small_bulks` succeeds in parsing them in batches.
         """
         if not self._remaining_arguments:
             if self._buffer[self._offset] != _ARRAY:

@@ -64,7 +64,12 @@ def crc64_in_steps(data: bytes, checksum: int = 0) -> Steps[int]:
 
 
 def _fold(data: bytes, checksum: int) -> bytes:
-    """Fold a long message and an initial checksum into a short message with the same CRC."""
+    """Fold a long message and an initial checksum into a short message with the same CRC.
+
+    Each round removes a prefix and XORs it back in at the bit distances `_SHIFTS`, times `scale`.
+    That adds a multiple of the CRC polynomial. `scale` is the largest power of two for which all
+    moved bits stay inside the message.
+    """
     # The first bit of the message is the integer's lowest bit and the polynomial's highest power.
     message = int.from_bytes(data, "little") ^ checksum
     bit_count = 8 * len(data)

@@ -55,6 +55,12 @@ class RdbInput:
         is_checksum_verified: bool = False,
         is_below_level_4: bool = False,
     ) -> None:
+        """Start at the first byte of `chunks`.
+
+        `is_checksum_verified` turns off the running checksum. `is_below_level_4` makes the reader
+        as strict as older Leto nodes (below version 4 of the cluster's command set), so that all
+        nodes reject the same input during an upgrade.
+        """
         self.is_checksum_verified = is_checksum_verified
         self.is_below_level_4 = is_below_level_4
         # Limit for decompressed strings; the caller may change it.
@@ -190,7 +196,11 @@ class RdbInput:
         return self._read_string_after(self.read_byte())
 
     def _read_string_after(self, first_byte: int) -> bytes:
-        """Read the rest of a string whose first byte has already been read."""
+        """Read the rest of a string whose first byte has already been read.
+
+        A first byte below `_SPECIAL_ENCODING` starts the length of a raw string. Otherwise its low
+        six bits give the encoding: 0, 1 and 2 mean an integer of 1, 2 and 4 bytes, and 3 means LZF.
+        """
         if first_byte < _SPECIAL_ENCODING:
             return self.read_bytes(
                 first_byte
@@ -247,7 +257,9 @@ class RdbInput:
 def _decompress_short_string_at(data: bytes, offset: int) -> tuple[bytes | None, int]:
     """Decompress the short LZF string at `offset`; return it and the offset of its end.
 
-    The string is None if it is not compressed, too long for this fast path, incomplete or corrupt.
+    The layout is a marker byte, the compressed size, the uncompressed size and the data. This fast
+    path handles only a one-byte compressed size and an uncompressed size of one or two bytes. The
+    returned string is None for anything else, and for incomplete or corrupt data.
     """
     lengths = data[offset + 1 : offset + 5]
     if data[offset] != _COMPRESSED or len(lengths) < 4:
@@ -269,7 +281,12 @@ def decompress(data: bytes, size: int) -> bytes | None:
 
 
 def decompress_in_steps(data: bytes, size: int) -> Generator[list[bytes], None, bytes | None]:
-    """Decompress like `decompress`, yielding an empty chunk after each `_STEP_BYTES` of input."""
+    """Decompress LZF data to `size` bytes, or return None if it is corrupt.
+
+    An empty list is yielded as a pause after each `_STEP_BYTES` of input. Each LZF item starts with
+    a control byte. Below 32, it announces `control + 1` literal bytes. Otherwise it starts a back
+    reference, with the length in its top 3 bits and the distance's high bits in the rest.
+    """
     if size > len(data) * _EXPANSION_MAX:
         return None
     output = bytearray()

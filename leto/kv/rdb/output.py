@@ -12,7 +12,11 @@ _LENGTH_64_BIT: Final = struct.Struct(">BQ")
 
 
 def encode_length(length: int) -> bytes:
-    """Encode an unsigned integer in RDB's variable-size length encoding."""
+    """Encode an unsigned integer in RDB's variable-size length encoding.
+
+    The top bits 00 and 01 mark a 6-bit and a 14-bit length. The bytes 0x80 and 0x81 precede a
+    32-bit and a 64-bit length.
+    """
     if length < 1 << 6:
         return bytes([length])
     if length < 1 << 14:

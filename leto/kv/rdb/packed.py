@@ -53,8 +53,12 @@ class CorruptEncoding(ValueError):
 def decode_listpack(data: bytes, *, is_below_level_4: bool = False) -> Iterator[list[bytes]]:
     """Yield the elements of a listpack in chunks.
 
-    `is_below_level_4` decodes back lengths as older Leto nodes (below command level 4) do, so that
-    all nodes reject the same input.
+    An element's first byte gives its encoding: below 0x80 a 7-bit integer, below 0xC0 a string with
+    a 6-bit length, below 0xE0 a 13-bit integer, below 0xF0 a string with a 12-bit length, 0xF0 a
+    string with a 32-bit length, and 0xF1 to 0xF4 an integer of 2, 3, 4 or 8 bytes.
+
+    `is_below_level_4` decodes back lengths as older Leto nodes (below version 4 of the cluster's
+    command set) do, so that all nodes reject the same input.
     """
     size, count = _read_header(data, _LISTPACK_HEADER, "listpack")
     elements: list[bytes] = []
@@ -152,7 +156,11 @@ def encode_listpack(elements: Sequence[bytes | int]) -> bytes:
 
 
 def _encode_listpack_integer(number: int) -> bytes:
-    """Encode an integer as a listpack element, without its back length."""
+    """Encode an integer as a listpack element, without its back length.
+
+    A 7-bit integer is its own byte. Any other gets a tag that gives its width: 0xF1 to 0xF4 for 2,
+    3, 4 and 8 bytes.
+    """
     if 0 <= number < 0x80:
         return bytes([number])
     for tag, width in ((0xF1, 2), (0xF2, 3), (0xF3, 4)):
@@ -162,7 +170,10 @@ def _encode_listpack_integer(number: int) -> bytes:
 
 
 def _encode_listpack_string(string: bytes) -> bytes:
-    """Encode a string as a listpack element, without its back length."""
+    """Encode a string as a listpack element, without its back length.
+
+    The tags 0x80, 0xE0 and 0xF0 introduce a length of 6, 12 and 32 bits.
+    """
     size = len(string)
     if size < 1 << 6:
         return b"%c%b" % (0x80 | size, string)
@@ -172,7 +183,12 @@ def _encode_listpack_string(string: bytes) -> bytes:
 
 
 def decode_ziplist(data: bytes) -> Iterator[list[bytes]]:
-    """Yield the elements of a ziplist in chunks."""
+    """Yield the elements of a ziplist in chunks.
+
+    The first byte of an element's encoding is below 0x40 for a string with a 6-bit length, below
+    0x80 for a 14-bit length, and 0x80 for a 32-bit length. 0xF1 to 0xFD are the integers 0 to 12.
+    The remaining valid bytes give the width of an integer that follows.
+    """
     size, count = _read_header(data, _ZIPLIST_HEADER, "ziplist")
     elements: list[bytes] = []
     yielded_count = 0  # elements in earlier chunks
@@ -216,7 +232,11 @@ def decode_ziplist(data: bytes) -> Iterator[list[bytes]]:
 
 
 def decode_zipmap(data: bytes) -> Iterator[list[bytes]]:
-    """Yield the alternating fields and values of a zipmap in chunks."""
+    """Yield the alternating fields and values of a zipmap in chunks.
+
+    The first byte is a count, which is ignored. Each string has a length prefix. A value's length
+    is followed by one more byte: the number of padding bytes after the value.
+    """
     elements: list[bytes] = []
     offset, end = 1, len(data) - 1
     if end < 1 or data[-1] != _END:

@@ -51,7 +51,12 @@ _NO_CONSUMER: Final = b""
 
 
 def read_stream(source: RdbInput, version: int) -> Iterator[list[bytes]]:
-    """Read a stream from RDB data, and yield chunks of parts in the format of `Stream.dump`."""
+    """Read a stream from RDB data, and yield chunks of parts in the format of `Stream.dump`.
+
+    `version` (1 to 5) is the version of Redis's stream encoding. The input has, in order: the
+    listpacks of entries, the stream's counters, the consumer groups, and the state of idempotent
+    producers (XADD IDMP).
+    """
     first_id = FIRST_ID
     for _ in range(source.read_length()):
         master_id = source.read_string()
@@ -240,7 +245,12 @@ def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]
 
 
 def _write_entries(records: list[bytes]) -> bytes:
-    """Encode entry records as one listpack, with the first record's id and fields as the master."""
+    """Encode entry records as one listpack, with the first record's id and fields as the master.
+
+    The master entry holds the counts of live and deleted (0) entries, the field count, the field
+    names and a terminating 0. Each entry then has 3 header elements (flags and two id differences),
+    its payload, and its own element count.
+    """
     master_time_ms, master_sequence = _ID.unpack_from(records[0])
     master_fields = decode_entry_fields(records[0])[::2]
     elements: list[bytes | int] = [len(records), 0, len(master_fields), *master_fields, 0]

@@ -45,7 +45,7 @@ EXPIRING_HASH: Final = 24  # since Redis 7.4
 CHUNK_ELEMENTS: Final = 1_000
 CHUNK_BYTES: Final = 1 << 20  # a soft limit, because elements are never split
 
-_SCORE: Final = struct.Struct("<d")
+_LITTLE_ENDIAN_DOUBLE: Final = struct.Struct("<d")
 _TIME: Final = struct.Struct("<q")
 # Special values of a text score's length byte.
 _SPECIAL_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}
@@ -120,25 +120,36 @@ def _read_elements(
 
 def _read_strings(source: RdbInput) -> Iterator[Chunk]:
     """Read a list or set that is stored as a count followed by its strings."""
-    return _read_elements(source, source.read_length(), 1)
+    return _read_elements(source, source.read_length(), strings_per_element=1)
 
 
 def _read_pairs(source: RdbInput) -> Iterator[Chunk]:
     """Read a hash that is stored as a count followed by its fields and values."""
-    return _read_elements(source, source.read_length(), 2)
+    return _read_elements(source, source.read_length(), strings_per_element=2)
 
 
 def _read_binary_scores(source: RdbInput) -> Iterator[Chunk]:
-    """Read a sorted set whose scores are stored as little-endian doubles."""
+    """Read a sorted set whose scores are stored as little-endian doubles.
+
+    The chunks alternate members and scores. Each score is converted to the big-endian double
+    (`SCORE`) that `SortedSet.dump` uses.
+    """
 
     def read_score(source: RdbInput) -> bytes:
-        return SCORE.pack(*_SCORE.unpack(source.read_bytes(_SCORE.size)))
+        (score,) = _LITTLE_ENDIAN_DOUBLE.unpack(source.read_bytes(_LITTLE_ENDIAN_DOUBLE.size))
+        return SCORE.pack(score)
 
-    return _read_elements(source, source.read_length(), 1, read_score)
+    return _read_elements(
+        source, source.read_length(), strings_per_element=1, read_suffix=read_score
+    )
 
 
 def _read_text_scores(source: RdbInput) -> Iterator[Chunk]:
-    """Read a sorted set whose scores are stored as decimal text (the old encoding)."""
+    """Read a sorted set whose scores are stored as decimal text (the old encoding).
+
+    Each score starts with a length byte. The lengths in `_SPECIAL_SCORES` stand for NaN and the
+    infinities, and no text follows them.
+    """
 
     def read_score(source: RdbInput) -> bytes:
         size = source.read_byte()
@@ -147,7 +158,9 @@ def _read_text_scores(source: RdbInput) -> Iterator[Chunk]:
             source.read_bytes(size) if special_text is None else special_text.encode()
         )
 
-    return _read_elements(source, source.read_length(), 1, read_score)
+    return _read_elements(
+        source, source.read_length(), strings_per_element=1, read_suffix=read_score
+    )
 
 
 def _convert_text_score(text: bytes) -> bytes:
@@ -179,7 +192,7 @@ def _packed_scores_reader(unpack: Unpack) -> _ValueReader:
     """Return a reader for a packed sorted set, which alternates members and text scores."""
 
     def read(source: RdbInput) -> Iterator[Chunk]:
-        for chunk in _packed_reader(unpack, 2)(source):
+        for chunk in _packed_reader(unpack, strings_per_element=2)(source):
             chunk[1::2] = map(_convert_text_score, chunk[1::2])
             yield chunk
 
@@ -214,13 +227,15 @@ def _read_expiring_fields(source: RdbInput) -> Iterator[Chunk]:
         offset_ms = source.read_length()
         return b"%d" % (min_expiry_ms + offset_ms - 1) if offset_ms else b""
 
-    return _read_elements(source, source.read_length(), 2, read_prefix=read_expiry)
+    return _read_elements(
+        source, source.read_length(), strings_per_element=2, read_prefix=read_expiry
+    )
 
 
 def _read_packed_expiring_fields(source: RdbInput) -> Iterator[Chunk]:
     """Read a hash with field expiry from a listpack of field, value and expiry (0 for none)."""
     source.read_time_ms()  # the earliest expiry, which is not needed
-    for chunk in _packed_reader(decode_listpack, 3)(source):
+    for chunk in _packed_reader(decode_listpack, strings_per_element=3)(source):
         chunk[2::3] = [b"" if expiry == b"0" else expiry for expiry in chunk[2::3]]
         yield chunk
 
@@ -232,7 +247,9 @@ def _read_valkey_expiring_fields(source: RdbInput) -> Iterator[Chunk]:
         expires_at_ms = source.read_time_ms()
         return b"" if expires_at_ms < 0 else b"%d" % expires_at_ms
 
-    return _read_elements(source, source.read_length(), 2, read_expiry)
+    return _read_elements(
+        source, source.read_length(), strings_per_element=2, read_suffix=read_expiry
+    )
 
 
 _READERS: Final[Mapping[int, tuple[type[Collection], _ValueReader]]] = {

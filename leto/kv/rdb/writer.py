@@ -44,13 +44,18 @@ def _join_into_chunks(parts: Iterator[bytes], chunk_bytes: int) -> Iterator[byte
 
 
 def _write_parts(databases: FrozenDatabases) -> Iterator[bytes]:
-    """Yield the file without its checksum: header, function libraries, databases and end marker."""
+    """Yield the file without its checksum: header, function libraries, databases and end marker.
+
+    `databases` is a point-in-time copy, taken at `stamp_ms`. Function libraries are stored as the
+    values of the internal database `LIBRARIES_DB`. Only the databases below `DATABASE_COUNT` are
+    visible to clients, so only those are written as databases.
+    """
     yield _HEADER
     created_at_s = b"%d" % (databases[0].stamp_ms // 1000)
     yield b"%c%b%b" % (Opcode.AUX, encode_string(b"ctime"), encode_string(created_at_s))
     if LIBRARIES_DB in databases:
         for _, source, _ in databases[LIBRARIES_DB].entries():
-            assert isinstance(source, bytes), "a library is its source"
+            assert isinstance(source, bytes), "a library is stored as its source code"
             yield b"%c%b" % (Opcode.LIBRARY, encode_string(source))
     for db_index, keyspace in databases.items():
         if db_index < DATABASE_COUNT and keyspace.key_count:

@@ -115,9 +115,11 @@ def _windows(bit_range: _Range) -> list[_Range]:
 def _run_over_bytes(
     keyspace: Keyspace, steps: Steps[Reply], size_bytes: int
 ) -> Reply | Incremental[Reply]:
-    """Charge the work for `size_bytes`, and run `steps` now if that is at most one window.
+    """Run a command's generator `steps`, which processes `size_bytes` of string data.
 
-    Otherwise return an `Incremental`, whose steps the caller runs later.
+    If that is at most one window, run it to the end and return its reply. Otherwise wrap it in an
+    `Incremental`, which the server runs between other requests. In both cases, `charge_work` adds
+    the estimated processor time to the command's total.
     """
     keyspace.charge_work(size_bytes // BYTES_PER_WORK_UNIT)
     return run_steps(steps) if size_bytes <= _WINDOW_BYTES else Incremental(steps)
@@ -210,6 +212,12 @@ _OPTION_LEVELS: Final = OptionLevels(
     option_levels=_OPTION_LEVELS,
 )
 def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Combine the source strings bit by bit, store the result, and return its length.
+
+    Newer operations are a syntax error until the cluster's feature version (`command_level`)
+    supports them. `check_input` and `reserve_growth` reject the command if its input or its result
+    is too large.
+    """
     _, operation, destination, *keys = arguments
     name = operation.upper()
     is_known = name in {*_OPERATIONS, *_FIRST_VERSUS_REST_OPERATIONS, b"ONE", b"NOT"}
@@ -331,6 +339,12 @@ class _BitfieldOperation:
     expands=always,
 )
 def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Run the GET, SET and INCRBY operations in order, and return one result for each.
+
+    If any operation writes, the string is first padded with zeros to cover all written fields.
+    `account_for_edit` reserves the memory for that, and `charge_work` records the estimated
+    processor time.
+    """
     operations = _read_bitfield_operations(arguments[2:])
     key = arguments[1]
     value = keyspace.get_stored_string(key) or b""

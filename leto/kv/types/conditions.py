@@ -39,7 +39,11 @@ class ValueCondition:
     operand: bytes  # a value or a digest
 
     def is_met_by(self, keyspace: Keyspace, value: String | None) -> bool:
-        """Return whether `value` meets the condition. A missing key meets only IFNE and IFDNE."""
+        """Return whether `value` meets the condition. A missing key meets only IFNE and IFDNE.
+
+        IFEQ and IFNE compare the value with `operand`; IFDEQ and IFDNE compare its XXH3 digest.
+        `keyspace` is needed only to record the estimated processor time of hashing.
+        """
         if value is None:
             return self.option in _NEGATED_CONDITIONS
         if self.option not in _DIGEST_CONDITIONS:

@@ -73,10 +73,11 @@ class _HashEditor:
         return had_expiry
 
     def expire_at(self, field: bytes, expires_at_ms: int) -> bool:
-        """Set the field's expiry and return True; if that time has passed, delete it and return
-        False.
+        """Set the field's expiry time, or delete the field if that time has already passed.
 
-        While expiry is paused, the field is kept even if the time has passed.
+        Return whether the field still exists. The current time is the log's timestamp, `stamp_ms`.
+        Until `expiry_paused_until_ms`, the keyspace expires nothing, so the field is kept even if
+        its time has passed.
         """
         if max(expires_at_ms, self._keyspace.expiry_paused_until_ms) <= self._keyspace.stamp_ms:
             self.remove(field)
@@ -245,7 +246,8 @@ def _apply_to_fields(
 ) -> Reply | Incremental[Reply]:
     """Apply `change` to each field name, save the hash, and return the array of results.
 
-    With many fields, the work is done incrementally.
+    With many fields, `run_or_defer` returns an `Incremental` instead: a generator that the server
+    runs in slices, serving other clients at each `yield`.
     """
 
     def change_all() -> Steps[Reply]:
@@ -345,6 +347,11 @@ def hgetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Inc
     "Set fields and their expiry",
 )
 def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Set fields and their expiry; return 1, or 0 if the condition prevents it.
+
+    FNX requires that none of the fields exist, and FXX that all do. With many fields, the server
+    runs `set_all` in slices, and serves other clients at each `yield`.
+    """
     options = _HSETEX.read(arguments[2:], stamp_ms)
     editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
     names, values = (options.fields or ())[::2], (options.fields or ())[1::2]
@@ -389,7 +396,10 @@ def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Inc
 def httl(
     time_format: TimeFormat, keyspace: Keyspace, arguments: Request, stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    """Reply with each field's expiry in `time_format`: -2 if it is missing, -1 if it has none."""
+    """Reply with each field's expiry in `time_format`: -2 if it is missing, -1 if it has none.
+
+    `stamp_ms` is the current time. Adding `unit_ms - 1` rounds up to the format's unit.
+    """
     editor = _HashEditor(
         keyspace, arguments[1], keyspace.get_collection(arguments[1], Hash) or Hash()
     )

@@ -96,7 +96,9 @@ class Hash(Scannable):
         return len(strings) % 2 == 0
 
     def shrink(self, count: int) -> None:
-        """Free about `count` fields of a discarded hash."""
+        """Free about `count` fields of a deleted hash, so that a large one is freed in small
+        batches.
+        """
         self.fields.shrink(count)
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
@@ -189,6 +191,7 @@ def _get_fields(keyspace: Keyspace, key: bytes) -> BucketedDict[bytes]:
 
 @command("HGET key field", "readonly fast; 2.0.0", "Return the value of a field")
 def hget(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Return the field's value, or None if the field or the key is missing."""
     hash_ = keyspace.get_collection(arguments[1], Hash)
     return hash_.fields.get(arguments[2]) if isinstance(hash_, Hash) else hash_
 
@@ -245,6 +248,11 @@ def hscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "HRANDFIELD key [count [WITHVALUES]]", "readonly; 6.2.0", "Return random fields of a hash"
 ).with_prng
 def hrandfield(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | Incremental[Reply]:
+    """Return one random field, or `count` of them; a negative count allows repeats.
+
+    `reserve_sample` reserves memory for the reply, and returns its number of elements. A large
+    reply is built chunk by chunk, so that other clients are served in between.
+    """
     _, key, *options = arguments
     count = read_sample_size(options[0]) if options else 1
     with_values = [arg.upper() for arg in options[1:]] == [b"WITHVALUES"]

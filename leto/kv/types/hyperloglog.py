@@ -55,6 +55,11 @@ _Ranks: TypeAlias = dict[int, int]
     "PFADD key [element ...]", "write denyoom fast; insert; 2.8.9", "Add elements to HyperLogLogs"
 )
 def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Add elements, and return 1 if a register changed or the key was created, otherwise 0.
+
+    The update functions return None if no register changed. `charge_work` records the command's
+    estimated processor time.
+    """
     key = arguments[1]
     value = keyspace.get_short_string(key)
     updates = [_register_and_rank(element) for element in arguments[2:]]
@@ -73,6 +78,12 @@ def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command("PFCOUNT key ...", "readonly; RW access; 2.8.9", "Estimate how many elements were added")
 def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Estimate the number of distinct elements in the union of the keys.
+
+    With many keys, the merge pauses for other clients, so it reads from a `view`: a snapshot of the
+    keyspace that their writes do not affect. `start_steps` returns the reply if the generator
+    finishes without a pause, and otherwise an `Incremental` that the server resumes.
+    """
     if len(arguments) > _MERGED_PER_STEP:
         keyspace = keyspace.view()
 
@@ -89,6 +100,12 @@ def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     expands=always,
 )
 def pfmerge(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Store the union of the destination and the source keys in the destination.
+
+    `start_steps` returns the reply if the generator finishes without pausing for other clients, and
+    otherwise an `Incremental` that the server resumes.
+    """
+
     def merge() -> Steps[Reply]:
         registers = yield from _merge(keyspace, arguments[1:])
         ranks = {index: rank for index, rank in enumerate(registers) if rank}
@@ -174,6 +191,9 @@ def _bitwise_or(low: bytes, high: bytes) -> bytes:
 def _decode_sparse(value: bytes | None) -> _Ranks:
     """Decode a sparse HyperLogLog to its non-zero registers. None counts as empty.
 
+    The opcodes `00nnnnnn` and `01nnnnnn nnnnnnnn` mean n + 1 zero registers, and `1vvvvvnn` means n
+    + 1 registers of rank v + 1.
+
     Raises:
         CommandError: The value is not a sparse HyperLogLog, or is corrupt.
     """
@@ -225,7 +245,10 @@ def _encode_sparse_runs(ranks: _Ranks) -> Iterator[bytes]:
 
 
 def _update_sparse(ranks: _Ranks, updates: list[tuple[int, int]]) -> bytes | None:
-    """Apply `(register index, rank)` updates; return the new encoding, or None if nothing rose."""
+    """Raise the registers in `ranks` to the `(register index, rank)` pairs in `updates`.
+
+    Return the new encoded value, or None if no register has increased.
+    """
     is_changed = False
     for index, rank in updates:
         if rank > ranks.get(index, 0):
@@ -235,10 +258,10 @@ def _update_sparse(ranks: _Ranks, updates: list[tuple[int, int]]) -> bytes | Non
 
 
 def _update_dense(value: bytes, updates: list[tuple[int, int]]) -> bytes | None:
-    """Apply `(register index, rank)` updates to a dense value; return None if nothing rose.
+    """Raise the 6-bit registers of a dense value to the `(register index, rank)` `updates`.
 
-    Only the affected bytes are patched, because decoding all registers would take a hundred times
-    as long.
+    Return the new value, or None if no register has increased. Only the affected bytes are patched,
+    because decoding all registers would take a hundred times as long.
     """
     data: bytearray | None = None
     for index, rank in updates:

@@ -40,6 +40,11 @@ _Match: TypeAlias = tuple[int, int, int]
     differs="Refuses two values of more than 50,000 bytes in total.",
 )
 def lcs(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Return the longest common subsequence, its length (LEN), or its matching ranges (IDX).
+
+    `cells` is the size of the dynamic programming table. Its memory is reserved, and the estimated
+    processor time is recorded (`charge_work`), before it is computed.
+    """
     first, second = [keyspace.get(key) or b"" for key in arguments[1:3]]
     if not isinstance(first, STRING_TYPES) or not isinstance(second, STRING_TYPES):
         return errors.NOT_STRINGS
@@ -73,7 +78,11 @@ def _match_reply(match: _Match, *, with_length: bool) -> Reply:
 
 
 def _find_matches(first: bytes, second: bytes) -> Iterator[_Match]:
-    """Backtrack through the LCS table, and yield the matching substrings from last to first."""
+    """Backtrack through the LCS table, and yield the matching substrings from last to first.
+
+    Each is (start in `first`, start in `second`, length). `rows` has an integer for each byte of
+    `first`, in which bit j is 1 if byte j of `second` does not lengthen the subsequence.
+    """
     rows = _compute_rows(first, second)
     first_end, second_end = len(first), len(second)
     while first_end and second_end:
@@ -94,9 +103,10 @@ def _find_matches(first: bytes, second: bytes) -> Iterator[_Match]:
 
 
 def _compute_rows(first: bytes, second: bytes) -> list[int]:
-    """Compute the bit-parallel LCS table, with one row for each byte of `first`.
+    """Compute the bit-parallel LCS table (Hyyrö, 2004), with one row for each byte of `first`.
 
-    Bit j of a row is 0 if including byte j of `second` makes the subsequence longer.
+    Bit j of a row is 0 if including byte j of `second` makes the subsequence longer. In
+    `position_masks[byte]`, bit j is 1 if `second[j]` equals that byte.
     """
     reversed_second = second[::-1]
     position_masks = {

@@ -90,7 +90,7 @@ class List(Collection):
         return True
 
     def shrink(self, count: int) -> None:
-        """Free about `count` elements from the end of a discarded list."""
+        """Free about `count` elements of a deleted list, so that a long one is freed in batches."""
         self.elements.shrink(count)
 
 
@@ -332,6 +332,11 @@ _POPPED_MAX: Final = 1_000  # LTRIM pops up to this many (0.2 ms), and otherwise
 
 @command("LTRIM key start stop", "write; delete; 1.0.0", "Keep only a range of elements")
 def ltrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Keep only the given range of the list.
+
+    A few surplus elements are popped from the ends. If there are many, the kept range is copied to
+    a new list instead.
+    """
     key, first, last = arguments[1], read_integer(arguments[2]), read_integer(arguments[3])
     list_ = keyspace.get_collection(key, List)
     if list_ is None:
@@ -473,6 +478,12 @@ def _read_rank(text: bytes) -> int:
     "Return an element's index",
 )
 def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Return the index of a matching element, or with COUNT an array of indices.
+
+    RANK n starts at the nth match, from the tail if negative. COUNT 0 means all matches. The last
+    argument of `run_stepwise` decides whether the search runs in steps; it is scaled down because a
+    comparison is cheaper than most work on an element.
+    """
     options = read_options(
         arguments,
         RANK=_read_rank,

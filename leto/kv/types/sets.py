@@ -102,7 +102,7 @@ class Set(Scannable):
         return True
 
     def shrink(self, count: int) -> None:
-        """Free about `count` members of a discarded set."""
+        """Free about `count` members of a deleted set, so that a large one is freed in batches."""
         self.members.shrink(count)
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
@@ -144,6 +144,10 @@ def srem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "Move a member from one set to another",
 )
 def smove(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Move a member by calling the SREM and SADD handlers; return whether it was in the source.
+
+    Those handlers ignore the command name and the timestamp, so `b""` and 0 are passed for them.
+    """
     _, source, destination, member = arguments
     members = _get_members(keyspace, source)
     if not members:
@@ -255,6 +259,10 @@ def sscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command("SRANDMEMBER key [count]", "readonly; 1.0.0", "Return random members").with_prng
 def srandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | Incremental[Reply]:
+    """Return one random member, or `count` of them; a negative count allows repeats.
+
+    `reserve_sample` reserves memory for the reply, and returns its number of elements.
+    """
     _, key, *options = arguments
     if len(options) > 1:
         return errors.SYNTAX
@@ -318,7 +326,10 @@ def _get_sets(keyspace: Keyspace, keys: Request) -> tuple[list[Members], int]:
 
 
 def _get_sets_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Members], int]]:
-    """Return the sets at `keys` and their total number of members, yielding between batches."""
+    """Return the sets at `keys` and their total number of members, yielding between batches.
+
+    `check_input` rejects the command if it would read far more than the database holds.
+    """
     sets: list[Members] = []
     for done_count, key in enumerate(keys, 1):
         sets.append(_get_members(keyspace, key))

@@ -42,7 +42,11 @@ def get(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 def _find_set_options(request: Request) -> Sequence[bytes]:
-    """Return the arguments of SET that may be options. IFEQ excludes the other conditions."""
+    """Return the arguments of SET that may be options, to find the command level that it needs.
+
+    If IFEQ is among them, only IFEQ is returned: it cannot be combined with the newer conditions
+    (IFNE, IFDEQ, IFDNE), so such a word can only be an operand or a syntax error.
+    """
     args = [arg.upper() for arg in request[3:]]
     return [b"IFEQ"] if b"IFEQ" in args else args
 
@@ -60,6 +64,11 @@ _SET_OPTION_LEVELS: Final = OptionLevels(
     option_levels=_SET_OPTION_LEVELS,
 )
 def set_(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Set a key's value if the conditions hold; reply OK or null, or with GET the old value.
+
+    `condition` is NX or XX, and `value_condition` is IFEQ or a similar comparison with the old
+    value. `keyspace.replace` keeps the key's expiry, and `keyspace.put` clears it.
+    """
     if len(arguments) == 3:  # noqa: PLR2004 - fast path for SET without options
         keyspace.put(arguments[1], arguments[2])
         return OK
@@ -302,9 +311,10 @@ def write_range(keyspace: Keyspace, key: bytes, old: String, offset: int, part: 
 
 
 def account_for_edit(keyspace: Keyspace, value: String, offset: int) -> None:
-    """Account for an edit of `value` at `offset`, or raise `CommandError` if memory is short.
+    """Prepare for an edit of `value` at `offset`, or raise `CommandError` if memory is short.
 
-    Reserve memory for the zero padding up to `offset`, and charge the work of copying the string.
+    Reserve memory for the zero padding up to `offset`. An edit copies a string that is not paged,
+    so also add the processor time of that copy to the command's estimate (`charge_work`).
     """
     keyspace.meter.reserve_growth(offset - len(value))
     if isinstance(value, bytes):
@@ -364,6 +374,10 @@ def incrbyfloat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply
 
 @command("MGET key ...", "readonly fast; 1.0.0", "Return the values of several keys")
 def mget(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Return each key's value, or null if it is missing or not a string.
+
+    A paged string must be copied into one `bytes` object, so memory is reserved for the copies.
+    """
     values = [keyspace.get(key) for key in arguments[1:]]
     if keyspace.meter.has_paged_strings:
         paged_strings = [value for value in values if isinstance(value, PagedString)]

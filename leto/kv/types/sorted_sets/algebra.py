@@ -59,7 +59,10 @@ _COUNT: Final = b"COUNT"
 
 
 def _find_aggregates(request: Request) -> list[bytes]:
-    """Return the argument after each AGGREGATE in a request that stores its result."""
+    """Return the argument after each AGGREGATE in a ZUNIONSTORE or ZINTERSTORE request.
+
+    The first four arguments (command, destination, numkeys and a key) cannot be options.
+    """
     pairs = pairwise(map(bytes.upper, request[4:]))
     return [value for option, value in pairs if option == b"AGGREGATE"]
 
@@ -114,7 +117,11 @@ class _Operation:
             self._read_option(name, values)
 
     def _read_option(self, name: bytes, values: Request) -> None:
-        """Apply one option with its arguments, or raise `CommandError`."""
+        """Apply one option with its arguments, or raise `CommandError`.
+
+        AGGREGATE COUNT is a SUM in which every score counts as 1. It is a syntax error until the
+        cluster's feature version (`command_level`) supports it.
+        """
         match name:
             case b"WEIGHTS":
                 for source, text in zip(self.inputs, values, strict=True):
@@ -320,7 +327,11 @@ def zintercard(
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
-    """Execute ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE: store the result of `combine`."""
+    """Execute ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE: store the result of `combine`.
+
+    A union sums the scores of all inputs but the largest in a temporary dictionary, so memory is
+    reserved for that first, at `_SUM_BYTES` per member.
+    """
     operation = _read_operation(keyspace, arguments)
     if combine is _union:
         smaller_inputs = operation.inputs_by_size()[:-1]

@@ -170,7 +170,11 @@ class SortedSet(Scannable):
         return super().load_checked(strings) and len(self) == expected_count
 
     def shrink(self, count: int) -> None:
-        """Free part of a discarded sorted set. One member costs about four elements of `count`."""
+        """Free a batch of members of a deleted sorted set, so that freeing never blocks for long.
+
+        `count` is the size of the batch in simple elements, such as those of a list. A member takes
+        about four times as long to free.
+        """
         member_count = max(count // 4, 1)
         self.entries.shrink(member_count)
         self.order.shrink(member_count)
@@ -220,7 +224,9 @@ def _member_and_score(entry: Entry) -> tuple[bytes, Double]:
 def store_sorted_set(keyspace: Keyspace, key: bytes, chunks: Iterable[list[Entry]]) -> Steps[Reply]:
     """Replace `key` with a sorted set built from `chunks`, and return its size.
 
-    The members must be unique. If there are none, the key is deleted.
+    The members must be unique. If there are none, the key is deleted. `add` fills the index by
+    member and reserves memory, chunk by chunk. The index by score (`order`) is filled afterwards,
+    from the sorted entries.
     """
     sorted_set = SortedSet()
 
@@ -309,7 +315,7 @@ def _add_members(keyspace: Keyspace, key: bytes, options: list[bytes], pairs: Re
     added = changed = 0
     score = None
     for given_score, member in zip(scores, pairs[1::2], strict=True):
-        assert given_score is not None, "all were read"
+        assert given_score is not None, "invalid scores were rejected above"
         old_score = sorted_set.score(member)
         score = _new_score(options, old_score, given_score)
         if score is None or score == old_score:
@@ -478,6 +484,10 @@ def zscan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "ZRANDMEMBER key [count [WITHSCORES]]", "readonly; 6.2.0", "Return random members"
 ).with_prng
 def zrandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | Incremental[Reply]:
+    """Return one random member, or `count` of them; a negative count allows repeats.
+
+    `reserve_sample` reserves memory for the reply, and returns its number of elements.
+    """
     _, key, *options = arguments
     count = read_sample_size(options[0]) if options else 1
     with_scores = [arg.upper() for arg in options[1:]] == [b"WITHSCORES"]

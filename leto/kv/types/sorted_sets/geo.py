@@ -242,7 +242,9 @@ class _Search:
     def candidates(self) -> tuple[Iterator[Entry], int]:
         """Return the entries in the geohash cells that cover the search area, and their number.
 
-        Redis's own cells are used where possible, so that unsorted results come in the same order.
+        Each cell is a half-open range of scores. Redis's own choice of cells is used where
+        possible, so that unsorted results come in the same order. `reach_m` is the distance from
+        the center to the area's farthest point.
         """
         order, area = self.sorted_set.order, (self.center, self.east_m, self.north_m)
         reach_m = math.hypot(self.east_m, self.north_m) if self.shape == b"BYBOX" else self.east_m

@@ -44,7 +44,10 @@ def _interleave_bits(column: int, row: int) -> int:
 
 
 def decode_position(score: float) -> Position:
-    """Return the center of the grid cell that a score identifies."""
+    """Return the center of the grid cell that a score identifies.
+
+    The score's bits alternate between the longitude and the latitude.
+    """
     # Convert a score that is not a geohash, such as infinity, to 64 bits as Redis does.
     number = 0 if score >= _UINT64_LIMIT else int(max(score, -_UINT64_LIMIT // 2)) % _UINT64_LIMIT
     bits = f"{number:064b}"
@@ -65,12 +68,13 @@ def _cell_center(bits: str, limit: float) -> float:
 def format_geohash(score: float) -> bytes:
     """Return the standard 11-character geohash of a score.
 
-    The position is encoded again, because standard geohashes cover latitudes up to 90 degrees.
+    The position is encoded again, because standard geohashes cover latitudes up to 90 degrees. Each
+    letter holds five bits. The 52 bits fill only ten letters, so the last is "0", as in Redis.
     """
     bits = encode_position(decode_position(score), latitude_max=90.0)
     letters = [
-        bits >> 2 * _COORDINATE_BITS - 5 * position & 31
-        for position in range(1, _GEOHASH_LETTERS + 1)
+        bits >> 2 * _COORDINATE_BITS - 5 * letter_number & 31
+        for letter_number in range(1, _GEOHASH_LETTERS + 1)
     ]
     return bytes([_ALPHABET[letter] for letter in letters]) + b"0"
 

@@ -46,7 +46,12 @@ def _read_rank_range(low: bytes, high: bytes) -> _RankSelector:
 
 
 def _read_score_range(low: bytes, high: bytes) -> _RankSelector:
-    """Parse two score bounds into a selector. A bound is inclusive unless it starts with `(`."""
+    """Parse two score bounds into a selector. A bound is inclusive unless it starts with `(`.
+
+    Each bound becomes the `(score, member)` pair at which to bisect the set. An inclusive low or
+    exclusive high bound lies before all members with its score, at `(score, b"")`. The other two
+    kinds lie before the next greater float. None means the end of the set.
+    """
     bounds: list[Entry | None] = []
     for text, is_low in ((low, True), (high, False)):
         is_excluded = text.startswith(b"(")
@@ -62,7 +67,8 @@ def _read_lex_range(low: bytes, high: bytes) -> _RankSelector:
     """Parse two lexicographic bounds into a selector.
 
     The prefix `[` makes a bound inclusive and `(` exclusive. `-` and `+` are the two ends of the
-    set.
+    set. Each bound becomes the string at which to bisect, or None for the end. Appending a zero
+    byte gives the first string after a member.
     """
     bounds: list[bytes | None] = []
     for text, is_low in ((low, True), (high, False)):
@@ -148,7 +154,11 @@ class _Options:
     def select_entries(
         self, sorted_set: SortedSet, select_ranks: _RankSelector
     ) -> tuple[Iterator[Entry], int]:
-        """Return the selected entries, after applying REV and LIMIT, and their number."""
+        """Return the selected entries, after applying REV and LIMIT, and their number.
+
+        `self.by` is BYSCORE or BYLEX, or empty for a range by rank. LIMIT (`offset` and `count`)
+        applies only to the first two, and a negative count means no limit.
+        """
         ranks = select_ranks(sorted_set)
         if self.is_reverse:
             # With REV, ranks count from the highest member. Score and lex bounds keep their

@@ -51,6 +51,12 @@ _READ_COUNT: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CLAIM_COU
     expands=always,
 )
 def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Transfer the listed pending entries to a consumer, and return those that were claimed.
+
+    An entry is claimed if it has been idle long enough. With FORCE, an entry that is not pending is
+    claimed too, starting from a delivery count of 1. An entry that was deleted from the stream is
+    removed from the pending list.
+    """
     key, group_name, consumer, min_idle_text = arguments[1:5]
     require_group(keyspace, key, group_name)
     min_idle_ms = _read_number(min_idle_text, "min-idle-time", "XCLAIM")
@@ -164,6 +170,11 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
     expands=always,
 )
 def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Claim up to COUNT idle pending entries from a start id; reply as `_claim_from` does.
+
+    `reserve_entries` reserves the reply's memory. A long scan runs in slices, between which other
+    clients are served.
+    """
     key, group_name, consumer, min_idle_text, start_text = arguments[1:6]
     min_idle_ms = _read_number(min_idle_text, "min-idle-time", "XAUTOCLAIM")
     first_id = read_start(start_text)
@@ -217,6 +228,11 @@ def _claim_from(
     level=4,
 )
 def xnack(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Release pending entries from their consumers, and return how many were released.
+
+    They stay pending, and any consumer can claim them at once. With many ids, other clients are
+    served at each `yield`.
+    """
     key, group_name, mode = arguments[1:4]
     require_group(keyspace, key, group_name)
     if mode.upper() not in _RELEASE_MODES:
@@ -281,8 +297,9 @@ class _Release:
     def release(self, stream: Stream, group: ConsumerGroup, stream_id: StreamId) -> bool:
         """Mark an entry as pending without an owner, and adjust its delivery count.
 
-        Return False and do nothing if the entry is not pending, unless FORCE is given and the entry
-        exists.
+        RETRYCOUNT (`self.delivery_count`) sets the count. Otherwise the mode SILENT decrements it,
+        FAIL keeps it, and FATAL sets it to the maximum. Return False and do nothing if the entry is
+        not pending, unless FORCE is given and the entry exists.
         """
         delivery = find_delivery(group, stream_id)
         if delivery is None and not (self.is_forced and stream.entries.get(stream_id)):

@@ -47,7 +47,11 @@ _PRODUCER_OPTION_ARG_COUNTS: Final = {b"IDMP": 2, b"IDMPAUTO": 1}
 
 
 def _find_options(request: Request) -> Request:
-    """Return the deletion policy and the idempotency option of XADD or XTRIM, if it has them."""
+    """Return the options of an XADD or XTRIM request that older nodes may not support.
+
+    These are the deletion policy (KEEPREF, DELREF or ACKED; empty if absent) and IDMP or IDMPAUTO.
+    A parse error is ignored here, because executing the command reports it.
+    """
     options = _Options(COMMAND_LEVEL)
     try:  # noqa: SIM105 - `suppress` would double the time of this function
         options.read(request, is_adding=request[0].upper() == b"XADD")
@@ -70,7 +74,12 @@ _OPTION_LEVELS: Final = OptionLevels(
     option_levels=_OPTION_LEVELS,
 )
 def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
-    """Append an entry and trim the stream, or return the earlier id if IDMP finds a duplicate."""
+    """Append an entry, trim the stream, and return the entry's id.
+
+    The request's id allows a range from `lowest_new_id` to `highest_new_id`, and the entry gets the
+    first unused id in it. With IDMP or IDMPAUTO, a producer's retry of an entry adds nothing, and
+    returns the earlier id. IDMPAUTO recognizes a retry by a hash of the entry.
+    """
     options = _Options(keyspace.command_level, lowest_new_id=make_id(stamp_ms, 0))
     options.read(arguments, is_adding=True)
     key, fields_and_values = arguments[1], arguments[options.next_arg_index + 1 :]
@@ -165,7 +174,10 @@ class _Options:
         self._validate(is_adding=is_adding)
 
     def _is_policy_option(self, option: bytes) -> bool:
-        """Return whether `option` is a supported deletion policy, and none was given before."""
+        """Return whether `option` is KEEPREF, DELREF or ACKED, and is acceptable here.
+
+        It is not if another of these was given before, or if the command level is too low.
+        """
         is_policy = not self.policy and option in POLICIES
         return is_policy and _OPTION_LEVELS.allows(option, self.command_level)
 
@@ -229,7 +241,13 @@ class _Options:
             raise CommandError(errors.LIMIT_WITHOUT_APPROXIMATE)
 
     def trim(self, keyspace: Keyspace, stream: Stream) -> int:
-        """Trim the stream by MAXLEN or MINID, and return the number of entries removed."""
+        """Trim the stream by MAXLEN or MINID, and return the number of entries removed.
+
+        DELREF also removes the entries from the groups' pending lists, and ACKED removes only
+        entries that every group has acknowledged. Approximate trimming (`~`) removes at most
+        `limit` entries (None means the default, and 0 no limit), normally in multiples of
+        `_APPROXIMATE_TRIM_ENTRIES`.
+        """
         count = 0
         if self.length_max is not None:
             count = max(len(stream) - self.length_max, 0)
@@ -400,7 +418,10 @@ def _xrange(
 
 
 def reserve_entries(keyspace: Keyspace, stream: Stream, count: int | None) -> None:
-    """Reserve memory and charge the work for a reply with `count` entries, or with all if None."""
+    """Reserve memory for a reply with `count` entries of the stream, or with all if None.
+
+    `charge_work` also adds the estimated processor time of building it to the command's total.
+    """
     count = len(stream) if count is None else min(count, len(stream))
     keyspace.meter.reserve_temporary(entries_reply_bytes(stream, count))
     keyspace.charge_work(_WORK_PER_ENTRY * count)

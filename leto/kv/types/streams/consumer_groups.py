@@ -166,7 +166,10 @@ def _xgroup_destroy(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> R
 
 
 def _find_read_options(request: Request) -> Request:
-    """Return the CLAIM option of an XREADGROUP request, if it has it."""
+    """Return `(b"CLAIM",)` if an XREADGROUP request has that option, which older nodes lack.
+
+    A parse error is ignored here, because executing the command reports it.
+    """
     options = XreadOptions()
     try:  # noqa: SIM105 - `suppress` would double the time of this function
         options.read(request, is_group=True)
@@ -176,7 +179,11 @@ def _find_read_options(request: Request) -> Request:
 
 
 def _may_deliver_many(request: Request) -> bool:
-    """Return whether an XREADGROUP request may deliver very many entries, or one repeatedly."""
+    """Return whether the reply to an XREADGROUP request may be very large.
+
+    That is so if it has no COUNT, names a stream twice, or allows more than `ELEMENTS_AT_ONCE`
+    entries in total. An invalid request delivers nothing.
+    """
     options = XreadOptions()
     if isinstance(call_or_error_reply(options.read, request, is_group=True), ErrorReply):
         return False
@@ -197,12 +204,17 @@ _READ_OPTION_LEVELS: Final = OptionLevels({b"CLAIM": REDIS_8_LEVEL}, _find_read_
     expands=_may_deliver_many,
 )
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Validate an XREADGROUP request, reserve memory, and deliver the entries without blocking.
+
+    The id `>` reads new entries, and any other id rereads the consumer's pending entries after it.
+    A large delivery runs in slices, between which other clients are served.
+    """
     options = XreadOptions(keyspace.command_level)
     options.read(arguments, is_group=True)
     has_claim_option = options.claim_min_idle_ms is not None
     if has_claim_option and not _READ_OPTION_LEVELS.allows(b"CLAIM", keyspace.command_level):
         return errors.SYNTAX
-    assert options.group is not None, "it was read"
+    assert options.group is not None, "the parser requires GROUP"
     after_ids: list[StreamId] = []
     for key, id_text in options.streams:
         require_group(keyspace, key, options.group, " in XREADGROUP with GROUP option")
@@ -221,10 +233,11 @@ def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply |
 def _reserve_deliveries(
     keyspace: Keyspace, options: XreadOptions, after_ids: list[StreamId]
 ) -> None:
-    """Reserve memory and charge the work for the entries that XREADGROUP may deliver.
+    """Reserve memory for the entries that XREADGROUP may deliver, using an upper bound.
 
-    `after_ids` has one id per stream. `LAST_ID` stands for `>`, which reads new entries; any other
-    id reads the consumer's pending entries.
+    `charge_work` also records their estimated processor time. `after_ids` has one id per stream.
+    `LAST_ID` stands for `>`, which reads new entries; any other id reads the consumer's pending
+    entries. With a small COUNT, the stream's length is a cheap and sufficient bound.
     """
     reply_bytes = 0
     for (key, _), after_id in zip(options.streams, after_ids, strict=True):
@@ -253,7 +266,7 @@ def _deliver(
     `after_ids` has one id per stream. `LAST_ID` stands for `>`, which delivers new entries. Any
     other id delivers the consumer's pending entries after it again.
     """
-    assert options.group is not None, "it was read"
+    assert options.group is not None, "the parser requires GROUP"
     replies: list[tuple[Reply, Reply]] = []
     for (key, _), after_id in zip(options.streams, after_ids, strict=True):
         stream = keyspace.get_for_update(key, Stream)
@@ -282,7 +295,7 @@ def _claim_and_deliver_new(
     This implements XREADGROUP CLAIM. Each returned entry also has its idle time and its previous
     delivery count, which are both 0 for a new entry.
     """
-    assert options.claim_min_idle_ms is not None, "it was read"
+    assert options.claim_min_idle_ms is not None, "the request has the CLAIM option"
     idle_deliveries = [
         delivery
         for delivery in (yield from collect(map(Delivery.decode, group.pending)))
@@ -293,7 +306,7 @@ def _claim_and_deliver_new(
     entries: list[Reply] = []
     for delivery in islice(idle_deliveries, options.count):
         record = stream.entries.get(delivery.stream_id)
-        assert record is not None, "it was just there"
+        assert record is not None, "deleted entries were filtered out above"
         redelivery = Delivery(delivery.stream_id, stamp_ms, delivery.next_count, options.consumer)
         stream.deliver(group, redelivery)
         group.consumers[options.consumer].active_ms = stamp_ms
@@ -325,8 +338,10 @@ def _deliver_new(
 ) -> Iterator[tuple[Reply, ...]]:
     """Deliver up to `count` entries that the group has not yet read, and yield their replies.
 
-    Each entry advances the group's last id and its `entries_read`, and becomes pending unless NOACK
-    is given.
+    Each entry advances the group's last id, and becomes pending with a delivery count of 1 unless
+    NOACK is given. `entries_read` is the group's position among all entries ever added. It is
+    incremented if no deleted entries can have been skipped, and otherwise derived from the stream's
+    counters.
     """
     new_records = stream.entries.between(next_id(group.last_id), AFTER_LAST_ID)
     for record in islice(new_records, count):
@@ -362,7 +377,7 @@ def _redeliver_pending(
             yield format_id(stream_id), NULL_ARRAY
             continue
         delivery = find_delivery(group, stream_id)
-        assert delivery is not None, "the group knows what its consumers have"
+        assert delivery is not None, "a consumer's pending entry is also pending in its group"
         stream.deliver(
             group,
             delivery._replace(time_ms=stamp_ms, delivery_count=delivery.next_count),
@@ -395,6 +410,11 @@ def xack(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     "List the entries that a group has not acknowledged",
 )
 def xpending(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Return a summary of a group's pending entries, or with a range one row for each entry.
+
+    After the optional IDLE, `range_args` holds the `_RANGE_ARGUMENTS` (start, end and count) and an
+    optional consumer. The rows' memory is reserved and their processor time recorded first.
+    """
     key, group_name, *range_args = arguments[1:]
     min_idle_ms = 0
     if range_args and not _RANGE_ARGUMENTS <= len(range_args) <= 2 * _RANGE_ARGUMENTS:
@@ -443,7 +463,7 @@ def _pending_replies(
     """
     for record in records:
         delivery = find_delivery(group, record[:ID_BYTES])
-        assert delivery is not None, "the group knows what its consumers have"
+        assert delivery is not None, "a consumer's pending entry is also pending in its group"
         idle_ms = max(stamp_ms - delivery.reported_time_ms, 0)
         if idle_ms >= min_idle_ms:
             reported_idle_ms = UNKNOWN if delivery.is_released else idle_ms

@@ -65,7 +65,12 @@ def _none_if_unknown(count: int) -> int | None:
 
 
 def _lag(stream: Stream, group: ConsumerGroup) -> int | None:
-    """Return how many entries the group has yet to read, or None if that cannot be determined."""
+    """Return how many entries the group has yet to read, or None if that cannot be determined.
+
+    If the group is before the first entry and no later entry was deleted, it lags by the whole
+    stream. Otherwise the lag is the number of entries ever added minus `entries_read`, which must
+    be recomputed if it is unknown or if an unread entry was deleted.
+    """
     entries_read = group.entries_read
     if not len(stream) or group.last_id >= stream.last_id:
         return 0
@@ -91,6 +96,11 @@ def _describe_consumer(name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
 
 @command("XINFO STREAM key [FULL [COUNT count]]", "5.0.0", "Describe a stream")
 def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Describe a stream; with FULL, also list up to COUNT entries (0 for all) and the groups.
+
+    Leto has no radix tree, so those fields count blocks of `_BLOCK_ENTRIES` entries. The fields
+    `idmp-*`, `pids-*` and `iids-*` describe XADD's deduplication by producer id and idempotent id.
+    """
     stream = required(keyspace.get_collection(arguments[2], Stream), errors.NO_SUCH_KEY)
     count = _DEFAULT_FULL_COUNT
     match [arg.upper() for arg in arguments[3:]]:

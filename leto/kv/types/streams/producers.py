@@ -110,7 +110,12 @@ class Producers:
                 yield b"i" + stream_id + length + producer + idempotent_id
 
     def load(self, part: bytes) -> None:
-        """Restore one part that `dump` has written."""
+        """Restore the settings (`p`) or one remembered id (`i`) from a part that `dump` has
+        written.
+
+        An `i` part holds the stream id, the length-prefixed producer, and the idempotent id. The
+        `p` part has already restored `added_count`, so the increment by `add` is undone.
+        """
         if part[:1] == b"p":
             settings = _SETTINGS.unpack(part[1:])
             self.duration_s, self.count_max, self.added_count, self.duplicate_count = settings
@@ -122,7 +127,11 @@ class Producers:
 
     @staticmethod
     def is_valid_part(part: bytes) -> bool:
-        """Return whether a `p` or `i` part from `dump` is well formed."""
+        """Return whether a `p` or `i` part from `dump` is well formed.
+
+        An `i` part holds the stream id, the length-prefixed producer, and the idempotent id.
+        Neither of the last two may be empty.
+        """
         if part[:1] == b"p":
             return (
                 len(part) == 1 + _SETTINGS.size and max(_SETTINGS.unpack(part[1:])) <= INTEGER_MAX

@@ -58,7 +58,11 @@ def _is_referenced(stream: Stream, stream_id: StreamId) -> bool:
 
 
 def _delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
-    """Delete an entry according to `policy`, and return XDELEX's result code for it."""
+    """Delete an entry according to `policy`, and return XDELEX's result code for it.
+
+    KEEPREF leaves the entry in the groups' pending lists, and DELREF removes it from them. ACKED
+    deletes it only if every group has read and acknowledged it.
+    """
     if policy == ACKED and _is_referenced(stream, stream_id):
         return _STILL_REFERENCED
     if policy == DELREF:  # remove the references even if the entry is already deleted
@@ -82,6 +86,11 @@ def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
     "Acknowledge entries and delete the entries",
 )
 def xackdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Acknowledge entries in one group, delete them as the policy allows, and return their codes.
+
+    A code is -1 if the entry was not pending, 1 if it is deleted, and 2 if another group still
+    refers to it. `abs` turns the -1 of an entry that was deleted earlier into 1.
+    """
     group_name = arguments[2]
 
     def acknowledge_and_delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:

@@ -179,8 +179,10 @@ class Stream(Collection):
         return True
 
     def pop_first(self, count: int) -> "Stream":
-        """Remove the first `count` entries; return them as a stream that can be freed
-        incrementally.
+        """Remove the first `count` entries, and return them as a stream to be freed in batches.
+
+        That stream inherits `generation`, the copy-on-write version that shows whether a snapshot
+        may still share the data.
         """
         removed = Stream()
         removed.generation = self.generation
@@ -197,8 +199,9 @@ class Stream(Collection):
     def count_added_until(self, stream_id: StreamId) -> int:
         """Return how many entries were ever added with ids up to `stream_id`.
 
-        Return `UNKNOWN` unless the counters determine the result, which they do only at the ends of
-        the stream.
+        `added_count - len(self)` entries have been removed. If all of them preceded the first
+        entry, that gives the result for ids up to the first one. For the last id, the result is
+        `added_count`. In all other cases it is `UNKNOWN`.
         """
         if not self.added_count:
             return 0
@@ -352,7 +355,10 @@ class Stream(Collection):
             yield from map(encode_delivery_part, group.pending)
 
     def load(self, strings: Sequence[bytes]) -> None:
-        """Load parts from `dump`. Consumers and deliveries belong to the most recent group."""
+        """Load parts from `dump`. Consumers and deliveries belong to the most recent group.
+
+        A group's `entries_read` is stored plus one, so that `UNKNOWN` (-1) fits an unsigned field.
+        """
         for string in strings:
             part = string[1:]
             match string[:1]:
@@ -385,8 +391,9 @@ class Stream(Collection):
     def load_checked(self, strings: Sequence[bytes]) -> bool:
         """Validate and load the next parts of a dump; return False at the first invalid one.
 
-        Entries and the state are valid only until the state has been read, and all other parts only
-        afterwards.
+        A dump has its entries (`e`) first, then one state part (`s`), and then all other parts.
+        `_has_state` records that the state part has been read, so it must be false for `e` and `s`,
+        and true for the rest.
         """
         for string in strings:
             if self._has_state == (string[:1] in {b"e", b"s"}) or not self._is_valid_next_part(
@@ -444,7 +451,7 @@ class Stream(Collection):
         return next(reversed(self.groups.values()))
 
     def shrink(self, count: int) -> None:
-        """Free up to `count` entries of a discarded stream."""
+        """Free up to `count` entries of a deleted stream, to spread the cost over time."""
         self.entries.pop_first(count)
 
 
@@ -486,7 +493,10 @@ def encode_state_part(last_id: StreamId, max_deleted_id: StreamId, added_count: 
 
 
 def encode_group_part(name: bytes, last_id: StreamId, entries_read: int) -> bytes:
-    """Encode a consumer group. In a dump, its consumers follow, and then its deliveries."""
+    """Encode a consumer group. In a dump, its consumers follow, and then its deliveries.
+
+    `entries_read` is stored plus one, so that `UNKNOWN` (-1) becomes 0.
+    """
     # The count is unsigned, because a client can set it to `INTEGER_MAX` and keep reading.
     return b"g" + _GROUP.pack(last_id, entries_read - UNKNOWN) + name
 

@@ -94,7 +94,8 @@ def count_after(stream: Stream, after_id: StreamId) -> int:
 def _read_start_id(stream: Stream | None, text: bytes) -> StreamId | None:
     """Return the id after which XREAD starts, or None if the text is not a valid id.
 
-    `$` matches no existing entry, and `+` matches the last one.
+    `$` asks only for future entries, so it becomes `LAST_ID`, the highest possible id. `+` asks for
+    the stream's last entry, and is like `$` if the stream is empty.
     """
     if text == b"+" and stream:
         return previous_id(stream.entries.last_id)  # start just before the last entry
