@@ -77,6 +77,7 @@ def parse_partial_address(text: str, default_port: int) -> Address | None:
 
 
 def _is_ipv6(text: str) -> bool:
+    """Return whether `text` is an IPv6 address without brackets or a port."""
     try:
         IPv6Address(text)
     except AddressValueError:

@@ -54,7 +54,12 @@ class Server(ServerLoop):
         clock: Callable[[], Micros] | None = None,
         show_answer: ReplyObserver | None = None,
     ) -> None:
-        """Create the node's services, its replicated log, and the frontend that suits `machine`."""
+        """Create the node's services, its replicated log, and the frontend that suits `machine`.
+
+        The sandbox runs Lua scripts, and `turn_us` tells it how long the current turn has taken.
+        `result_checksum` lets the nodes of an embedding program compare the results of its
+        commands.
+        """
         host = Host.create(settings, rng, self.terminate)
         if machine is None:
             turn_us = None if clock is None else lambda: clock() - host.turn.now
@@ -69,7 +74,7 @@ class Server(ServerLoop):
             # Imported lazily, so that an embedded node does not load the key-value modules.
             from leto.server.keys.frontend import KeyValueFrontend  # noqa: PLC0415
 
-            assert isinstance(machine, KeyValueMachine), "there are no other machines"
+            assert isinstance(machine, KeyValueMachine), "the only other kind of state machine"
             forwards = settings.writes is WriteMode.FORWARD
             log = ReplicatedLog.create(
                 host, machine, forwards_writes=forwards, on_reply=show_answer

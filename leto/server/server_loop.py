@@ -79,6 +79,7 @@ class ServerLoop(LogListener):
         program: Program,
         observer: Callable[[tuple[Entry, ...]], None] | None,
     ) -> None:
+        """Connect the components. The node starts booting when the `Started` event arrives."""
         self.settings = host.settings
         self._host = host
         self._turn = host.turn
@@ -89,7 +90,7 @@ class ServerLoop(LogListener):
         self._observer = observer
         self._links = Links(host)
         self._member: LocalMember | None = None  # None until the node has booted
-        self._stop_timer = Timer(host.timers, lambda: self.terminate(0, ""))
+        self._stop_timer = Timer(host.timers, lambda: self.terminate(exit_code=0, message=""))
         self._has_stopped = False
 
     @property
@@ -132,6 +133,9 @@ class ServerLoop(LogListener):
         This is much cheaper than one call per fact, because the node batches the proposals, read
         barriers and replies of many clients.
 
+        If a timer is overdue by more than the reply timeout, the process was paused. The frontend
+        is then notified of the stall, because its clients have already timed out.
+
         Args:
             facts: The events that have happened, oldest first.
             now: The monotonic time in microseconds.
@@ -158,7 +162,16 @@ class ServerLoop(LogListener):
     # --- dispatching facts -------------------------------------------------------------
 
     def _dispatch_fact(self, fact: Fact) -> None:
-        """Pass a fact to the component that handles it."""
+        """Pass one event from the I/O layer (a *fact*) to the component that handles it.
+
+        Most events concern a connection or a disk job. These are less obvious:
+
+        - `InputEnded`: a client has half-closed its connection.
+        - `FilesRead`: the files with the cluster's secrets and the TLS certificate have been loaded
+          or reloaded. The node adopts the secrets, and records when the certificate expires.
+        - `Started`: the process is ready, and `files` lists the data directory. The node starts
+          accepting clients, and recovers its log with a series of disk jobs.
+        """
         if self._has_stopped:
             return  # an earlier fact in this turn has stopped the node
         connection_table = self._host.connection_table
@@ -208,10 +221,14 @@ class ServerLoop(LogListener):
             self._member.on_disk_failure(reason)
 
     def _on_disk_measured(self, free_bytes: int) -> None:
-        """Record the free disk space, and request a snapshot if one is wanted and Raft is idle."""
+        """Record the free disk space, and request a snapshot if one is wanted and Raft is idle.
+
+        A snapshot frees disk space by making the log files obsolete. `disk_space.update` returns
+        whether the set of writes that the disk has space for has changed.
+        """
         member, disk_space = self._member, self._host.disk_space
         if member is None:
-            disk_space.update(free_bytes, 0)
+            disk_space.update(free_bytes, snapshot_bytes=0)
             return
         storage = member.storage
         if disk_space.update(free_bytes, storage.next_snapshot_bytes, storage.log.file_bytes):
@@ -226,7 +243,11 @@ class ServerLoop(LogListener):
             member.raft_driver.request_snapshot(lambda _outcome: None)
 
     def _on_boot_finished(self, result: tuple[Opened, NodeIdentity] | str) -> None:
-        """Start serving with the recovered log, or exit if `result` is an error message."""
+        """Start serving with the recovered log, or exit if `result` is an error message.
+
+        This creates the node's Raft member, starts admitting requests, and accepts peers. If peers
+        and clients share one port, the first bytes of each connection show which of them it is.
+        """
         if isinstance(result, str):
             self.terminate(EXIT_BAD_DATA, result)
             return
@@ -269,7 +290,12 @@ class ServerLoop(LogListener):
     # --- running timers and pending work -----------------------------------------------
 
     def _run_until_idle(self) -> None:
-        """Run the expired timers, then run the log and flush output until no work is left."""
+        """Run the expired timers, then run the log and flush output until no work is left.
+
+        `_program` is the API for an application that embeds the node. `peers_with_readers` are the
+        peers whose clients read stale data. Sending replies can let clients' next requests run, so
+        the loop repeats until nothing was sent and no Raft event is queued.
+        """
         self._timers.run()
         member, links = self._member, self._links
         if member is not None and self._program.queued_work:
@@ -316,10 +342,12 @@ class ServerLoop(LogListener):
             has_pending_replies
             or (self._member is not None and self._member.is_transferring_for_shutdown)
         ):
-            self.terminate(0, "")
+            self.terminate(exit_code=0, message="")
 
     def terminate(self, exit_code: int, message: str) -> None:
         """Fail all pending requests, close the links to peers, and emit the `Stop` order.
+
+        `clients.flush` is repeated until it has no more replies to send.
 
         Args:
             exit_code: The exit code of the process. If it is 0, the log is closed cleanly.

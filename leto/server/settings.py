@@ -296,6 +296,7 @@ def _check_name(flag: str, name: str, remedy: str) -> None:
 
 
 def _split_join_list(join: str | None) -> list[str]:
+    """Split the comma-separated value of -join into addresses; None gives an empty list."""
     return [] if join is None else [text.strip() for text in join.split(",")]
 
 

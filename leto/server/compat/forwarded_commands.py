@@ -23,7 +23,10 @@ _TERM_DIGITS_MAX: Final = 20
 
 
 def unwrap_forwarded(forwarded: Request) -> CheckedRequest:
-    """Return the command and the request inside a FORWARDED request."""
+    """Return the command and the request inside a FORWARDED request.
+
+    The arguments are `FORWARDED ticket command ...`, so the inner request starts at index 2.
+    """
     request = forwarded[2:]
     if request[0].upper() == FORWARDED:
         return unknown_command(request), request  # a request is forwarded at most once
@@ -37,9 +40,14 @@ def attach_ticket(
     command: Command,
     request: Request,
 ) -> CheckedRequest:
-    """Check the ticket of an admitted write, and put it in front of the request.
+    """Check the ticket of a forwarded write, and wrap the write as `FORWARDED ticket ...` again.
 
-    The ticket of EXEC is kept on the connection, for the transaction. Other requests need none.
+    The follower finds its write in the log by that prefix. For EXEC, the ticket is stored on the
+    connection until the transaction is submitted. Reads, commands queued by MULTI and commands that
+    may block need no ticket, and are returned unchanged.
+
+    Returns:
+        The command, or the error that rejects it, and the request to execute.
     """
     if command.name == "exec":
         connection.ticket = ticket
@@ -63,6 +71,9 @@ def check_ticket(admission: AdmissionControl, ticket: bytes) -> ErrorReply | Non
 
 
 def _ticket_term(ticket: bytes) -> Term:
-    """Return the term in which a ticket is valid, or 0 if the ticket is malformed."""
+    """Return the term in which a ticket is valid, or 0 if the ticket is malformed.
+
+    A ticket starts with the term in decimal, followed by a dot.
+    """
     term = ticket.partition(b".")[0]
     return int(term) if term.isdigit() and len(term) < _TERM_DIGITS_MAX else 0

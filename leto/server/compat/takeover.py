@@ -24,18 +24,23 @@ class Takeover:
     """The sender of `RAFT TRANSFER` requests, with at most one in flight."""
 
     def __init__(self, host: Host) -> None:
+        """Start idle. `_not_before` is the earliest time for the next attempt."""
         self._host = host
         self._probe: Probe | None = None
         self._not_before: Micros = 0
 
     def request_transfer(self, leader_address: str) -> None:
-        """Request leadership from the node at `leader_address`, unless an attempt is too recent."""
+        """Request leadership from the node at `leader_address`, unless an attempt is too recent.
+
+        A `Probe` is a client connection to another node. It first sends `INFO raft`, and
+        `_on_response` then sends the transfer request.
+        """
         if self._probe is None and self._host.turn.now >= self._not_before:
             self._probe = Probe(self._host, leader_address, self._on_response, self._finish)
 
     def _on_response(self, reply: Reply) -> None:
         """Send `RAFT TRANSFER` if the reply is to `INFO raft`; otherwise finish the attempt."""
-        assert self._probe is not None, "it was asked"
+        assert self._probe is not None, "a reply comes from a running probe"
         if parse_probe_result(reply) is not None:
             self._probe.send_request(b"RAFT", b"TRANSFER", self._host.settings.name.encode())
         else:

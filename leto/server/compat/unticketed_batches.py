@@ -16,7 +16,12 @@ from leto.server.log.machine import LoggedMachine
 
 
 def all_support_tickets(machine: LoggedMachine, cluster_view: ClusterView | None) -> bool:
-    """Return whether every member supports tickets, according to the log or their handshakes."""
+    """Return whether every member supports tickets, according to the log or their handshakes.
+
+    The log's command level (its feature version) proves this once it has reached `tickets_level`.
+    Otherwise each member must have reported support for write forwarding, which came in the same
+    release. `cluster_view` is None while the node is booting.
+    """
     if machine.command_level >= machine.tickets_level:
         return True
     return cluster_view is not None and cluster_view.all_support_forwarding
@@ -30,7 +35,10 @@ class UnticketedBatches:
         self._batch_ids: deque[int] = deque()  # some may no longer be in flight
 
     def encode(self, batch: Batch) -> Rope:
-        """Encode an in-flight batch without a ticket, and remember its position."""
+        """Encode a proposed batch without a ticket, and queue its id for `take_committed`.
+
+        `batch.bodies` are its encoded requests. A `Rope` concatenates them without copying.
+        """
         self._batch_ids.append(batch.batch_id)
         return Rope(batch.bodies)
 

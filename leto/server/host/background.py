@@ -31,7 +31,11 @@ class BackgroundJobs:
         self._step_timer.set_in(0)
 
     def _run_next_step(self) -> None:
-        """Run one step of the first job, and move the job to the back unless it has finished."""
+        """Run one step of the first job, and move the job to the back unless it has finished.
+
+        The job is dropped instead if its `is_needed` callback returns false. The `for` loop only
+        advances the generator once: its body runs unless the generator is exhausted.
+        """
         steps, is_needed = self._jobs.popleft()
         if is_needed():
             for _ in steps:

@@ -34,7 +34,11 @@ class ClientAddresses:
         self.hellos[hello.node_id] = hello
 
     def public_address(self, node_id: NodeId) -> str | None:
-        """Return the address that clients should use for a peer, or None if it is unknown."""
+        """Return the address that clients should use for a peer, or None if it is unknown.
+
+        That is the address in the peer's -announce flag (`Hello.announced`) if it has one, and
+        otherwise the address at which nodes reach its client port.
+        """
         hello = self.hellos.get(node_id)
         if hello is not None and parse_address(hello.announced) is not None:
             return hello.announced
@@ -43,19 +47,20 @@ class ClientAddresses:
     def internal_address(self, node_id: NodeId) -> str | None:
         """Return the address at which nodes can reach a peer's client port, or None if unknown.
 
-        The host usually comes from the Raft configuration. That is more reliable than the peer's
-        own report: the peer may have restarted just after joining, or its machine may have a new
-        address.
+        The port is the one that the peer reported in its `Hello`. If the peer reported no specific
+        host, or the same host as for its peer port, the host comes from the Raft configuration.
+        That is more reliable than the report: the peer may have restarted just after joining, or
+        its host may have a new IP address.
         """
         hello, member = self.hellos.get(node_id), self._configuration.member(node_id)
         reported = parse_address(hello.client_address) if hello is not None else None
         if hello is None or reported is None:
             return None
         peer_address = parse_address(hello.peer_address)
-        shares_peer_host = not reported.has_specific_host or (
+        uses_host_of_peer_port = not reported.has_specific_host or (
             peer_address is not None and reported.host == peer_address.host
         )
         configured = parse_address(member.address) if member is not None else None
-        if shares_peer_host and configured is not None and configured.has_specific_host:
+        if uses_host_of_peer_port and configured is not None and configured.has_specific_host:
             return str(Address(configured.host, reported.port))
         return str(reported) if reported.has_specific_host else None

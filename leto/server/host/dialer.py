@@ -85,7 +85,11 @@ class PeerDialer:
         return self._routes.get(node_id)
 
     def accept_incarnation(self, node_id: NodeId, incarnation: int) -> bool:
-        """Record a peer's incarnation; return False if a later incarnation is already known."""
+        """Record a peer's incarnation; return False if a later incarnation is already known.
+
+        The result says whether to accept the peer's link. A node that is not a member has no route,
+        and is always accepted.
+        """
         route = self._routes.get(node_id)
         if route is None or incarnation < route.incarnation:
             return route is None
@@ -111,19 +115,24 @@ class PeerDialer:
     def mark_suspect(self, route: Route) -> None:
         """Redial a member now, and at short intervals for a while, to detect a crash."""
         route.suspect_until = self._turn.now + _SUSPICION_US
-        self._schedule_dial(route, 0)
+        self._schedule_dial(route, delay_us=0)
 
     def dial_all(self) -> None:
         """Dial all members now, and retry at short intervals for a while.
 
         After a shard split, this reconnects the nodes of the new shard as soon as each has moved.
+
+        Marking the members as suspect is what selects the short retry interval.
         """
         for route in self._routes.values():
             route.is_dialing = False
             self.mark_suspect(route)
 
     def on_dial_failed(self, route: Route, failure: DialFailed) -> bool:
-        """Schedule a retry of a failed dial; return whether the peer is now known to be dead."""
+        """Schedule a retry of a failed dial; return whether the peer is now known to be dead.
+
+        A peer is dead if it has just closed its link, and its host now refuses connections.
+        """
         is_dead = self._is_suspect(route) and failure.refused
         if is_dead:
             route.suspect_until = None
@@ -139,7 +148,11 @@ class PeerDialer:
         self.postpone(route, f"{name} is there now")
 
     def postpone(self, route: Route, reason: str) -> None:
-        """Schedule the next dial with exponential backoff, and log `reason` if it is new."""
+        """Schedule the next dial with exponential backoff, and log `reason` if it is new.
+
+        A suspect member is retried after a short fixed delay instead. `reason` says why the last
+        attempt failed, and is empty if there is nothing to log.
+        """
         route.is_dialing = False
         if self._is_suspect(route):
             self._schedule_dial(route, _SUSPECT_RETRY_US)

@@ -38,6 +38,10 @@ class DiskForecast:
         """Estimate the time until `spare_bytes` are used up.
 
         Return None if the disk is not filling up, or if there is too little history.
+
+        The fill rate is the drop in free space over half of the window: from the minimum of the
+        older half to the present. The present value is the maximum of the last `_DIP_PERIODS`
+        minutes, so that a brief dip in free space is ignored.
         """
         half_window = len(self._min_free_bytes) // 2
         if len(self._min_free_bytes) < PERIODS_MIN:

@@ -28,6 +28,10 @@ class DiskSpace:
     """The latest measurement of free disk space, and the write policy derived from it."""
 
     def __init__(self, turn: Turn, reserve_bytes: int) -> None:
+        """Assume that there is space until the first measurement arrives.
+
+        `has_space` says whether all writes are accepted, which leaves `reserve_bytes` free.
+        """
         self.has_space = True
         self.has_reserve = True  # true if there is space for commands that delete data
         self.free_bytes: int | None = None  # None before the first measurement
@@ -40,6 +44,10 @@ class DiskSpace:
 
     def update(self, free_bytes: int, snapshot_bytes: int, log_bytes: int = 0) -> bool:
         """Record a measurement; return whether `has_space` or `has_reserve` has changed.
+
+        `has_space` allows all writes. It needs the whole reserve and space for the snapshot; once
+        lost, it returns only with a quarter of the reserve more (hysteresis). `has_reserve` allows
+        commands that delete data, and needs only a quarter of the reserve besides the snapshot.
 
         Args:
             free_bytes: The free space on the disk.
@@ -75,6 +83,9 @@ class DiskSpace:
         """Return whether to take a snapshot now in order to free `freed_bytes` on a full disk.
 
         A True result is recorded, and suppresses further requests for a while.
+
+        The snapshot must fit on the disk, and must free a useful amount. `missing_bytes` is the
+        space that has to be freed before all writes are accepted again.
         """
         now, reserve_bytes = self._turn.now, self._reserve_bytes
         if (

@@ -126,7 +126,11 @@ class Links(LinkOwner):
     _emit_event: Callable[[Event], None]
 
     def __init__(self, host: Host) -> None:
-        """Create the link tables and the dialer. No peer is contacted until `open` is called."""
+        """Create the link tables and the dialer. No peer is contacted until `open` is called.
+
+        `_newest_links` maps each connected peer to the link on which this node sends. `_moved_at`
+        concerns shard splits, in which some members leave to form a new Raft group.
+        """
         self._cluster_secret = host.cluster_secret
         self.turn = host.turn
         self._timers = host.timers
@@ -142,7 +146,7 @@ class Links(LinkOwner):
         self._newest_links: dict[NodeId, Link] = {}
         self.rejection_reasons: dict[NodeId, str] = {}  # why each member was last rejected
         self._rejection_counts = Counter[str]()  # keyed by reason
-        self._ever_members: set[NodeId] = set()  # only for membership tests, never iterated
+        self._ever_members: set[NodeId] = set()  # all nodes that have ever been members
         self._configuration = EMPTY_CONFIGURATION
         self.own_host = ""  # the local host of the latest outbound connection
         self.outgoing: list[Link] = []  # the links that have output for `flush`
@@ -165,7 +169,12 @@ class Links(LinkOwner):
     # --- interface for the node ---------------------------------------------------
 
     def set_configuration(self, configuration: Configuration) -> None:
-        """Adopt a new Raft configuration, and maintain links to its members from now on."""
+        """Adopt a new Raft configuration, and maintain links to its members from now on.
+
+        If the configuration changes the address of a connected member, the `Hello` stored on its
+        link is updated too. `configuration.splitting` lists the members that are leaving to form a
+        new shard.
+        """
         for member in self._configuration.members:
             link, updated = (
                 self._newest_links.get(member.node_id),
@@ -194,6 +203,8 @@ class Links(LinkOwner):
         """Queue a message on the newest link to a peer.
 
         The message is dropped if there is no link, or if it is bulky and the link is backlogged.
+
+        A bulky message carries log entries or snapshot data, which Raft retransmits.
         """
         link = self._newest_links.get(to)
         if link is None:
@@ -258,7 +269,11 @@ class Links(LinkOwner):
         return node_id in self._newest_links
 
     def is_alive(self, node_id: NodeId) -> bool:
-        """Return whether a member is connected, or was recently seen in its new shard."""
+        """Return whether a member is connected, or was recently seen in its new shard.
+
+        In a shard split, some members move to a new Raft group and close their links. Such a member
+        still counts as alive for a while after it has identified itself in a handshake.
+        """
         moved_at = self._moved_at.get(node_id)
         has_moved = moved_at is not None and self.turn.now - moved_at < _RECENTLY_MOVED_US
         return has_moved or self.is_up(node_id)
@@ -273,7 +288,11 @@ class Links(LinkOwner):
         self._broadcast(encode(self._listener.build_ping()))
 
     def flush(self) -> None:
-        """Transmit the queued output of all links, joining short messages into one write."""
+        """Transmit the queued output of all links, joining short messages into one write.
+
+        `link.unsent_bytes` is the send backlog that the I/O layer last reported. While there is a
+        backlog, new output adds to it.
+        """
         for link in self.outgoing:
             for data in join_short(link.outgoing):
                 if link.unsent_bytes:
@@ -297,7 +316,12 @@ class Links(LinkOwner):
     # --- `LinkOwner` implementation ------------------------------------------------
 
     def on_message(self, link: Link, message: PeerMessage) -> None:
-        """Dispatch a peer's message to the Raft core, the handshake or the listener."""
+        """Dispatch a peer's message to the Raft core, the handshake or the listener.
+
+        `link.hello` is None until the handshake is complete. A ping's `has_readers` says that the
+        peer's clients read stale data, so the leader should send it new commits promptly. The last
+        case is a handshake message on an established link, which is a protocol error.
+        """
         # Fast path: almost all messages are for Raft.
         if link.hello is not None and not isinstance(message, _NON_RAFT_MESSAGES):
             self._emit_event(MessageReceived(link.hello.node_id, message))
@@ -354,6 +378,9 @@ class Links(LinkOwner):
         """Dial a member, unless a connected peer now has its address.
 
         A second link to that peer would only replace the first one.
+
+        A `Route` is a member's address with the state of the attempts to reach it. If a failed dial
+        shows that the member's process is dead, the Raft core is notified with `PeerGone`.
         """
         for link in self._newest_links.values():
             if link.hello is not None and link.hello.peer_address == route.address:
@@ -374,7 +401,15 @@ class Links(LinkOwner):
         expected_node_id: NodeId | None = None,
         on_handshake: HandshakeCallback | None = None,
     ) -> None:
-        """Connect to `address` and start the handshake on the new link."""
+        """Connect to `address` and start the handshake on the new link.
+
+        Args:
+            address: The peer port to dial.
+            on_failure: Called if no connection can be opened.
+            expected_node_id: The member that should be at the address, if one is expected.
+            on_handshake: Called with the peer's `Hello`, or with the reason why the handshake
+                failed.
+        """
 
         def on_connected(dialled: ConnectionDialled) -> Endpoint:
             local = parse_address(dialled.local)
@@ -396,7 +431,11 @@ class Links(LinkOwner):
         return self._identity.build_hello(blank=self._listener.is_blank)
 
     def _start_handshake(self, link: Link) -> Link:
-        """Register a new link, send this node's `Hello`, and start the handshake timeout."""
+        """Register a new link, send this node's `Hello`, and start the handshake timeout.
+
+        `Hello.sought` names the member that this node meant to dial. The handshake is a generator
+        that yields each message to send, and its first message is the `Hello`.
+        """
         self._links[link.connection] = link
         # Stay silent while moving to a new shard. Otherwise the old shard would accept the Hello,
         # lose the link, and redial immediately.
@@ -412,7 +451,12 @@ class Links(LinkOwner):
         return link
 
     def _continue_handshake(self, link: Link, message: PeerMessage) -> None:
-        """Feed a message to the link's handshake, and accept or reject the peer when it ends."""
+        """Feed a message to the link's handshake, and accept or reject the peer when it ends.
+
+        The handshake is a generator that yields the next message to send. It returns the peer's
+        `Hello`, or the reason for rejecting the peer. A link has no handshake if it was opened
+        while this node was moving to a new shard.
+        """
         if link.handshake is None:
             self.drop(link, "this node is moving to a new shard")
             return
@@ -425,7 +469,12 @@ class Links(LinkOwner):
                 self._reject(link, GoodbyeCode.REFUSED, stop.value)
 
     def _accept_or_reject_peer(self, link: Link, peer_hello: Hello) -> None:
-        """Establish or reject a link after its handshake, based on the peer's `Hello`."""
+        """Establish or reject a link after its handshake, based on the peer's `Hello`.
+
+        A former member that a split has moved to another shard is disconnected without an error,
+        and `_moved_at` records that it is alive. Other unacceptable peers, and removed members, are
+        sent the reason in a `Goodbye`.
+        """
         our_hello = self._build_own_hello()
         if (our_hello.node_id, our_hello.incarnation) == (
             peer_hello.node_id,
@@ -435,7 +484,8 @@ class Links(LinkOwner):
             link.report_handshake(our_hello)
             self.drop(link, "this node itself is there")
             return
-        # A node that was dialled for a JOIN is joining even if it has been a member before.
+        # Only `handshake_with` sets `on_handshake`, for example to verify a JOIN. A node that is
+        # dialled in this way counts as joining even if it has been a member before.
         is_joining = peer_hello.blank or link.on_handshake is not None
         rejection = self._check_peer(link, our_hello, peer_hello, is_joining=is_joining)
         if rejection is not None:
@@ -456,7 +506,11 @@ class Links(LinkOwner):
             self._establish(link, peer_hello)
 
     def _is_split_from(self, link: Link, our_hello: Hello, peer_hello: Hello) -> bool:
-        """Return whether the peer is a former member that a split has put in another shard."""
+        """Return whether the peer is a former member that a split has put in another shard.
+
+        Each shard has its own cluster id. `Hello.sought` is the id of the member that the sender
+        meant to dial.
+        """
         was_dialled_as_member = (
             link.expected_node_id == peer_hello.node_id or peer_hello.sought == our_hello.node_id
         )
@@ -468,7 +522,12 @@ class Links(LinkOwner):
         )
 
     def _detect_cluster_mismatch(self, link: Link, peer_hello: Hello) -> None:
-        """Notify the listener if a dial meant for a member has connected two different clusters."""
+        """Notify the listener if a dial meant for a member has connected two different clusters.
+
+        `Hello.sought` is the id of the member that the peer meant to dial, and
+        `link.expected_node_id` is the one that this node meant to dial. The listener also gets the
+        peer's client address, or an empty string if that is unknown.
+        """
         listener = self._listener
         was_dialled_as_member = peer_hello.sought != NO_NODE or link.expected_node_id is not None
         if (
@@ -494,7 +553,13 @@ class Links(LinkOwner):
     def _check_peer(
         self, link: Link, our_hello: Hello, peer_hello: Hello, *, is_joining: bool
     ) -> str | None:
-        """Return the reason for rejecting a peer, or None if it is acceptable."""
+        """Return the reason for rejecting a peer, or None if it is acceptable.
+
+        A peer is rejected if its `Hello` does not match ours, if it is blank and was not dialled by
+        this node, if a process with its node id and a higher restart count (incarnation) is known,
+        or if its release does not support the log's command level (feature version). `is_joining`
+        means that the peer is still asking to become a member; JOIN then checks the level itself.
+        """
         # Accept any member, not just the expected one: the configuration has only the last known
         # address of each member, and another member may be there now.
         is_member = self._configuration.member(peer_hello.node_id) is not None
@@ -524,7 +589,11 @@ class Links(LinkOwner):
         return rejection
 
     def _establish(self, link: Link, peer_hello: Hello) -> None:
-        """Mark a link as up after a successful handshake, and close the links that it replaces."""
+        """Mark a link as up after a successful handshake, and close the links that it replaces.
+
+        An older link to the same peer is replaced if it has the same direction, or if it leads to
+        an earlier process of that peer (a lower incarnation).
+        """
         self.rejection_reasons.pop(peer_hello.node_id, None)
         for other in list(self._links.values()):
             if other is link or other.hello is None or other.hello.node_id != peer_hello.node_id:
@@ -564,7 +633,11 @@ class Links(LinkOwner):
         self.drop(link, text)
 
     def _on_goodbye(self, link: Link, goodbye: Goodbye) -> None:
-        """Act on the reason in a peer's `Goodbye`, and close the link."""
+        """Act on the reason in a peer's `Goodbye`, and close the link.
+
+        `STOPPING` is passed to the Raft core as `PeerGone`, so that it need not wait for an
+        election timeout if that peer was the leader.
+        """
         if link.hello is not None:
             match goodbye.code:
                 case GoodbyeCode.REMOVED:
@@ -599,7 +672,10 @@ class Links(LinkOwner):
             self._ping_timer.set_in(self._limits.link_ping_interval_us)
 
     def _disconnect_removed_peers(self) -> None:
-        """Send a removal notice to each connected peer that is no longer a member."""
+        """Send a removal notice to each connected peer that is no longer a member.
+
+        A blank peer that has never been a member is still joining, and stays connected.
+        """
         for link in list(self._links.values()):
             if (
                 link.hello is not None

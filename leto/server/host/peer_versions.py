@@ -29,12 +29,19 @@ class PeerVersions:
         self._hellos = hellos
 
     def supports_forwarding(self, node_id: NodeId) -> bool:
-        """Return whether the peer, as a leader, accepts writes forwarded by followers."""
+        """Return whether the peer, as a leader, accepts writes forwarded by followers.
+
+        `Hello.minor` is the minor version of the peer's wire protocol.
+        """
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _FORWARDING_MINOR_VERSION
 
     def supports_withdrawal(self, node_id: NodeId) -> bool:
-        """Return whether the peer, as a leader, lets followers withdraw forwarded writes."""
+        """Return whether the peer, as a leader, lets followers withdraw forwarded writes.
+
+        To withdraw a write is to tell the leader not to propose it, because its client has timed
+        out. `Hello.minor` is the minor version of the peer's wire protocol.
+        """
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _WITHDRAWAL_MINOR_VERSION
 
@@ -59,7 +66,10 @@ class PeerVersions:
     def program_versions(
         self, configuration: Configuration, own_id: NodeId
     ) -> dict[str, int | None]:
-        """Map each other member's name to its program version, or None if it never connected."""
+        """Map each other member's name to its program version, or None if it never connected.
+
+        The program version is the version of the application that embeds the node.
+        """
         hellos = {member.name: self._hellos.get(member.node_id) for member in configuration.members}
         own_member = configuration.member(own_id)
         return {

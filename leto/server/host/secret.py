@@ -61,6 +61,7 @@ class ClusterSecret:
     """This node's secrets, and the protocols that prove and verify them."""
 
     def __init__(self, settings: Settings, secure_random: SecureRandom) -> None:
+        """Take the secrets from the settings. `secure_random` generates the nonces."""
         self._secure_random = secure_random
         self._accepted_secrets = settings.secrets  # this node authenticates with the first
         self.is_optional = settings.secret_optional  # also accept nodes that have no secret
@@ -79,7 +80,10 @@ class ClusterSecret:
         return self._secure_random.random_bytes(NONCE_BYTES) if self.is_set else b""
 
     def _compute_proof(self, role_label: bytes, *nonces: bytes) -> bytes:
-        """Compute this node's proof over both sides' nonces, for the role named by `role_label`."""
+        """Compute this node's proof over both sides' nonces, for the role named by `role_label`.
+
+        The label differs between the two sides, so that a proof cannot be reflected to its sender.
+        """
         return compute_proof(self._accepted_secrets[0], role_label, *nonces)
 
     def _is_valid_proof(self, proof: bytes, role_label: bytes, *nonces: bytes) -> bool:
@@ -130,6 +134,10 @@ class ClusterSecret:
         """Handle either step of RAFT PROVE; return the reply and the challenge to remember.
 
         `last_challenge` is the challenge that the previous call returned for this connection.
+
+        `RAFT PROVE nonce` is answered with this node's own nonce and proof. The two nonces are the
+        challenge. `RAFT PROVE nonce proof` is answered with OK if the requester's proof over that
+        challenge is valid.
         """
         if not self.is_set:
             return ErrorReply(f"ERR this node has no secret: {SECRET_REMEDY}"), None
@@ -152,6 +160,9 @@ class ClusterSecret:
 
         Yield each request, and receive its reply in return. Return None on success, or the reason
         for the failure.
+
+        This node sends a nonce, verifies the other node's proof, and then sends its own proof. If
+        the secret is optional, an error reply is accepted too, as from a node without a secret.
         """
         our_nonce = self.new_nonce()
         reply, is_authenticated = (yield b"RAFT", b"PROVE", our_nonce), False

@@ -42,7 +42,11 @@ class Timers:
         Timer(self, callback).set_in(delay_us)
 
     def run(self) -> None:
-        """Fire all expired timers, except for those that are scheduled during this call."""
+        """Fire all expired timers, except for those that are scheduled during this call.
+
+        A heap entry is `(deadline, sequence number, timer)`. Entries that are pushed during this
+        call have sequence numbers above `last_sequence`.
+        """
         if self.deadline is None or self.deadline > self._turn.now:
             return
         heap, now, last_sequence = self._heap, self._turn.now, self._sequence
@@ -52,7 +56,11 @@ class Timers:
         self._update_deadline()
 
     def schedule(self, time: Micros, timer: "Timer") -> None:
-        """Push a heap entry that fires `timer` at `time`, and sweep the heap if it has grown."""
+        """Push a heap entry that fires `timer` at `time`, and sweep the heap if it has grown.
+
+        A sweep removes the entries of cancelled timers. Each entry is `(deadline, sequence number,
+        timer)`.
+        """
         self._sequence += 1
         heappush(self._heap, (time, self._sequence, timer))
         if len(self._heap) >= self._sweep_threshold:
@@ -72,13 +80,18 @@ class Timer:
     __slots__ = ("_callback", "_scheduled_at", "_timers", "deadline")
 
     def __init__(self, timers: Timers, callback: Callable[[], None]) -> None:
+        """Create a timer that is not set. It calls `callback` when its deadline is reached."""
         self.deadline: Micros | None = None
         self._timers = timers
         self._callback = callback
         self._scheduled_at: Micros | None = None  # its time in the heap; never after `deadline`
 
     def set(self, time: Micros | None) -> None:
-        """Replace the deadline with `time`. None cancels the timer."""
+        """Replace the deadline with `time`. None cancels the timer.
+
+        A new heap entry is pushed only if the timer has none, or only a later one. An earlier entry
+        is kept, and `fire` reschedules the timer when that entry expires.
+        """
         self.deadline = time
         if time is not None and (self._scheduled_at is None or time < self._scheduled_at):
             self._scheduled_at = time
@@ -94,16 +107,22 @@ class Timer:
         self.set(self._timers.now + delay_us)
 
     def keep_entry_in_sweep(self, time: Micros) -> bool:
-        """Return whether this timer's heap entry for `time` must be kept in a sweep.
+        """Return whether this timer's heap entry for `time` is still needed.
 
-        A cancelled timer forgets its entry here, because the caller is about to remove it.
+        `Timers` calls this when it sweeps obsolete entries out of its heap. `_scheduled_at` is the
+        time of this timer's only valid entry. A cancelled timer resets it here, because the caller
+        is about to remove that entry.
         """
         if time == self._scheduled_at and self.deadline is None:
             self._scheduled_at = None
         return time == self._scheduled_at
 
     def fire(self, time: Micros) -> None:
-        """Handle an expired heap entry: run the callback, or reschedule a postponed timer."""
+        """Handle an expired heap entry: run the callback, or reschedule a postponed timer.
+
+        `time` is the time of the expired entry, and `_scheduled_at` is that of this timer's only
+        valid entry. A cancelled timer has no `deadline`, and does nothing.
+        """
         if time != self._scheduled_at:
             return  # a stale entry: the timer was moved to an earlier time
         self._scheduled_at = None

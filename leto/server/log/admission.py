@@ -42,6 +42,7 @@ class AdmissionControl:
     def __init__(
         self, turn: Turn, machine: LoggedMachine, batches: WriteBatcher, *, forwards_writes: bool
     ) -> None:
+        """Start in the booting state, in which all reads and writes are rejected."""
         self.cluster_view: ClusterView | None = None  # None while the node is booting
         self.is_stopping = False
         self.forwards_writes = forwards_writes
@@ -49,11 +50,14 @@ class AdmissionControl:
         self._machine = machine
         self._batches = batches
         self._has_diverged = False
-        self._stall_recovery_until: Micros = 0  # see `on_stall`
-        # Reject growing writes until then; see `on_leader_full`.
+        # Writes are rejected until then, after a process pause.
+        self._stall_recovery_until: Micros = 0
+        # Until then, writes that add data fail with `_leader_full_error`, because the leader has
+        # reported that it is out of disk space or memory.
         self._leader_full_until: Micros = 0
         self._leader_full_error = errors.DISK_FULL
-        # Hooks that a frontend replaces if it enforces ACLs or a memory limit.
+        # A frontend replaces these two hooks if it enforces ACLs or a memory limit. The first
+        # returns a hash of the ACL rules, and the second the memory left, or None if unlimited.
         self.users_fingerprint: Callable[[], int] = _no_users
         self.available_memory_bytes: Callable[[], int | None] = _no_limit
 
@@ -110,6 +114,9 @@ class AdmissionControl:
         """Return the error for writes if this node cannot accept them now, otherwise None.
 
         With `force_forward`, a follower accepts the write even if it does not normally forward.
+
+        Writes are also rejected briefly after a process pause, while this node seems to belong to
+        another cluster (`other_cluster_id` is set), and while its data differs from a majority's.
         """
         view = self.cluster_view
         if view is None:
@@ -131,7 +138,11 @@ class AdmissionControl:
         return errors.TOO_MUCH_UNCOMMITTED if self._batches.is_full and raft.disk_has_hung else None
 
     def check_space(self) -> ErrorReply | None:
-        """Return the error for writes that may add data if disk or memory is full, else None."""
+        """Return the error for writes that may add data if disk or memory is full, else None.
+
+        Three things are checked: whether the Raft core refuses such writes for lack of disk space
+        (`growth_refusal`), whether the leader has recently reported being full, and `maxmemory`.
+        """
         refusal = self.cluster_view.raft.growth_refusal if self.cluster_view is not None else None
         if refusal is not None:
             return errors.from_refusal(refusal)
@@ -143,13 +154,19 @@ class AdmissionControl:
     # --- forwarded writes ---------------------------------------------------------------
 
     def check_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> BatchRejected | None:
-        """Return this leader's rejection of a follower's batch, or None to accept the batch.
+        """Return this leader's rejection of a follower's batch of writes, or None to accept it.
 
-        The rejection code tells the follower to fail the batch (FINAL), to resend it (LATER), or to
-        resend only the writes that add no data (GROWTH).
+        The rejection code tells the follower what to do with the writes:
+
+        - FINAL, fail them: the sender is not a member, some member's release is too old for
+          forwarding (it lacks *tickets*, the headers that identify batches in the log), or this
+          node seems to belong to another cluster (`other_cluster_id` is set).
+        - LATER, resend them: this node cannot accept writes just now, or the follower has
+          authorised them under other ACL rules than the leader's (the fingerprints differ).
+        - GROWTH, resend only those that add no data: the disk or the memory is full.
         """
         view, batch_id = self.cluster_view, batch.batch_id
-        assert view is not None, "it has links"
+        assert view is not None, "peers connect only after the node has booted"
         if view.raft.configuration.member(sender) is None:
             return BatchRejected(batch_id, RejectionCode.FINAL, errors.NOT_A_MEMBER.message)
         if not all_support_tickets(self._machine, view):
@@ -180,4 +197,5 @@ def _no_users() -> int:
 
 
 def _no_limit() -> None:
-    return None  # the available memory is unlimited
+    """Return None, meaning unlimited; this is the default for `available_memory_bytes`."""
+    return

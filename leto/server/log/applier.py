@@ -77,7 +77,8 @@ class Applier:
         self.set_target(machine)
         self._batches = batches
         self.unticketed_batches = UnticketedBatches(batches)
-        # Entries that the operator has configured all nodes to skip.
+        # The indexes of entries that no node can apply, and that the operator has told all nodes to
+        # skip.
         self._skipped_indexes = skipped_indexes
         self.reply_bytes_max = 1 << 62  # the memory for the replies to a batch; set by the frontend
         self.commands_applied = 0  # since startup; reported by INFO
@@ -106,11 +107,17 @@ class Applier:
 
         `on_change` receives the client that sent the requests, or None if that is not a local
         client.
+
+        `dirty_keys` is a live collection of the changed keys that clients must be notified of.
         """
         self._dirty_keys, self._on_keys_changed = dirty_keys, on_change
 
     def set_empty_pop_hook(self, on_empty_pop: Callable[[Request], None]) -> None:
-        """Register a hook for requests from other nodes that return null, such as an empty pop."""
+        """Register a hook for requests from other nodes that return null, such as an empty pop.
+
+        A blocking pop such as BLPOP goes through the log as a non-blocking pop. A null reply shows
+        that it has found no element.
+        """
         self._on_empty_pop = on_empty_pop
 
     def pause(self) -> None:
@@ -153,6 +160,10 @@ class Applier:
 
         A batch carries the incarnation (a random id) of the process that created it, or 0 if an old
         release did. Only this process's own batches have clients waiting for replies.
+
+        `partial_count` is set if the entry holds only that many of the batch's requests. For a
+        batch whose scripts the leader had to run first (`needs_preparation`), the requests in the
+        log may differ from the original ones, so they are decoded again.
         """
         stamp_ms = decode_stamp(data)
         expiry_work = self._advance_time(stamp_ms)
@@ -176,11 +187,18 @@ class Applier:
     ) -> Steps[None]:
         """Execute a batch from this node's own clients, and resolve its pending replies.
 
-        If the leader has prepared the batch, it may have rewritten its writes. `logged_requests`
-        then yields the requests in the log, which are executed instead of the original ones.
+        Each pending reply covers consecutive reads or writes of one client. This generator yields
+        after every `_ARGS_PER_STEP` arguments, and while it encodes large replies. Once the batch's
+        replies exceed `reply_bytes_max`, further long replies are replaced with an error.
+
+        Args:
+            batch: The batch as this node created it, with its parsed requests.
+            logged_requests: The writes as stored in the log, if the leader may have rewritten them,
+                for example by running their scripts. They are executed instead of the originals.
+            stamp_ms: The entry's timestamp.
         """
         arg_count = 0  # arguments processed since the last yield
-        reply_bytes = 0  # of the whole batch
+        reply_bytes = 0  # the size of all replies to this batch so far
         for pending in batch.pending_replies:
             self.current_requester = pending.connection
             is_read = isinstance(pending, PendingRead)
@@ -222,7 +240,11 @@ class Applier:
         self.commands_applied += batch.command_count
 
     def _apply_encoded_batch(self, data: bytes, start: int, end: int, stamp_ms: int) -> Steps[None]:
-        """Parse and execute the requests in `data[start:end]`, for which no local client waits."""
+        """Parse and execute the requests in `data[start:end]`, for which no local client waits.
+
+        This generator yields between chunks of the data. The replies are discarded, but a null
+        reply is reported to `_on_empty_pop`, since it may be a blocking pop that found nothing.
+        """
         execute = self._execute
         parser = RequestParser()
         for offset in range(start, end, PARSE_CHUNK_BYTES):
@@ -244,9 +266,13 @@ class Applier:
 
 
 def _with_reply_observer(execute: Execute, observer: ReplyObserver) -> Execute:
-    """Wrap `execute` so that `observer` is called with each request and its final reply."""
+    """Wrap `execute` so that `observer` is called with each request and its final reply.
+
+    An `Incremental` reply is still being computed: its `steps` generator returns the final reply.
+    """
 
     def execute_and_observe(request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+        """Execute the request, and report its reply now or once it has been computed."""
         reply = execute(request, stamp_ms)
         if isinstance(reply, Incremental):
             return Incremental(finish_and_observe(request, reply))
@@ -254,6 +280,7 @@ def _with_reply_observer(execute: Execute, observer: ReplyObserver) -> Execute:
         return reply
 
     def finish_and_observe(request: Request, incremental: Incremental[Reply]) -> Steps[Reply]:
+        """Finish computing an incremental reply, then report and return it."""
         reply = yield from incremental.steps
         observer(request, reply)
         return reply

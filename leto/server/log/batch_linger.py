@@ -31,6 +31,7 @@ class BatchLinger:
     """
 
     def __init__(self, kind: int) -> None:
+        """Start with no expected clients. `kind` selects whether writes or reads are tracked."""
         self._request_kind = kind
         self._reply_round = 0  # the number of the latest round of replies
         self._replied_at: Micros = 0  # the time of that round
@@ -71,6 +72,9 @@ class BatchLinger:
 
     def should_linger(self, queued_count: int, in_flight_count: int = 0) -> bool:
         """Return whether enough closed-loop clients are missing to make waiting worthwhile.
+
+        A client is missing if its next request is expected but has not arrived. Waiting pays if
+        such clients are at least `_MISSING_PERCENT_MIN` percent of the queued and missing ones.
 
         Args:
             queued_count: The number of requests that are already in the batch.

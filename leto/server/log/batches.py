@@ -102,13 +102,14 @@ class Batch:
     )
 
     def __init__(self) -> None:
+        """Create an empty batch. A *run* is a group of consecutive requests of one client."""
         self.pending_replies: list[PendingReply] = []
         self.bodies: list[Body] = []  # the encoded requests of each run; empty for a read
         self.size_bytes = 0
         self.command_count = 0
         self.may_grow = False  # some command may increase the size of the data
-        self.needs_preparation = False  # the leader must run the requests, and may rewrite them
-        self.closed_loop_count = 0  # the number of runs from closed-loop clients
+        self.needs_preparation = False  # the leader must first run scripts or check memory use
+        self.closed_loop_count = 0  # the runs whose clients write again as soon as they get a reply
         self.unpacked_bytes_max = (
             0  # an upper bound on the data that its dumps and large writes add
         )
@@ -118,7 +119,12 @@ class Batch:
         self.sent_at: Micros = 0
 
     def append(self, pending: PendingReply, body: Body) -> None:
-        """Append a run of requests with its encoded bytes, and update the batch's totals."""
+        """Append a run of requests with its encoded bytes, and update the batch's totals.
+
+        A run is a group of consecutive requests of one client. A closed-loop client writes again as
+        soon as it has its reply. `needs_preparation` is set if the leader must execute the batch
+        before logging it: to run its scripts, or to check that it fits in memory (`needs_trial`).
+        """
         self.pending_replies.append(pending)
         self.bodies.append(body)
         self.size_bytes += len(body)
@@ -133,6 +139,9 @@ class Batch:
         """Shorten this batch to about `bytes_max`, and return the excess runs as a new batch.
 
         The run that crosses the limit stays, so this batch keeps at least one.
+
+        A run is a group of consecutive requests of one client. This batch is emptied and refilled,
+        so that `append` recomputes its totals and flags.
         """
         rest = Batch()
         if self.size_bytes <= bytes_max:
@@ -147,7 +156,12 @@ class Batch:
         return rest
 
     def split_at(self, command_count: int) -> "tuple[Batch, Batch]":
-        """Return a batch that only answers the first `command_count` writes, and the remainder."""
+        """Split this batch after `command_count` writes; return the first part and the remainder.
+
+        This is for a batch of which the leader has logged only the first writes. A client's group
+        of requests that spans the boundary is split too. The first part is only used to deliver
+        replies, so that group needs no encoded bytes there.
+        """
         first, rest = Batch(), Batch()
         rest.unpacked_bytes_max = self.unpacked_bytes_max
         for pending, body in zip(self.pending_replies, self.bodies, strict=True):
@@ -172,16 +186,17 @@ class WriteBatcher:
     """
 
     def __init__(self, turn: Turn, limits: Limits, incarnation: int) -> None:
+        """Start with an empty open batch, and no batch in flight."""
         self.incarnation = incarnation
         self._turn = turn
         self._limits = limits
         self.open_batch = Batch()
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
         self._last_batch_id = 0  # the id of the last sealed batch
-        self._last_batch_id_of_old_acl = 0  # its value when the ACL rules last changed
+        self._last_batch_id_of_old_acl = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
         self._linger = BatchLinger(WRITES)
-        self._lingering_since: Micros | None = None  # when the open batch began to linger
+        self._lingering_since: Micros | None = None  # when the open batch began to wait for more
 
     @property
     def has_in_flight(self) -> bool:
@@ -204,7 +219,12 @@ class WriteBatcher:
         )
 
     def add(self, pending: PendingWrite, body: Body, *, may_grow: bool = True) -> None:
-        """Add a run of writes to the open batch, after the pending reads of the same connection."""
+        """Add a run of writes to the open batch, after the pending reads of the same connection.
+
+        A run is a group of consecutive requests of one client, and `body` is its encoding. The
+        connection's earlier reads join the batch so that they execute before these writes; they are
+        not logged, so their body is empty. `may_grow` says whether the writes may add data.
+        """
         batch = self.open_batch
         unbatched_reads = pending.connection.unbatched_reads
         if unbatched_reads:
@@ -252,13 +272,16 @@ class WriteBatcher:
         return write
 
     def stop_expecting(self, client: Requester) -> None:
-        """Stop lingering for a client's next write, because it is blocked on something else."""
+        """Stop delaying the open batch for this client's next write, because it is blocked."""
         self._linger.stop_expecting(client)
 
     def linger_deadline(self, now: Micros) -> Micros | None:
         """Return the time until which the open batch should wait for more writes.
 
         Return None if it should be sent now. The first call that returns a time starts the wait.
+
+        Waiting (lingering) pays if enough closed-loop clients, which write again as soon as they
+        have a reply, are about to send. It lasts at most `LINGER_MAX_US`.
         """
         in_flight_clients = (
             sum([batch.closed_loop_count for batch in self._in_flight.values()])
@@ -305,7 +328,10 @@ class WriteBatcher:
         return self._turn.now - self._limits.reply_within_us
 
     def encode(self, batch: Batch) -> Rope:
-        """Encode a batch for the log, preceded by the ticket that identifies it."""
+        """Encode a batch for the log, preceded by a header (ticket) that identifies it.
+
+        By the ticket, this process recognises its own batch when the entry is applied.
+        """
         return Rope(
             (encode_ticket(self.incarnation, batch.batch_id, batch.size_bytes), *batch.bodies)
         )
@@ -314,6 +340,10 @@ class WriteBatcher:
         """Remove and return a batch that is being applied; None if it is no longer in flight.
 
         If the log has only its first `partial_count` writes, return those and requeue the others.
+
+        The requeued writes are checked against the ACL rules again if those have changed since the
+        batch was sent. `_linger` learns which clients are getting replies, and may soon write
+        again.
         """
         batch = self._in_flight.pop(batch_id, None)
         if batch is not None and partial_count is not None:
@@ -328,7 +358,11 @@ class WriteBatcher:
         return batch
 
     def on_term_applied(self, term: Term) -> None:
-        """Requeue the in-flight batches of terms before `term`, which can no longer commit."""
+        """Requeue the in-flight batches of terms before `term`, which can no longer commit.
+
+        If a lost batch was sent a while ago, its scripts may be what hung the previous leader.
+        Writes with scripts are then rejected instead, so that they cannot hang the next leader too.
+        """
         self.applied_term = term
         lost = [batch for batch in self._in_flight.values() if batch.term < term]
         suspect_cutoff = self._turn.now - _SCRIPT_SUSPECT_AGE_US
@@ -371,6 +405,9 @@ class WriteBatcher:
         """Replace the open batch with the concatenation of `batches`, without abandoned requests.
 
         `check` applies only to the first batch. Writes for which it returns an error are rejected.
+
+        A request is abandoned if its client already has a reply, or has disconnected and would have
+        timed out by now. Reads that no longer precede a write go back to their connections.
         """
         self.open_batch = rebuilt = Batch()
         cutoff = self._abandon_cutoff

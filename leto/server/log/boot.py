@@ -37,6 +37,10 @@ def boot(
     """Recover or create the write-ahead log, yielding the disk jobs that this takes.
 
     Return the opened log and the node's identity, or an error message if the node cannot start.
+
+    Each yield is a sequence of file operations, and is sent back the data that they have read.
+    `outcome.head` is the header of the existing log, or None if the directory has no log yet. The
+    last job makes the new incarnation durable.
     """
     recovery = Recovery(
         ((file.name, file.size_bytes) for file in files),
@@ -47,7 +51,7 @@ def boot(
         (chunk,) = yield (recovery.step,)
         recovery.feed(chunk)
     outcome = recovery.outcome
-    assert outcome is not None, "nothing is left to read"
+    assert outcome is not None, "recovery has an outcome after its last read"
     if isinstance(outcome, Corrupt):
         return f"the data directory is damaged: {outcome}"
     if outcome.dropped_tail is not None:
@@ -71,7 +75,11 @@ def boot(
 
 
 def _open_or_create_log(recovered: Recovered, settings: Settings, rng: Rng) -> Opened:
-    """Open the existing log, or create one: for a new cluster, or a blank one with -join."""
+    """Open the existing log, or create one: for a new cluster, or a blank one with -join.
+
+    `recovered.head` is the header of the existing log, or None if there is no log. `Owner` is the
+    id and name of the node that the new log belongs to.
+    """
     segment_bytes = settings.limits.segment_bytes
     if recovered.head is not None:
         return open_log(recovered, segment_bytes=segment_bytes)
@@ -102,6 +110,9 @@ def bootstrap_log(
     """Create the log of a new single-node cluster in a directory that holds no node.
 
     The log starts with the snapshot `content`, whose configuration is replaced by just this node.
+
+    `recovered` is the result of scanning the directory. `founding` is the new cluster's initial
+    snapshot.
     """
     node_id = NodeId(generate_id(rng))
     address = NodeIdentity(settings, node_id, incarnation=0).peer_address

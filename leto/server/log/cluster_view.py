@@ -39,7 +39,11 @@ class ClusterView:
 
     @property
     def is_master(self) -> bool:
-        """True if this node is the leader and has no cluster mismatch, so clients should use it."""
+        """True if this node is the leader and has no cluster mismatch, so clients should use it.
+
+        A mismatch means that this node seems to belong to another cluster, `other_cluster_id`. It
+        then rejects writes.
+        """
         return self.raft.role is RoleName.LEADER and self.identity.other_cluster_id == NO_CLUSTER
 
     @property
@@ -51,7 +55,11 @@ class ClusterView:
 
     @property
     def leader_address(self) -> str | None:
-        """The leader's client address, or None if it is not known."""
+        """The leader's client address, or None if it is not known.
+
+        A leader that rejects writes because it seems to belong to another cluster (`is_master` is
+        false) does not advertise itself.
+        """
         leader = self.raft.leader
         if leader == self.identity.node_id:
             return str(self.identity.announced_address) if self.is_master else None
@@ -67,7 +75,10 @@ class ClusterView:
 
     @property
     def program_versions(self) -> dict[str, int | None]:
-        """The program version of each other member by name, or None if it has never connected."""
+        """The program version of each other member by name, or None if it has never connected.
+
+        The program version is the version of the application that embeds the node.
+        """
         return self.links.peer_versions.program_versions(
             self.raft.configuration, self.identity.node_id
         )

@@ -38,7 +38,11 @@ class ReplyDeadlines:
         self._sweep_threshold = COMPLETED_KEPT_MAX  # the length that triggers the next sweep
 
     def add_pending(self, pending: PendingReply) -> None:
-        """Track a pending reply, so that it times out if it is not resolved by its deadline."""
+        """Track a pending reply, so that it times out if it is not resolved by its deadline.
+
+        Whenever the queue has doubled in length, the completed replies are swept out of it. A reply
+        is completed once it has an `encoded_reply`.
+        """
         self._trim_to_oldest_pending()  # replies mostly complete in order, so few remain
         self._pending.append(pending)
         if self._timer.deadline is None:
@@ -55,10 +59,13 @@ class ReplyDeadlines:
         """Time out a connection's current requests as if they had arrived at `received_at`.
 
         This is for requests that were deferred, and are only being submitted in this turn.
+
+        Their regular deadline would count from now, and so come too late.
         """
         now = self._timers.now
 
         def time_out() -> None:
+            """Fail the connection's requests that were submitted by `now` and are still pending."""
             for pending in list(self._pending):
                 if (
                     pending is not None

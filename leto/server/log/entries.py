@@ -54,7 +54,11 @@ def encode_entry(stamp_ms: int, batches: Iterable[Body]) -> Rope:
 
 
 def replace_requests(batch: bytes, requests: Sequence[Request], *, is_partial: bool) -> Rope:
-    """Re-encode a batch with different requests, keeping the identity in its ticket."""
+    """Re-encode a batch with different requests, keeping the identity in its ticket.
+
+    The leader uses this after it has run a batch's scripts. `is_partial` means that `requests`
+    cover only the start of the original batch; the ticket then also stores their number.
+    """
     incarnation, batch_id, _ = _TICKET_FIELDS.unpack_from(batch, _TICKET_FIELDS_OFFSET)
     body = encode_long_requests(requests)
     if is_partial:

@@ -83,7 +83,10 @@ def too_large(size_bytes: int, size_max: int) -> ErrorReply:
 
 
 def needs_upgrade(command: str, level: int, names: list[str]) -> ErrorReply:
-    """Return the error for a command that the named members are too old to apply."""
+    """Return the error for a command that the named members are too old to apply.
+
+    `level` is the command level (feature version of the log) that the command needs.
+    """
     return ErrorReply(
         f"ERR '{command}' needs every node to speak command level {level}: upgrade {', '.join(names)}"
     )

@@ -65,12 +65,18 @@ class Forwarder:
         self._linger_timer = Timer(host.timers, lambda: None)
         self._background = host.background
         self._batch_id = 0  # the id of the last sent batch
-        self._users_fingerprint = 0  # identifies the ACL rules that authorised that batch
+        self._users_fingerprint = 0  # a hash of the ACL rules that authorised that batch
         self._append_deadline_ms = 0  # the log time by which the leader must propose it
         self._sent_on_connection: ConnectionId | None = None
 
     def run(self) -> None:
-        """Send the open batch to the leader if possible, or resend the last one on a new link."""
+        """Send the open batch to the leader if possible, or resend the last one on a new link.
+
+        Only one batch is in flight at a time. Nothing is sent in a new term until an entry of that
+        term has been applied here, because only then is the fate of earlier batches known. A new
+        batch may first wait briefly (linger) for more writes. `_sent_on_connection` is the
+        connection that last carried the batch; if it has changed, the batch is resent or withdrawn.
+        """
         batches, status = self._batches, self._status
         if not (batches.open_batch.command_count or batches.has_in_flight):
             return
@@ -110,7 +116,10 @@ class Forwarder:
     def _send_large_batch(
         self, leader: NodeId, connection: ConnectionId, batch: Batch, rope: Rope
     ) -> Steps[None]:
-        """Join a large batch in steps, then send it if it is still in flight on the same link."""
+        """Concatenate a large batch's chunks (`rope`) over several turns, then send it.
+
+        Nothing is sent if the link has changed, or the batch is no longer in flight, by then.
+        """
         data = yield from rope.join_in_steps()
         if (
             connection == self._sent_on_connection
@@ -119,7 +128,10 @@ class Forwarder:
             self._links.send(leader, self._build_message(batch, data))
 
     def _must_withdraw(self, leader: NodeId, batch: Batch) -> bool:
-        """Return whether to withdraw a batch with an abandoned write instead of resending it."""
+        """Return whether to withdraw a batch with an abandoned write instead of resending it.
+
+        A write is abandoned if its client no longer waits for it, for example after a timeout.
+        """
         return self._batches.has_abandoned_write(
             batch
         ) and self._links.peer_versions.supports_withdrawal(leader)
@@ -145,7 +157,11 @@ class Forwarder:
         return False
 
     def on_batch_rejected(self, rejection: BatchRejected) -> None:
-        """Fail or requeue a batch that the leader has rejected, depending on the rejection code."""
+        """Fail or requeue a batch that the leader has rejected, depending on the rejection code.
+
+        FINAL fails all of its writes. LATER resends them after a delay. GROWTH means that the
+        leader is out of space: writes that may add data fail, and the others are resent.
+        """
         batch = self._batches.find_in_flight(rejection.batch_id)
         if batch is None:
             return  # a duplicate rejection
@@ -173,7 +189,12 @@ class Forwarder:
     def _build_message(
         self, batch: Batch, data: Part, *, is_withdrawn: bool = False
     ) -> ForwardedBatch:
-        """Build the message that forwards a batch to the leader, or withdraws it."""
+        """Build the message that forwards a batch to the leader, or withdraws it.
+
+        The wire field `has_scripts` covers every batch that the leader must execute before logging
+        it, to run scripts or to check memory use. `until_ms` is the deadline for proposing it.
+        `data` holds the encoded batch, and carries a checksum if that has already been computed.
+        """
         return ForwardedBatch(
             term=batch.term,
             incarnation=self._batches.incarnation,

@@ -31,6 +31,10 @@ class LeaderClockEstimate:
             self.term, self._stamp_us, self._received_at = term, stamp_us, now
 
     def stamp_us(self, now: Micros) -> int:
-        """Return the estimated reading of the leader's clock at the local monotonic time `now`."""
+        """Return the estimated reading of the leader's clock at the local monotonic time `now`.
+
+        A leader may slow its clock by one part in `_SLEW_DIVISOR` to correct it. That share of the
+        elapsed time is subtracted, so that the estimate is never ahead.
+        """
         elapsed = now - self._received_at
         return self._stamp_us + elapsed - elapsed // _SLEW_DIVISOR

@@ -51,6 +51,10 @@ class ReplicatedLog:
         """Create the components for `machine`.
 
         If `forwards_writes` is set, a follower forwards its clients' writes to the leader.
+
+        `on_reply` observes each applied request and its reply. The batcher's random number
+        identifies this process in log entries, and `settings.pass_over` lists the indexes of
+        entries to skip.
         """
         settings, turn, timers = host.settings, host.turn, host.timers
         limits = settings.limits

@@ -58,6 +58,10 @@ class StampClock:
     __slots__ = ("_slewed_at", "_stamp_us")
 
     def __init__(self, initial_stamp_us: int, now: Micros) -> None:
+        """Start the clock so that it reads `initial_stamp_us` at the monotonic time `now`.
+
+        `_stamp_us` is always the reading at `_slewed_at`, the time of the last adjustment.
+        """
         self._stamp_us = initial_stamp_us
         self._slewed_at = now
 
@@ -122,6 +126,9 @@ class LogClock:
         """Start this node's stamp clock as the leader of `term`, continuing the previous leader's.
 
         Call this once all entries of earlier terms have been applied.
+
+        `_leader_clock.term` is 0 if no leader has reported its time to this process. The clock then
+        starts no earlier than the time on which a majority of the members' wall clocks agrees.
         """
         initial_stamp_us = self._estimate_leader_time_us()
         if not self._leader_clock.term:
@@ -145,7 +152,7 @@ class LogClock:
 
     def stamp_ms(self) -> int:
         """Return the stamp for an entry proposed now. Only the leader may call this."""
-        assert self._clock is not None, "only a leader stamps"
+        assert self._clock is not None, "only a leader assigns timestamps"
         return self._clock.stamp_ms(self._turn.now)
 
     def begin_entry(self) -> int:
@@ -155,7 +162,10 @@ class LogClock:
         return self._last_proposed_stamp_ms
 
     def on_entry_lost(self, stamp_ms: int) -> None:
-        """Reschedule key expiry, because the entry with this stamp may not have been committed."""
+        """Reschedule key expiry, because the entry with this stamp may not have been committed.
+
+        If it was the last proposed entry, this node can no longer count on it to expire keys.
+        """
         if self._last_proposed_stamp_ms == stamp_ms:
             self._last_proposed_stamp_ms = 0
             self._schedule_next_expiry()
@@ -180,12 +190,20 @@ class LogClock:
         self._awaited_term = term
 
     def forget_terms_after(self, term: Term) -> None:
-        """Discard leader times from terms above `term`, at which a new shard's log continues."""
+        """Discard leader times from terms above `term`, after this node has moved to a new shard.
+
+        The new shard's log continues from `term`. Higher terms of the old shard would otherwise
+        make this node ignore the time reported by the new shard's leaders.
+        """
         self._leader_clock.term = min(self._leader_clock.term, term)
         self._awaited_term = 0
 
     def _estimate_leader_time_us(self) -> int:
-        """Estimate the last leader's clock from its pings, or else from the last applied entry."""
+        """Estimate the last leader's clock from its pings, or else from the last applied entry.
+
+        `_leader_clock.term` is 0 if no leader has reported its time yet. The result is never below
+        the stamp of the last applied entry.
+        """
         now, stamp_us = self._turn.now, self._machine.stamp_ms * 1000
         if self._leader_clock.term:
             return max(stamp_us, self._leader_clock.stamp_us(now))
@@ -202,6 +220,10 @@ class LogClock:
         """Slew the leader's clock towards the members' wall clocks, and detect large errors.
 
         The leader calls this every `CLOCK_CHECK_INTERVAL_US`.
+
+        To slew is to adjust gradually. A larger error needs a new correction. If it is so large
+        that delayed pings cannot explain it (`_PING_DELAY_MAX_MS`), that is returned immediately;
+        otherwise only once the error has lasted for `_SKEW_GRACE_US`.
 
         Returns:
             A new correction to write to the log if the error is too large to slew, otherwise None.
@@ -271,7 +293,11 @@ class LogClock:
             self._schedule_next_expiry()
 
     def unix_time_ms(self) -> int:
-        """Return the current Unix time according to the log, for reads such as TTL."""
+        """Return the current Unix time according to the log, for reads such as TTL.
+
+        The leader has its own `_clock`, and a follower estimates the leader's. `_leader_clock.term`
+        is 0 if no leader has reported its time yet.
+        """
         if self._clock is not None:
             return self.stamp_ms() + self._machine.correction_ms
         unix_ms = self._estimate_leader_time_us() // 1000 + self._machine.correction_ms

@@ -22,6 +22,7 @@ class CannotApply(LetoError):
     """A fatal error: a log entry cannot be applied, and would fail again after every restart."""
 
     def __init__(self, index: Index, error: Exception) -> None:
+        """Describe the failure of entry `index`, and how the operator can skip that entry."""
         super().__init__(
             f"entry {index} of the log cannot be applied ({type(error).__name__}: {error}). If no node"
             f" can apply it, all can pass over it: start each with -pass-over {index} (of a program:"
@@ -46,11 +47,17 @@ class Preparation(Protocol):
         may_reject: bool,
         may_postpone: bool,
     ) -> Steps[list[Request]]:
-        """Return the requests to store in the entry instead of `requests`, working in steps.
+        """Return the requests to store in the entry instead of `requests`.
 
-        If `growth_error` is given, the commands of scripts that may add data fail with it. Requests
-        without scripts may be replaced with an error only if `may_reject` is set. With
-        `may_postpone`, the result ends before the first request for which the entry is too full.
+        This generator runs the scripts in them, and yields regularly to let the node do other work.
+
+        Args:
+            requests: The requests of one batch.
+            growth_error: If given, the commands of scripts that may add data fail with this error.
+            may_reject: Whether a request without scripts may be replaced with an error, for example
+                because it does not fit in memory.
+            may_postpone: Whether the result may end before the first request that no longer fits
+                into the entry. `is_partial` then becomes true.
         """
         ...
 
@@ -87,12 +94,18 @@ class LoggedMachine(Protocol):
 
     @property
     def upgrades_itself(self) -> bool:
-        """True if the leader raises the level once all members support it, without RAFT UPGRADE."""
+        """True if the leader raises the level once all members support it, without RAFT UPGRADE.
+
+        The level is the command level of the log.
+        """
         ...
 
     @property
     def tickets_level(self) -> int:
-        """The first command level that implies ticket support; see `leto.server.log.entries`."""
+        """The first command level at which all members support batch headers (tickets).
+
+        A ticket lets a node recognise its own batch in the log; see `leto.server.log.entries`.
+        """
         ...
 
     # --- time ------------------------------------------------------------------------------
@@ -118,18 +131,26 @@ class LoggedMachine(Protocol):
         ...
 
     def advance_time(self, stamp_ms: int, /) -> Incremental[None] | None:
-        """Advance the log time to `stamp_ms`, never backwards; return any remaining work."""
+        """Advance the log time to `stamp_ms`, never backwards; return any remaining work.
+
+        The remaining work, such as deleting many expired keys, is a generator that the caller runs
+        over several iterations of the event loop.
+        """
         ...
 
     # --- requests ----------------------------------------------------------------------------
 
     @property
     def needs_preparation(self) -> bool:
-        """True if the leader must call `prepare` for entries that contain scripts."""
+        """True if the leader must run an entry's scripts, with `prepare`, before proposing it."""
         ...
 
     def prepare(self, stamp_ms: int, bytes_max: int, /) -> Preparation:
-        """Start rewriting the requests of an entry. They may grow by at most `bytes_max`."""
+        """Return an object that runs the scripts of one entry, and rewrites its requests for the
+        log.
+
+        `stamp_ms` is the entry's timestamp. The requests may grow by at most `bytes_max`.
+        """
         ...
 
     def begin_entry(self, index: Index, /) -> None:
@@ -137,11 +158,17 @@ class LoggedMachine(Protocol):
         ...
 
     def begin(self, request: Request, stamp_ms: int, /) -> Reply | Incremental[Reply]:
-        """Execute a committed request at the log time. No client request can make this raise."""
+        """Execute a committed request at the log time. No client request can make this raise.
+
+        A slow request returns an `Incremental`, whose generator the caller runs to get the reply.
+        """
         ...
 
     def begin_read(self, request: Request, unix_ms: int, /) -> Reply | Incremental[Reply]:
-        """Execute a read at the Unix time `unix_ms`."""
+        """Execute a read at the Unix time `unix_ms`.
+
+        A slow read returns an `Incremental`, whose generator the caller runs to get the reply.
+        """
         ...
 
     def begin_stale_read(self, request: Request, unix_ms: int, /) -> Reply | Incremental[Reply]:

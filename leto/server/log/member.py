@@ -79,7 +79,11 @@ class LogListener(Protocol):
 
 
 def _reject_consistency_check(on_reply: Callable[[Reply], None]) -> None:
-    """Reply with an error: this is the default handler, for nodes without a key-value store."""
+    """Reply with an error: this is the default handler, for nodes without a key-value store.
+
+    The request is to compare the nodes' data. Nodes that replicate an embedding program's own state
+    machine do that continuously instead.
+    """
     on_reply(ErrorReply("ERR a program's nodes compare the results of its commands by themselves"))
 
 
@@ -193,7 +197,12 @@ class LocalMember(LinkListener):
     # --- main loop ---------------------------------------------------------------
 
     def run(self) -> None:
-        """Run the Raft core, submit queued writes and reads, and repeat until no event is left."""
+        """Run the Raft core, submit queued writes and reads, and repeat until no event is left.
+
+        `driver.run` returns whether the core has processed any event. Reads are suspended while a
+        snapshot or an entry is only partly applied. A leader proposes the queued writes, and a
+        follower forwards them. Queued reads share one read barrier (ReadIndex).
+        """
         driver, reads, applier, storage = (
             self.raft_driver,
             self._log.reads,
@@ -224,7 +233,10 @@ class LocalMember(LinkListener):
         self._events.append(WriteFailed(reason))
 
     def on_disk_space_change(self) -> None:
-        """Report to the Raft core whether the disk has space for more writes."""
+        """Report to the Raft core whether the disk has space for more writes.
+
+        `has_space` allows all writes, and `has_reserve` only those that delete data.
+        """
         disk_space = self._host.disk_space
         self._events.append(DiskSpaceChanged(disk_space.has_space, disk_space.has_reserve))
 
@@ -269,7 +281,11 @@ class LocalMember(LinkListener):
         self.raft_driver.split(cluster_id, entry.joined())
 
     def _enter_new_shard(self, cluster_id: ClusterId) -> None:
-        """Finish a split: requeue the writes, and reopen the links once the new id is durable."""
+        """Finish a split: requeue the writes, and reopen the links once the new id is durable.
+
+        The shard's cluster id has already been submitted to the disk. Disk jobs run in order, so an
+        empty job completes once that id is durable.
+        """
         self._next_cluster_id = None
         self._log.batches.requeue_all()  # the old shard will never commit these batches
         self._log.log_clock.forget_terms_after(self.raft_driver.status.last_log.term)
@@ -294,7 +310,10 @@ class LocalMember(LinkListener):
         self.is_transferring_for_shutdown = isinstance(outcome, Transferred)
 
     def _compare_clocks(self) -> None:
-        """Check the log time against the members' clocks, periodically while this node leads."""
+        """Check the log time against the members' clocks, periodically while this node leads.
+
+        If the log's Unix time is far from a majority's wall clocks, a new offset is proposed.
+        """
         log_clock = self._log.log_clock
         if log_clock.is_leading:
             correction_ms = log_clock.check_clocks()
@@ -303,7 +322,11 @@ class LocalMember(LinkListener):
             self._clock_check_timer.set_in(CLOCK_CHECK_INTERVAL_US)
 
     def _correct_time(self, correction_ms: int) -> None:
-        """Propose a new offset between log time and Unix time, if all members support that."""
+        """Propose a new offset between log time and Unix time, if all members support that.
+
+        The offset is set by an internal log command, which needs a minimum command level.
+        `level_request` raises the log to that level first, and is None if a member is too old.
+        """
         machine, level_request = self._log.machine, self._log.upgrade.build_control_level_request()
         if level_request is None:
             return
@@ -314,7 +337,11 @@ class LocalMember(LinkListener):
         self._log.batches.submit([level_request, clock_command(correction_ms)], first=True)
 
     def _adopt_configuration(self) -> None:
-        """Propagate the Raft core's new configuration to the links and the other components."""
+        """Propagate the Raft core's new configuration to the links and the other components.
+
+        During a shard split, `_next_cluster_id` is the id of the shard that this node is moving to.
+        The move is finished here once the log carries that id.
+        """
         self._configuration = configuration = self.raft_driver.status.configuration
         if configuration.is_forced:
             names = ",".join(member.name for member in configuration.members)
@@ -349,7 +376,12 @@ class LocalMember(LinkListener):
     # --- callbacks from the Raft core --------------------------------------------
 
     def _on_applied(self, entries: tuple[Entry, ...]) -> None:
-        """Update the log clock, batches, reads and membership after entries have been applied."""
+        """Update the log clock, batches, reads and membership after entries have been applied.
+
+        A new leader starts its clock when it has applied the first entry of its own term. An entry
+        of a new term also shows that the unapplied batches of earlier terms are lost, so they are
+        requeued.
+        """
         log_clock, batches, term = self._log.log_clock, self._log.batches, entries[-1].id.term
         log_clock.on_entries_applied()
         is_leading = self.raft_driver.is_leading
@@ -374,7 +406,11 @@ class LocalMember(LinkListener):
         self._listener.on_restored()
 
     def _on_role_change(self, announcement: AnnounceRole) -> None:
-        """Log a new Raft role, term or leader, and update the components that depend on it."""
+        """Log a new Raft role, term or leader, and update the components that depend on it.
+
+        A node that is not the leader stops its leader clock and drops unproposed batches. Unless it
+        forwards writes, it redirects the clients of its queued writes.
+        """
         log = self._log
         if announcement.leader not in {None, self.identity.node_id}:
             self.is_transferring_for_shutdown = False
@@ -398,7 +434,8 @@ class LocalMember(LinkListener):
         if announcement.leader is not None and self.links.peer_versions.supports_withdrawal(
             announcement.leader
         ):
-            # Only releases that can withdraw forwarded writes also report their time in pings.
+            # Reads may wait for the new leader's time only if its pings carry it. That feature came
+            # in the same wire version as the withdrawal of forwarded writes.
             log.log_clock.await_leader(announcement.term)
         log.reads.cancel_retry_delay()
         self._address_changes.schedule_poll()
@@ -450,7 +487,10 @@ class LocalMember(LinkListener):
         self.own_membership.on_removal_notice(sender, text)
 
     def on_cluster_mismatch(self, hello: Hello, address: str, reason: str) -> None:
-        """Report that a node of another cluster was found at `address`."""
+        """Report a node of another cluster at a member's address, as explained by `reason`.
+
+        `address` is that node's client address, or empty if unknown.
+        """
         self.cluster_mismatch.on_detected(hello.cluster_id, address, reason)
 
     def on_link_up(self) -> None:

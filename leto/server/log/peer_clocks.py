@@ -47,10 +47,14 @@ class PeerClocks:
         """Return the time closest to `unix_ms` that is neither ahead of nor behind a majority.
 
         Return None if fewer than a majority of the clocks are known.
+
+        `quorum_value` returns the highest value that a majority of the voters has reached. Applied
+        to the clocks, it gives the lower bound. Applied to the negated clocks, it gives the negated
+        upper bound.
         """
         quorum_value = self._configuration.quorum_value
         lower_bound = quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter)))
-        upper_bound = -quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter), -1))
+        upper_bound = -quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter), sign=-1))
         if not self._configuration.voters or _UNKNOWN in {lower_bound, -upper_bound}:
             return None
         return min(max(unix_ms, lower_bound), upper_bound)

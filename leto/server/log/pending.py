@@ -91,7 +91,11 @@ class Client(typing.Protocol):
         ...
 
     def insert_pending(self, pending: PendingReply, successor: PendingReply) -> None:
-        """Queue `pending` just before `successor`, from which it has taken its requests."""
+        """Queue `pending` just before `successor`, from which it has taken its requests.
+
+        This is used when only the first requests of `successor` were committed, and have been split
+        off into `pending`.
+        """
         ...
 
     def on_request_failed(self, request: Request, error: ErrorReply) -> None:
@@ -124,7 +128,11 @@ class InternalRequester(Requester):
     protocol: Protocol = RESP2
 
     def __init__(self, unbatched_reads: deque[PendingRead] | None = None) -> None:
-        """Start with no batching history. `unbatched_reads` may be shared with a real client."""
+        """Start with no recorded replies. `unbatched_reads` may be shared with a real client.
+
+        `reply_rounds` and `is_closed_loop` have one element for writes and one for reads. They
+        record when the requester last got a reply, and whether it usually sends again at once.
+        """
         self.unbatched_reads = deque[PendingRead]() if unbatched_reads is None else unbatched_reads
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
 
@@ -210,6 +218,8 @@ class PendingReply:
 
         That is so if the client already has a reply, or if it has disconnected and the requests
         arrived at or before `cutoff`.
+
+        A disconnected client is marked by an empty `encoded_reply`.
         """
         return self.encoded_reply is not None and (
             bool(self.encoded_reply) or self.received_at <= cutoff
@@ -236,7 +246,7 @@ class PendingReply:
         If there are errors, the requests may be proxied to another shard instead.
         """
         if self.encoded_reply is None:
-            assert len(replies) == len(self.requests), "one reply a request (invariant 1)"
+            assert len(replies) == len(self.requests), "each request has exactly one reply"
             if self.transform is not None:
                 replies = [self.transform(reply) for reply in replies]
             protocol, has_error, encoded = self.protocol, False, list[bytes]()
@@ -262,6 +272,8 @@ class PendingReply:
         """Resolve with large replies, encoding one chunk per step so that other clients can run.
 
         A reply that would bring their memory above `bytes_max` is replaced with an error.
+
+        The `for ... else` deducts a reply's memory from `bytes_max` only if the reply was kept.
         """
         if self.is_tracked:
             self._track_reads()
@@ -287,13 +299,17 @@ class PendingReply:
         self._store_chunks(chunks)
 
     def resolve_with_parts(self, parts: Iterable[Reply], bytes_max: int) -> Steps[None]:
-        """Resolve a single request with an array that is produced and encoded in parts."""
+        """Resolve a single request with an array that is produced and encoded in parts.
+
+        `parts` yields the array piece by piece, and `bytes_max` limits the memory of the encoding.
+        """
         self._store_chunks((yield from encode_parts(parts, self.protocol, bytes_max)))
 
     def _track_reads(self) -> None:
         """Register the keys that were read for client-side caching.
 
-        This happens only once, because a script that runs later may belong to another client.
+        Clearing `is_tracked` ensures that this happens only once. A second call could register the
+        keys of a script that another client has run in the meantime.
         """
         self.is_tracked = False
         client = self.connection.as_client()
@@ -308,7 +324,10 @@ class PendingReply:
             self.connection.schedule_flush()
 
     def reject(self, error: ErrorReply) -> None:
-        """Reply to every request with `error`, unless already resolved."""
+        """Reply to every request with `error`, unless already resolved.
+
+        If there is a `transform` callback, the errors go through `resolve`, so that it sees them.
+        """
         if self.encoded_reply is None:
             client, protocol = self.connection.as_client(), self.protocol
             replies = [
@@ -344,10 +363,13 @@ class PendingWrite(PendingReply):
         self.has_scripts = self.needs_trial = False
 
     def take_first(self, count: int) -> PendingWrite:
-        """Move the first `count` requests, which are committed, to a pending reply of their own.
+        """Move the first `count` requests to a new pending reply, and return that.
 
-        This object keeps the other requests, and its deadline. If it has timed out already, it
-        stays unchanged, and the new replies are discarded.
+        This is used when only those requests were committed. This object keeps the other requests
+        and its deadline, and the new one is queued just before it on the connection.
+
+        If the client has timed out (`encoded_reply` holds an error) or disconnected (it is empty),
+        the new object's replies are discarded. After a timeout, this object stays unchanged.
         """
         first = PendingWrite(self.connection, self.requests[:count], self.received_at)
         first.protocol, first.transform = self.protocol, self.transform
@@ -399,6 +421,7 @@ class PendingRead(PendingReply):
         *,
         is_local: bool,
     ) -> None:
+        """Create unresolved reads. Local ones need no read barrier, so they are ready at once."""
         super().__init__(connection, requests, received_at)
         self.is_local = is_local
         self.is_ready = is_local
@@ -414,7 +437,10 @@ class PendingRead(PendingReply):
         return self.encoded_reply is not None
 
     def fix_result(self) -> None:
-        """Mark the result as determined, so that the read is not run again while it is encoded."""
+        """Mark the result as determined, so that the read is not run again while it is encoded.
+
+        Clearing `is_ready` is what keeps the connection from running it again.
+        """
         self.is_result_fixed, self.is_ready = True, False
         if self.is_tracked:
             self._track_reads()
@@ -489,6 +515,7 @@ class DeferredReply(PendingAdminReply):
         timeout_error: ErrorReply,
         start: Callable[[], None],
     ) -> None:
+        """Create the pending reply; `start` begins the command once it is next in line."""
         super().__init__(connection, request, received_at, timeout_error)
         self._start: Callable[[], None] | None = start
 

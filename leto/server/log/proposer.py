@@ -57,14 +57,23 @@ class EntryDraft(NamedTuple):
 
     @property
     def needs_preparation(self) -> bool:
-        """True if the leader must run any of the batches before it proposes them."""
+        """True if the leader must execute any of the batches before it proposes them.
+
+        It does so to run their scripts, or to check that their writes fit in memory. A forwarded
+        batch's `has_scripts` flag covers both cases.
+        """
         if self.own_batch is not None and self.own_batch.needs_preparation:
             return True
         return any(batch.has_scripts for _, batch in self.forwarded_batches)
 
     @property
     def preparation_flags(self) -> list[bool]:
-        """For each batch in entry order, whether its sender expects it to be rewritten."""
+        """For each batch, whether its sender has asked the leader to execute it before logging it.
+
+        That *preparation* runs scripts and checks that writes fit in memory, and may rewrite the
+        requests. A forwarded batch asks for it with `has_scripts`, and this node's own batch with
+        `needs_preparation`. The order is that of the entry: forwarded batches, then the own one.
+        """
         flags = [batch.has_scripts for _, batch in self.forwarded_batches]
         return flags if self.own_batch is None else [*flags, self.own_batch.needs_preparation]
 
@@ -86,6 +95,7 @@ class Proposer:
         storage: Storage,
         links: Links,
     ) -> None:
+        """Start with no queued batches. `_forwarded` queues the followers' batches for an entry."""
         self._turn = host.turn
         self._machine = log.machine
         self._limits = host.settings.limits
@@ -100,8 +110,9 @@ class Proposer:
         self._unticketed_batches = log.applier.unticketed_batches
         self._forwarded: deque[tuple[NodeId, ForwardedBatch]] = deque()
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
-        self._is_own_batch_partial = False  # in the last entry
-        # For invariant 2: the incarnation, id and rejection of each node's last batch in this term.
+        self._is_own_batch_partial = False  # the last entry held only the start of our own batch
+        # For detecting duplicates: the sender's process id (incarnation), the batch id and any
+        # rejection of each node's last batch in this term.
         self._last_batch_by_node: dict[NodeId, tuple[int, int, BatchRejected | None]] = {}
         self._proposed_bytes = 0  # the total size of the uncommitted proposals
         # The remaining work of an entry that takes several turns to build.
@@ -118,7 +129,12 @@ class Proposer:
         self._last_batch_by_node.clear()
 
     def on_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> None:
-        """Queue a follower's batch for the next entry, or reject it. Duplicates are not queued."""
+        """Queue a follower's batch for the next entry, or reject it. Duplicates are not queued.
+
+        A batch is a duplicate if the same process (incarnation) has already sent this or a higher
+        batch id; any rejection is then repeated. A withdrawn batch is one that the follower no
+        longer wants proposed, because one of its clients has timed out.
+        """
         if not self._raft_driver.is_leading or batch.term != self._raft_driver.status.current_term:
             return  # the sender will learn of the new term, and find the outcome in the log
         last_incarnation, last_batch_id, last_rejection = self._last_batch_by_node.get(
@@ -139,7 +155,13 @@ class Proposer:
             self._reject_forwarded(sender, batch, rejection)
 
     def run(self) -> None:
-        """Continue building the current entry, or propose a new one if it is time to do so."""
+        """Continue building the current entry, or propose a new one if it is time to do so.
+
+        A large entry is built by the generator `_build_steps`, one slice per iteration of the event
+        loop. A time entry may have no writes, and only advances the log's clock so that keys
+        expire. To linger is to wait briefly for more clients' writes. `raise_if_automatic` may put
+        a switch to the newest command level (feature version) ahead of the writes.
+        """
         if self._build_steps is not None:
             if self._step_timer.deadline is None:
                 self._run_build_step()
@@ -159,7 +181,9 @@ class Proposer:
         if (
             self._is_own_batch_partial or self._has_batch_to_prepare
         ) and self._raft_driver.applied_index < self._raft_driver.status.last_log.index:
-            return  # invariants 4 and 7
+            # Wait until the whole log is applied. Scripts must see all earlier entries, and the
+            # rest of a partly logged batch is requeued only when its first part is applied.
+            return
         has_batches = self._batches.open_batch.command_count or self._forwarded
         if (has_batches and self._may_propose() and not self._linger_if_useful()) or (
             self._log_clock.needs_time_entry
@@ -167,7 +191,10 @@ class Proposer:
             self._propose(raises_level=bool(has_batches) and self._upgrade.raise_if_automatic())
 
     def _reject_overdue(self) -> None:
-        """Reject the queued batches that are past their deadline or come from splitting members."""
+        """Reject the queued batches that are past their deadline or come from splitting members.
+
+        A splitting member is leaving for a new shard, and will resend its writes there.
+        """
         now_ms = self._log_clock.stamp_ms()
         splitting = self._raft_driver.status.configuration.splitting
         if splitting or any(_append_deadline_ms(batch) < now_ms for _, batch in self._forwarded):
@@ -180,15 +207,20 @@ class Proposer:
 
     @property
     def _has_batch_to_prepare(self) -> bool:
-        """True if the leader must run a queued batch before proposing it."""
+        """True if the leader must execute a queued batch, such as a script, before proposing it."""
         if self._batches.open_batch.needs_preparation or (
             self._forwarded and any(batch.has_scripts for _, batch in self._forwarded)
         ):
-            return self._machine.needs_preparation or not self._machine.stamp_ms  # or a new log
+            # A stamp of 0 means a new log, whose first entry may enable this by raising the level.
+            return self._machine.needs_preparation or not self._machine.stamp_ms
         return False
 
     def _may_propose(self) -> bool:
-        """Return whether to propose now, instead of letting the batch grow during a disk write."""
+        """Return whether to propose now, instead of letting the batch grow during a disk write.
+
+        While the disk is busy, only a full batch is proposed, and only if less than one batch's
+        worth of proposals is uncommitted and the disk has not hung.
+        """
         if self._storage.writes_in_flight < self._limits.writes_in_flight_max:
             return True
         return (
@@ -207,8 +239,13 @@ class Proposer:
     def _propose(self, *, raises_level: bool) -> None:
         """Build the next entry from the queued batches, and propose it.
 
-        An entry that is large or has scripts is built in steps, over several turns. If it raises
-        the command level, it is prepared already as the new level requires.
+        An entry that is large, or whose scripts the leader must run first (*preparation*), is built
+        by the generator `_build_steps` over several iterations of the event loop. This node's own
+        batch gets an identifying header (ticket), unless a member's release is too old for that.
+
+        Args:
+            raises_level: Whether the entry raises the log's command level (feature version). Its
+                scripts are then prepared as the new level requires.
         """
         draft = self._collect_batches()
         self._is_own_batch_partial = False
@@ -229,7 +266,11 @@ class Proposer:
         self._run_build_step()
 
     def _collect_batches(self) -> EntryDraft:
-        """Dequeue as many batches as fit into one entry. Forwarded ones left over go first next."""
+        """Dequeue as many batches as fit into one entry.
+
+        This node's own batch is normally taken first. If forwarded batches were left over last
+        time, they are taken first instead, so that no node starves.
+        """
         term, bytes_max = self._raft_driver.status.current_term, self._limits.batch_bytes_max
         own_batch: Batch | None = None
         forwarded: list[tuple[NodeId, ForwardedBatch]] = []
@@ -246,7 +287,11 @@ class Proposer:
     def _prepare_and_propose(
         self, draft: EntryDraft, batches: list[Body], stamp_ms: int
     ) -> Steps[None]:
-        """Rewrite the entry's batches and propose it, but give up as soon as it is too late."""
+        """Run the scripts in the entry's batches, then propose the rewritten batches.
+
+        This generator yields to let the node do other work. It gives up, and requeues the batches,
+        as soon as the deadline of one of them for entering the log has passed.
+        """
         rewritten: list[Rope] = []
         for _ in self._rewrite_batches(draft, batches, stamp_ms, rewritten):
             if self._requeue_if_overdue(draft, stamp_ms):
@@ -257,33 +302,45 @@ class Proposer:
     def _rewrite_batches(
         self, draft: EntryDraft, batches: list[Body], stamp_ms: int, rewritten: list[Rope]
     ) -> Steps[None]:
-        """Run the scripts and trials of the batches, and append each result to `rewritten`.
+        """Execute each batch ahead of logging it, and append its rewritten form to `rewritten`.
 
-        The forwarded batches come first. Their senders may not know that this node is out of space.
+        This *preparation* runs scripts and checks that writes fit in memory. The generator yields
+        to let the node do other work. Free space is checked for the forwarded batches, which come
+        first, because their senders may not know that this node is full.
+
+        Only if a batch's sender has asked for preparation may its requests be rejected, or be
+        postponed to a later entry, which leaves a *partial* batch in this one.
         """
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
-        for position, is_expected in enumerate(draft.preparation_flags):
-            batch = batches[position]
-            is_forwarded = position < len(draft.forwarded_batches)
+        for index, sender_expects_rewrite in enumerate(draft.preparation_flags):
+            batch = batches[index]
+            is_forwarded = index < len(draft.forwarded_batches)
             growth_error = self._admission.check_space() if is_forwarded else None
             data = batch.joined() if isinstance(batch, Rope) else batch
             requests = yield from preparation.rewrite_requests(
                 decode_requests(data),
                 growth_error,
-                may_reject=is_expected,
-                may_postpone=is_expected,
+                may_reject=sender_expects_rewrite,
+                may_postpone=sender_expects_rewrite,
             )
             rewritten.append(replace_requests(data, requests, is_partial=preparation.is_partial))
             self._is_own_batch_partial = preparation.is_partial and not is_forwarded
 
     def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
-        """Join the entry's bytes in steps and propose it, or requeue it if that took too long."""
+        """Concatenate the entry's chunks and propose it, or requeue it if that took too long.
+
+        For a long entry, this generator yields between chunks to let the node do other work.
+        """
         data = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
         if not self._requeue_if_overdue(draft, stamp_ms):
             self._submit_to_raft(draft, data, stamp_ms)
 
     def _requeue_if_overdue(self, draft: EntryDraft, stamp_ms: int) -> bool:
-        """Give up on an entry if one of its batches is past its deadline; return whether so."""
+        """Give up on an entry if one of its batches is past its deadline; return whether it is.
+
+        This node's own batch must enter the log within `APPEND_TIMEOUT_MS` of the entry's
+        timestamp, `stamp_ms`. Forwarded batches carry their own deadlines.
+        """
         deadlines_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
         if self._log_clock.stamp_ms() <= min([stamp_ms + APPEND_TIMEOUT_MS, *deadlines_ms]):
             return False
@@ -292,15 +349,23 @@ class Proposer:
         return True
 
     def _run_build_step(self) -> None:
-        """Run one step of building the entry, and schedule another turn if work remains."""
-        assert self._build_steps is not None, "an entry is being made"
+        """Run one step of building the entry, and schedule another turn if work remains.
+
+        `_build_steps` is a generator, and a step is its work up to the next yield. A turn is one
+        iteration of the event loop.
+        """
+        assert self._build_steps is not None, "an entry is being built"
         for _ in self._build_steps:
             self._step_timer.set_in(0)
             return
         self._build_steps = None
 
     def _submit_to_raft(self, draft: EntryDraft, data: Part, stamp_ms: int) -> None:
-        """Pass an encoded entry to the Raft core, with the followers that await its commit."""
+        """Pass an encoded entry to the Raft core, with the followers that await its commit.
+
+        Those are the senders of the forwarded batches, and the peers whose clients read stale data.
+        The core sends them the new commit index without delay.
+        """
         self._proposed_bytes += len(data)
         self._raft_driver.propose(
             data,
@@ -321,7 +386,12 @@ class Proposer:
         proposed_at: Micros,
         outcome: Outcome,
     ) -> None:
-        """Record the latency of a committed entry, or clean up after one that failed."""
+        """Record the latency of a committed entry, or clean up after one that failed.
+
+        The log clock is notified of a failed entry, since it counted on the entry's timestamp to
+        expire keys. Only a refused entry is certainly not in the log, so only its batches are
+        requeued or rejected here.
+        """
         self._proposed_bytes -= size_bytes
         if isinstance(outcome, Committed):
             self._commit_latency.record(self._turn.now - proposed_at)
@@ -339,7 +409,11 @@ class Proposer:
         return size_bytes
 
     def _on_proposal_refused(self, refusal: Refusal, draft: EntryDraft) -> None:
-        """Requeue or reject the batches of an entry that the Raft core has refused."""
+        """Requeue or reject the batches of an entry that the Raft core has refused.
+
+        The code tells followers what to do with their writes: resend all (LATER), resend only those
+        that add no data (GROWTH), or fail them (FINAL).
+        """
         # The next leader may accept the batch.
         is_transient = refusal in _TRANSIENT_REFUSALS and self._admission.forwards_writes
         code = RejectionCode.LATER

@@ -129,7 +129,15 @@ class RaftDriver:
         term: Term,
         awaited_by: tuple[NodeId, ...],
     ) -> None:
-        """Queue a proposal for the core; see `CommandsProposed` for the keyword arguments."""
+        """Queue the encoded entry `data` as a proposal for the core.
+
+        Args:
+            data: The entry's bytes, with their checksum if that has already been computed.
+            on_outcome: Called when the entry is committed or refused, or its fate is unknown.
+            may_grow: Whether the entry may add data, so that a full disk refuses it.
+            term: The only term in which it may be appended.
+            awaited_by: The followers that should learn of its commit without delay.
+        """
         request_id = self._register_callback(on_outcome)
         if isinstance(data, Checksummed):
             proposal = Proposal(request_id, data.data, data.checksum)
@@ -167,6 +175,9 @@ class RaftDriver:
         """Make the entry that is being applied the last one of the old shard on this node.
 
         Later queued entries are dropped, and the core receives `SplitApplied` instead of `Applied`.
+
+        This node is leaving for a new shard with the id `cluster_id`, whose log starts with
+        `first_command`.
         """
         assert self._current_apply is not None, "an entry is being applied"
         while len(self._apply_queue) > 1:
@@ -187,7 +198,8 @@ class RaftDriver:
 
         Return whether the core has processed any event.
         """
-        is_new_turn = self._turn_number != self._turn.number  # False in the node's very first turn
+        # The timer fires at most once per turn. This is False in the node's very first turn.
+        is_new_turn = self._turn_number != self._turn.number
         if is_new_turn:
             self._turn_number, self.has_timer_fired = self._turn.number, False
             self._apply_bytes_left = self._limits.apply_bytes_per_call
@@ -208,7 +220,11 @@ class RaftDriver:
         return has_events
 
     def _process_events(self) -> None:
-        """Feed all queued events to the core, perform its actions, and update the deadline."""
+        """Feed all queued events to the core, perform its actions, and update the deadline.
+
+        `is_last` tells the core that no further event is queued. If committed entries remain to be
+        applied, the deadline is now, which requests another turn immediately.
+        """
         node, events, now = self._node, self.events, self._turn.now
         while events:
             for action in node.handle(events.popleft(), now, is_last=not events):
@@ -259,7 +275,11 @@ class RaftDriver:
                 assert_never(action)
 
     def _apply_within_budget(self) -> None:
-        """Apply queued entries within this turn's byte budget; notify the core when done."""
+        """Apply queued entries within this turn's byte budget; notify the core when done.
+
+        `Applier.apply` returns False if a large entry needs more turns, which ends this turn's
+        work.
+        """
         queue = self._apply_queue
         while queue and self._apply_bytes_left > 0 and not self._applier.is_paused:
             entry = queue[0]
@@ -270,6 +290,6 @@ class RaftDriver:
             queue.popleft()
             self._apply_bytes_left -= entry.size_bytes
             if not queue:
-                assert self._current_apply is not None, "what is applied was ordered"
+                assert self._current_apply is not None, "queued entries come from an `Apply`"
                 self._on_applied(self._current_apply.entries)
                 self.events.append(self._make_applied_event(entry.id.index))

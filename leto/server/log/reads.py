@@ -88,14 +88,21 @@ class ReadBatcher:
         return self._turn.now < self._stale_reads_until
 
     def expect_stale_reads(self) -> None:
-        """Record that clients read stale data here, and notify the peers if that is new."""
+        """Record that clients read stale data here, and notify the peers if that is new.
+
+        A leader sends new commits promptly to such a node, to keep its data fresh.
+        """
         was_expected = self.are_stale_reads_expected
         self._stale_reads_until = self._turn.now + _STALE_READS_TTL_US
         if not was_expected:
             self.on_stale_reads_expected()
 
     def after_read_barrier(self, callback: Callable[[], None]) -> None:
-        """Run `callback` once all acknowledged writes are applied here, or no leader is known."""
+        """Run `callback` once all acknowledged writes are applied here, or no leader is known.
+
+        This queues an empty read whose fake client calls `callback`. `allows_stale` wakes it even
+        if the barrier fails for lack of a leader.
+        """
         pending = PendingRead(_BarrierRequester(callback), [], self._turn.now, is_local=False)
         pending.allows_stale = True
         self.queued.append(pending)
@@ -103,7 +110,12 @@ class ReadBatcher:
     def request_barrier(
         self, request_read: Callable[[Callable[[Outcome], None], ReadPolicy], None]
     ) -> None:
-        """Request one barrier for all queued reads, unless one is in flight or must be delayed."""
+        """Request one barrier for all queued reads, unless one is in flight or must be delayed.
+
+        `request_read` asks the Raft core for the barrier. The request is delayed after a failed
+        barrier, and briefly while more clients are about to read. Reads that already have a reply,
+        for example after a timeout, are dropped.
+        """
         if not self.queued or self._in_flight or self._retry_timer.deadline is not None:
             return
         self.queued = [pending for pending in self.queued if pending.encoded_reply is None]
@@ -113,7 +125,11 @@ class ReadBatcher:
             request_read(self._on_barrier_outcome, self._policy)
 
     def _linger_if_useful(self) -> bool:
-        """Delay the barrier by a turn if more clients are about to read; return whether it did."""
+        """Delay the barrier by a turn if more clients are about to read; return whether it did.
+
+        Waiting (lingering) pays only if a barrier costs a network round trip, and lasts at most
+        `LINGER_TURNS_MAX` turns.
+        """
         if self._linger_timer.deadline is not None:
             return True
         if (
@@ -137,6 +153,11 @@ class ReadBatcher:
         The reads may have to wait for a new barrier or for the log time, or may be answered in the
         background. Once the replies exceed `bytes_max`, the remaining requests are split off for
         later.
+
+        A read waits for the log time if it uses an expired key that the log has not deleted yet. A
+        local read (one without a barrier) treats such keys as missing instead. A large or
+        `Incremental` (slowly computed) reply is produced by a background job; if other replies
+        precede it, they are sent first, and it is split off with the remaining requests.
         """
         if pending.lease_valid_until is not None and self._turn.now >= pending.lease_valid_until:
             # The leader lease has expired, so these reads need a new barrier.
@@ -155,14 +176,14 @@ class ReadBatcher:
             read = with_acl_recheck(pending, read)
         unix_ms = self._log_clock.unix_time_ms()
         replies: list[Reply] = []
-        size_bytes, must_yield = 0, False
+        size_bytes, must_end_turn = 0, False
         for request in pending.requests:
             reply = read(request, unix_ms)
             if isinstance(reply, bytes) and len(reply) <= LONG_BYTES:  # the common case
                 size_bytes += len(reply)
             elif isinstance(reply, Incremental) or is_large_reply(reply):
                 if replies and not _is_in_write_batch(pending):
-                    must_yield = isinstance(reply, Incremental)
+                    must_end_turn = isinstance(reply, Incremental)
                     break
                 self._reply_in_steps(pending, reply)
                 return False
@@ -173,8 +194,9 @@ class ReadBatcher:
                 break
         if len(replies) < len(pending.requests):
             pending.split_off(len(replies), self._turn.now)
-        if must_yield and pending.remainder is not None:
-            # The machine may have asked for the end of the turn, and would not ask again.
+        if must_end_turn and pending.remainder is not None:
+            # The state machine may have returned `Incremental` only to end a long turn, and would
+            # not do so a second time. The remaining reads therefore wait for a later turn.
             pending.remainder.is_ready = False
             self._background.add(_make_ready(pending.remainder), pending.remainder.is_unresolved)
         pending.resolve(replies)
@@ -184,6 +206,8 @@ class ReadBatcher:
         """Produce a large reply to the first request in the background, and split off the rest.
 
         Reads that are batched with a later write are left alone, because the applier answers them.
+
+        `fix_result` keeps the read from being run again while its reply is encoded.
         """
         if _is_in_write_batch(pending):
             return
@@ -200,7 +224,10 @@ class ReadBatcher:
             self.on_log_time_advanced()
 
     def on_log_time_advanced(self) -> None:
-        """Retry the reads that were waiting for the log time to advance."""
+        """Retry the reads that were waiting for the log time to advance.
+
+        Flushing a connection runs its next reads again.
+        """
         waiting, self._waiting_for_log_time = self._waiting_for_log_time, []
         for pending in waiting:
             pending.connection.schedule_flush()
@@ -255,14 +282,22 @@ def _read_if_allowed(
 
 
 def _make_ready(pending: PendingRead) -> Steps[None]:
-    """Let reads continue, as a background job of a single step."""
+    """Mark the reads as ready, and wake their connection so that they run.
+
+    This is a generator without any yield, so that it can be queued as a background job, which runs
+    in a later turn.
+    """
     pending.is_ready = True
     pending.connection.schedule_flush()
     yield from ()
 
 
 def _is_in_write_batch(pending: PendingRead) -> bool:
-    """Return whether these reads have been moved into the batch of a later write."""
+    """Return whether these reads have been moved into the batch of a later write.
+
+    Reads that precede a write of the same connection run when that write's entry is applied.
+    Otherwise, the reads that are next to run are at the head of `unbatched_reads`.
+    """
     unbatched_reads = pending.connection.unbatched_reads
     return not unbatched_reads or unbatched_reads[0] is not pending
 
@@ -270,7 +305,11 @@ def _is_in_write_batch(pending: PendingRead) -> bool:
 def _resolve_in_steps(
     pending: PendingRead, reply: Reply | Incremental[Reply], bytes_max: int
 ) -> Steps[None]:
-    """Finish computing a large reply and encode it, in steps, to resolve `pending`."""
+    """Finish computing a large reply and encode it, in steps, to resolve `pending`.
+
+    This generator yields to let the node do other work. An `IncrementalAggregate` is an array that
+    can be encoded part by part, unless a `transform` callback needs the whole reply.
+    """
     if isinstance(reply, IncrementalAggregate) and pending.transform is None:
         yield from pending.resolve_with_parts(reply.parts, bytes_max)
         return

@@ -102,13 +102,20 @@ class Storage:
     # --- the log -----------------------------------------------------------------
 
     def write(self, write: Write) -> None:
-        """Submit a log write, and emit `Written` to the Raft core once it is durable."""
+        """Submit a log write, and emit `Written` to the Raft core once it is durable.
+
+        The write is durable when its file operations have finished. `log.end` is the log offset up
+        to which they sync the log.
+        """
         steps = self.log.steps_for(write)
         self.writes_in_flight += 1
         self._disk_queue.submit(steps, partial(self._on_written, write.seq, self.log.end))
 
     def _on_written(self, seq: int, end: Position, _data: tuple[bytes, ...]) -> None:
-        """Report a durable write to the core, and preallocate log space if the disk allows it."""
+        """Report a durable write to the core, and preallocate log space if the disk allows it.
+
+        `seq` is the write's sequence number, and `end` is the log offset that is now synced.
+        """
         self.writes_in_flight -= 1
         self.log.synced(end)
         self._emit_event(Written(seq))
@@ -133,7 +140,10 @@ class Storage:
     # --- writing and sending snapshots -------------------------------------------
 
     def take_snapshot(self, action: TakeSnapshot) -> None:
-        """Freeze the state machine, and start writing its snapshot one chunk at a time."""
+        """Freeze the state machine, and start writing its snapshot one chunk at a time.
+
+        On a full disk, the log first starts a new segment, so that the current one can be freed.
+        """
         if not self._disk_space.has_space and (steps := self.log.steps_before_snapshot()):
             self._disk_queue.submit(steps, _ignore_result)
         self.snapshot_started_at = self._turn.now
@@ -150,21 +160,33 @@ class Storage:
 
     @property
     def next_snapshot_bytes(self) -> int:
-        """An upper estimate of the next snapshot's size, or of the rest of the current one."""
+        """An upper estimate of the next snapshot's size, or of the rest of the current one.
+
+        The next snapshot is no larger than the data in memory, nor than the last snapshot plus the
+        log that has been written since.
+        """
         last_bytes, data_bytes = self.log.snapshots.size_bytes, self._machine.memory_bytes
         if self._snapshot is not None:
             return max(0, (data_bytes or last_bytes) - self._snapshot.writer.size_bytes)
-        # A program's state machine reports a size of 0.
+        # The state machine of an embedding program does not know its size, and reports 0.
         return min(data_bytes, last_bytes + self.log.file_bytes) if data_bytes else last_bytes
 
     @property
     def freed_by_snapshot_bytes(self) -> int:
-        """The space that a snapshot would free: the log files, and data deleted since the last."""
+        """The disk space that a new snapshot would free.
+
+        That is the size of the log files, plus the amount by which the data has shrunk since the
+        last snapshot.
+        """
         deleted_bytes = self.log.snapshots.size_bytes - self._machine.memory_bytes
         return self.log.file_bytes + max(0, deleted_bytes)
 
     def _write_next_chunk(self) -> None:
-        """Write the next chunk of the current snapshot, unless too many are in flight."""
+        """Write the next chunk of the current snapshot, unless too many are in flight.
+
+        `is_exhausted` records that the state machine has produced all chunks. Each chunk is
+        followed by a pause, so that clients are served in between.
+        """
         snapshot = self._snapshot
         if snapshot is None or snapshot.is_exhausted or snapshot.in_flight >= CHUNKS_IN_FLIGHT_MAX:
             return
@@ -199,12 +221,15 @@ class Storage:
             self._emit_event(snapshot.writer.taken)
 
     def read_chunk(self, action: ReadSnapshotChunk) -> None:
-        """Read and verify a snapshot chunk for a follower, and pass it to the Raft core."""
+        """Read and verify a snapshot chunk for a follower, and pass it to the Raft core.
+
+        Reading the chunk at offset 0 starts a transfer, which is counted in `snapshots_sent_count`.
+        """
         self.snapshots_sent_count += action.offset == 0
 
         def on_read(data: tuple[bytes, ...]) -> None:
             metadata = self.log.snapshots.mark_of(action.last_included)
-            assert metadata is not None, "nothing is compacted that a transfer still reads"
+            assert metadata is not None, "a snapshot is kept while it is being sent"
             corruption = self._verifier.check(action, metadata, data[0])
             if corruption is not None:
                 self._on_corruption(str(corruption))
@@ -239,6 +264,9 @@ class Storage:
         """Read a snapshot file into the state machine, verifying its checksum on the way.
 
         Yield each disk read, which is answered with its data, or None to pause for a turn.
+
+        `reader.step` is the next read, or None at the end of the file. If the state machine raises
+        an error although the checksum is correct, that is a bug, and the error is re-raised.
         """
         reader = SnapshotReader(metadata, self._limits.snapshot_piece_bytes)
         corruption: Corrupt | None = None

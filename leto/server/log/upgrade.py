@@ -29,6 +29,7 @@ class Upgrade:
     def __init__(
         self, machine: LoggedMachine, batches: WriteBatcher, admission: AdmissionControl
     ) -> None:
+        """Store the components. `upgrades_itself` means that no RAFT UPGRADE is needed."""
         self._machine = machine
         self._batches = batches
         self._admission = admission
@@ -36,10 +37,13 @@ class Upgrade:
 
     @property
     def effective_level(self) -> int:
-        """The log's command level, or the newest one if the next write will raise it to that."""
+        """The log's command level, or the newest one if the next write will raise it to that.
+
+        The first write to an empty log raises the level, if no member is known to be too old.
+        """
         view, machine = self._admission.cluster_view, self._machine
-        is_new = view is not None and self._can_start_at_newest_level(view)
-        return machine.newest_level if is_new else machine.command_level
+        can_start_at_newest = view is not None and self._can_start_at_newest_level(view)
+        return machine.newest_level if can_start_at_newest else machine.command_level
 
     @property
     def is_level_known(self) -> bool:
@@ -55,23 +59,29 @@ class Upgrade:
         Return None if the write can go ahead. Return an error that names `command_name` if a member
         does not support the level, or if the operator must run RAFT UPGRADE first. `force_forward`
         must be the same as for the write; see `AdmissionControl.check_write`.
+
+        An empty log goes straight to the newest level. Otherwise, only the level of Leto's internal
+        control commands is entered without RAFT UPGRADE.
         """
         view = self._admission.cluster_view
         if view is None or self._machine.command_level >= level:
             return None
         if self._admission.check_write(force_forward=force_forward) is not None:
             return None  # the caller will reject the write for that other reason
-        is_new = self._can_start_at_newest_level(view)
-        target_level = self._machine.newest_level if is_new else level
+        can_start_at_newest = self._can_start_at_newest_level(view)
+        target_level = self._machine.newest_level if can_start_at_newest else level
         if target_level == level and (rejection := _check_members(view, level, command_name)):
             return rejection
-        if level > CONTROL_COMMANDS_LEVEL and not is_new:
+        if level > CONTROL_COMMANDS_LEVEL and not can_start_at_newest:
             return self.upgrade_needed_error(command_name)
         self._batches.submit([level_command(target_level)])
         return None
 
     def upgrade_needed_error(self, command_name: str) -> ErrorReply:
-        """Return the error for a command that needs a higher level than the log seems to have."""
+        """Return the error for a command that needs a higher level than the log seems to have.
+
+        Until the log has been replayed, its real level is unknown, so the error is LOADING.
+        """
         return errors.needs_raft_upgrade(command_name) if self.is_level_known else errors.LOADING
 
     def build_control_level_request(self) -> Request | None:
@@ -81,17 +91,20 @@ class Upgrade:
         request before one of them. Return None if a member is too old.
         """
         view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
-        assert view is not None, "only a leader asks"
+        assert view is not None, "the caller is the leader, so the node has booted"
         if self._machine.command_level < level and view.members_below(level):
             return None
-        is_new = self._can_start_at_newest_level(view)
-        return level_command(self._machine.newest_level if is_new else level)
+        can_start_at_newest = self._can_start_at_newest_level(view)
+        return level_command(self._machine.newest_level if can_start_at_newest else level)
 
     def raise_if_automatic(self) -> bool:
         """Put a switch to the newest level ahead of the queued writes, if it needs no operator.
 
         The leader calls this before it proposes an entry, because the nodes may not have known that
         the cluster was new when the writes arrived. Return whether the level is raised.
+
+        No operator is needed if the log is still empty, or if the state machine upgrades itself and
+        all members support the level.
         """
         machine = self._machine
         if machine.stamp_ms and not self._upgrades_itself:
@@ -107,9 +120,12 @@ class Upgrade:
         return False
 
     def raise_to_newest(self, on_reply: Callable[[Reply], None]) -> None:
-        """Serve RAFT UPGRADE: raise the log to the newest level if all members support it."""
+        """Serve RAFT UPGRADE: raise the log to the newest level if all members support it.
+
+        A state machine without levels has nothing to raise, so the reply is OK.
+        """
         view, level = self._admission.cluster_view, self._machine.newest_level
-        assert view is not None, "only a leader asks"
+        assert view is not None, "the caller is the leader, so the node has booted"
         if not self._machine.supports_levels:
             on_reply(OK)
         elif outdated := view.members_below(level):
@@ -130,13 +146,17 @@ class Upgrade:
 
 
 def _check_members(view: ClusterView, level: int, command_name: str) -> ErrorReply | None:
-    """Return an error unless all other members are known to support `level`."""
-    lagging = view.members_below(level)
-    if not lagging:
+    """Return an error unless all other members are known to support `level`.
+
+    A member that has not connected yet may or may not support it. The error says so, unless some
+    member is known to be too old.
+    """
+    outdated_or_unknown = view.members_below(level)
+    if not outdated_or_unknown:
         return None
     if not view.has_replayed_log:
         return errors.LOADING  # the unreplayed part of the log may raise the level
     outdated = view.members_below(level, unknown_level=level)
     if outdated:
         return errors.needs_upgrade(command_name, level, outdated)
-    return errors.peer_versions_unknown(lagging)
+    return errors.peer_versions_unknown(outdated_or_unknown)

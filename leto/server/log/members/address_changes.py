@@ -56,7 +56,12 @@ class AddressChanges:
         self._timer.set_in(0)
 
     def _poll(self) -> None:
-        """Start verifying each member whose reported or observed address has changed."""
+        """Start verifying each member whose reported or observed address has changed.
+
+        A changed reported address is dialled directly. If only the observed address differs, the
+        configured one is dialled first, since the member may still be there. `_not_before` holds
+        the earliest time of the next attempt for each member.
+        """
         now, status = self._turn.now, self._raft_driver.status
         retry_times, self._not_before = self._not_before, {}
         if not self._raft_driver.is_leading:
@@ -91,7 +96,12 @@ class AddressChanges:
         return reported if _is_usable_address(reported, member, configuration) else None
 
     def _observed_address(self, member: Member, configuration: Configuration) -> str | None:
-        """Return the address seen on a member's link if it suggests a new host, otherwise None."""
+        """Return the address seen on a member's link if it suggests a new host, otherwise None.
+
+        For this node itself, the local host of its latest outbound connection is used, unless its
+        host is configured or peers still reach it. A dismissed address is one that was ignored
+        earlier, because the member still responded at its configured address.
+        """
         configured = parse_address(member.address)
         if configured is None or configured.is_hostname:
             return None
@@ -111,7 +121,10 @@ class AddressChanges:
         return observed if _is_usable_address(observed, member, configuration) else None
 
     def _verify_old_address(self, member: Member, observed: str) -> None:
-        """Dial a member's configured address, and try `observed` if the member is not there."""
+        """Dial a member's configured address, and try `observed` if the member is not there.
+
+        If the member is still there, `observed` is dismissed, so that it is not checked again.
+        """
         self._postpone(member, self._turn.now + _PROBE_RETRY_US)
 
         def on_handshake(result: Hello | str) -> None:

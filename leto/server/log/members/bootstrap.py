@@ -72,7 +72,11 @@ class Bootstrap:
 
     @property
     def missing_targets(self) -> tuple[str, ...]:
-        """The targets that block the bootstrap: neither known to be blank nor validly excluded."""
+        """The targets that block the bootstrap: neither known to be blank nor validly excluded.
+
+        This node's operator, or that of any blank peer, may exclude a target as dead. The exclusion
+        is void if the target has responded in this round.
+        """
         peer_exclusions = [result.excluded_targets for result in self._blank_by_target.values()]
         excluded = {
             *self.excluded_targets,
@@ -96,7 +100,12 @@ class Bootstrap:
 
     @property
     def next_founder_vote(self) -> ClusterId | None:
-        """The founder to vote for, as a cluster id, or None if this node's vote need not change."""
+        """The founder to vote for, as a cluster id, or None if this node's vote need not change.
+
+        Each blank node's `cluster_id` is its vote, and a candidate is a node that votes for itself.
+        A node without a living founder votes for the smallest node id. It keeps its vote while its
+        founder is undecided or a candidate, and follows the founder if that votes for another node.
+        """
         if not self._may_vote:
             return None
         nodes, current_vote = self._blank_nodes, self._identity.cluster_id
@@ -145,7 +154,11 @@ class Bootstrap:
     # --- RAFT FOUND WITHOUT ----------------------------------------------------------------
 
     def check_exclusion(self, targets: Iterable[str]) -> str | None:
-        """Return the reason why these targets cannot be excluded, or None if they can."""
+        """Return the reason why these targets cannot be excluded, or None if they can.
+
+        An operator excludes dead targets so that the cluster can be created without them. Each must
+        be listed in -join, and a majority of the targets must remain.
+        """
         excluded = dict.fromkeys(targets)
         unknown = [target for target in excluded if target not in self._targets]
         remaining_count = len(self._targets) - len(excluded)
@@ -162,6 +175,7 @@ class Bootstrap:
 
     @property
     def _targets_text(self) -> str:
+        """The targets as a comma-separated list, for error messages."""
         return ", ".join(self._targets)
 
     @property

@@ -36,6 +36,7 @@ class ClusterMismatch:
     def __init__(
         self, host: Host, machine: LoggedMachine, identity: NodeIdentity, log: WriteAheadLog
     ) -> None:
+        """Start with no conflict. The id, address and key count describe the other cluster."""
         self._host = host
         self._machine = machine
         self._identity = identity
@@ -50,7 +51,17 @@ class ClusterMismatch:
         self._timer = Timer(host.timers, self._probe_other_cluster)
 
     def on_detected(self, cluster_id: ClusterId, address: str, reason: str) -> None:
-        """Start monitoring a conflicting cluster, and block writes if this node never had peers."""
+        """Start monitoring a conflicting cluster, and block writes if this node never had peers.
+
+        Such a node has probably created its own cluster by accident. Setting
+        `identity.other_cluster_id` makes admission control reject writes. Only one conflicting
+        cluster is monitored at a time; further detections just refresh `_last_seen_at`.
+
+        Args:
+            cluster_id: The id of the other cluster.
+            address: A client address at which to probe it, or empty if none is known.
+            reason: How it was detected, for the log message.
+        """
         self._last_seen_at = self._host.turn.now
         if self._cluster_id != NO_CLUSTER:
             return
@@ -94,9 +105,13 @@ class ClusterMismatch:
             self._log_and_reschedule()
 
     def _on_response(self, reply: Reply) -> None:
-        """Update the other cluster's key count, or clear the mismatch if it is gone."""
+        """Update the other cluster's key count, or clear the mismatch if it is gone.
+
+        `reply` is the probed node's reply to `INFO raft`. A blank node belongs to no cluster. A
+        node without an id is still booting, so its reply proves nothing.
+        """
         result = parse_probe_result(reply)
-        assert self._probe is not None, "it was answered"
+        assert self._probe is not None, "a reply comes from a running probe"
         self._probe.close()
         still_exists = (
             result is not None and result.cluster_id == self._cluster_id and not result.is_blank
@@ -109,7 +124,10 @@ class ClusterMismatch:
         self._log_and_reschedule()
 
     def _log_and_reschedule(self) -> None:
-        """Log the mismatch once; then schedule the next probe, or clear it after a long silence."""
+        """Log the mismatch once; then schedule the next probe, or clear it after a long silence.
+
+        `identity.other_cluster_id` is set while this node rejects writes because of the mismatch.
+        """
         if not self._is_logged:
             self._is_logged = True
             self._host.turn.log_error(self.description, reason=self._reason)
@@ -120,6 +138,9 @@ class ClusterMismatch:
             self._timer.set_in(_PROBE_INTERVAL_US)
 
     def _clear(self) -> None:
-        """Forget the other cluster, and accept writes again."""
+        """Forget the other cluster, and accept writes again.
+
+        Resetting `identity.other_cluster_id` is what makes admission control accept writes.
+        """
         self._host.turn.log_info("the other cluster is gone", cluster=f"{self._cluster_id:016x}")
         self._cluster_id = self._identity.other_cluster_id = NO_CLUSTER

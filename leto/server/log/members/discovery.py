@@ -43,6 +43,7 @@ class PeerDiscovery:
         own_membership: OwnMembership,
         cluster_mismatch: ClusterMismatch,
     ) -> None:
+        """Start idle. All -join addresses are unconfirmed until a member has responded there."""
         self._host = host
         self._identity = identity
         self._join_addresses = host.settings.join_addresses
@@ -67,7 +68,12 @@ class PeerDiscovery:
             self._timer.set_earlier(self._host.turn.now + pause_us)
 
     def _probe_next(self) -> None:
-        """Probe the next address, and start a new round if all addresses have been probed."""
+        """Probe the next address, and start a new round if all addresses have been probed.
+
+        A round covers the -join addresses at which no member has responded yet (unconfirmed). If
+        there is no leader or a member has no link, it covers all -join addresses and the client
+        addresses of the connected peers.
+        """
         if not self._is_needed:
             self._go_idle()
             return
@@ -92,7 +98,10 @@ class PeerDiscovery:
         )
 
     def _on_response(self, reply: Reply) -> None:
-        """Process the reply to a probe, then move on to the next address."""
+        """Process the reply to a probe, then move on to the next address.
+
+        A blank node belongs to no cluster yet, so its reply is ignored.
+        """
         result = parse_probe_result(reply)
         if result is not None and not result.is_blank:
             self._handle_probe_result(result)
@@ -105,7 +114,11 @@ class PeerDiscovery:
 
     @property
     def _is_needed(self) -> bool:
-        """True if this node has joined, and has lost members or has unconfirmed -join addresses."""
+        """True if this node has joined, and has lost members or has unconfirmed -join addresses.
+
+        An address is unconfirmed until a member has responded there. `_has_lost_members` means that
+        there is no leader, or that a member has no link.
+        """
         if self._own_membership.is_blank:
             return False
         return self._has_lost_members or bool(self._unconfirmed_addresses)
@@ -124,8 +137,12 @@ class PeerDiscovery:
         return _URGENT_INTERVAL_US if is_urgent else _IDLE_INTERVAL_US
 
     def _handle_probe_result(self, result: ProbeResult) -> None:
-        """Act on a probed node: report a foreign cluster, or dial a member that has no link."""
-        assert self._probe is not None, "it has answered"
+        """Act on a probed node: report a foreign cluster, or dial a member that has no link.
+
+        A -join address that leads to a linked member, or to another shard of this cluster, is
+        confirmed and needs no more probes. The leader that the node names is added to this round.
+        """
+        assert self._probe is not None, "a result comes from a running probe"
         if is_other_shard(result, self._identity):
             # A node keeps its -join addresses after a shard split.
             self._mark_confirmed(self._probe.address)
@@ -154,7 +171,7 @@ class PeerDiscovery:
 
         The probed host comes first, because the member may still report its old host.
         """
-        assert self._probe is not None, "it has answered"
+        assert self._probe is not None, "a result comes from a running probe"
         probed, reported = parse_address(self._probe.address), parse_address(reported_address)
         if probed is None or reported is None:
             return  # version 0.1 does not report its peer address

@@ -109,7 +109,11 @@ class Joiner:
     def bootstrap_without(
         self, addresses: Iterable[str], on_reply: Callable[[Reply], None]
     ) -> None:
-        """Handle RAFT FOUND WITHOUT: allow the cluster to be created without these dead targets."""
+        """Handle RAFT FOUND WITHOUT: allow the cluster to be created without these dead targets.
+
+        The reply is sent when this node has joined, or after a timeout. The exclusion expires after
+        `_EXCLUSION_TTL_US`. If no probe is running, the next one starts immediately.
+        """
         excluded = tuple(
             [str(parse_partial_address(text, CLIENT_PORT) or text) for text in addresses]
         )
@@ -130,7 +134,10 @@ class Joiner:
     # --- helpers -----------------------------------------------------------------
 
     def _reply_to_bootstrap_command(self, reply: Reply) -> None:
-        """Send `reply` to the pending RAFT FOUND command, if there is one."""
+        """Send `reply` to the pending RAFT FOUND command, if there is one.
+
+        With RAFT FOUND WITHOUT, an operator lets the cluster be created without some dead targets.
+        """
         callback, self._bootstrap_callback = self._bootstrap_callback, None
         if callback is not None:
             callback(reply)
@@ -146,7 +153,11 @@ class Joiner:
         )
 
     def _on_response(self, reply: Reply) -> None:
-        """Handle the current target's reply to `INFO raft` or to `JOIN`."""
+        """Handle the current target's reply to `INFO raft` or to `JOIN`.
+
+        A target that responds is alive, so an operator's declaration that it is dead (an exclusion)
+        is cancelled. `result` is None unless the reply is to `INFO raft`.
+        """
         result = parse_probe_result(reply)
         self.bootstrap.record_response(self._current_target)
         if self._current_target in self.bootstrap.excluded_targets:
@@ -176,7 +187,11 @@ class Joiner:
             self._end_round()
 
     def _end_round(self) -> None:
-        """Act on a finished round: bootstrap, vote for a founder, or retry with backoff."""
+        """Act on a finished round: bootstrap, vote for a founder, or retry with backoff.
+
+        A node votes by durably adopting the founder's node id as its cluster id. The founder
+        creates the cluster once all nodes have voted for it.
+        """
         bootstrap, reasons = self.bootstrap, self._failure_reasons
         if bootstrap.targets_only_self:
             self._stop()
@@ -248,10 +263,15 @@ class Joiner:
         log("cannot join yet, trying again", target=target, reason=reason, **remedy)
 
     def _handle_probe_result(self, result: ProbeResult) -> None:
-        """Send JOIN if the probed node belongs to a cluster; otherwise move to the next target."""
+        """Send JOIN if the probed node belongs to a cluster; otherwise move to the next target.
+
+        A blank target takes part in choosing a founder, unless it is the only target and is another
+        node. Before JOIN is sent, this node must have stored the target's cluster id durably.
+        """
         is_self = result.node_id == self._identity.node_id
         if result.is_blank and self._current_target not in self._targets:
-            # This node may itself have been that leader.
+            # A redirect has led to this blank node, which may even be this node itself, if it was
+            # the leader before it lost its data.
             self._try_next_target("the leader that it names has no data")
         elif result.is_blank and (len(self._targets) > 1 or is_self):
             self._handle_blank_node(result, is_self=is_self)
@@ -277,7 +297,11 @@ class Joiner:
         self._try_next_target("" if is_self else "it belongs to no cluster yet")
 
     def _persist_cluster_id(self, cluster_id: ClusterId, on_durable: Callable[[], None]) -> None:
-        """Make the cluster id durable, then call `on_durable` unless joining has ended by then."""
+        """Make the cluster id durable, then call `on_durable` unless joining has ended by then.
+
+        `steps` are the file operations that store the id, and `end` is the log offset up to which
+        they make the log durable.
+        """
         steps = self._log.steps_for_cluster(cluster_id)
         end = self._log.end
 

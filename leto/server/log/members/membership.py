@@ -158,6 +158,9 @@ class Membership:
         """Yield the changes that add `joiner`, then wait for their commit and its promotion.
 
         The caller proposes each yielded change, and waits briefly when None is yielded.
+
+        A new member starts without a vote, and is promoted to a voter once it has caught up. JOIN
+        succeeds then, or after `_PROMOTION_WAIT_US` if at least its addition is committed.
         """
         change = self._next_change_for(joiner)
         while change is not None:
@@ -236,7 +239,7 @@ class Membership:
                 yield None
 
     def describe_unlinked_members(self) -> str:
-        """Return a message suffix that lists the members without a link, or an empty string."""
+        """Return a message suffix that lists the members this node has no connection to, if any."""
         names = [
             member.name
             for member in self._status.configuration.members
@@ -263,7 +266,10 @@ class Membership:
         self._advance(self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN), change_steps())
 
     def change_lease(self, change: ChangeLease, on_reply: ReplyCallback) -> None:
-        """Set how long a voter withholds its vote after acknowledging a leader (§6.4.1)."""
+        """Set how long a voter withholds its vote after acknowledging a leader (§6.4.1).
+
+        Leader leases rely on this time. The change is retried until it is committed.
+        """
         self._advance(
             self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN),
             _retry_until_committed(change),
@@ -274,7 +280,11 @@ class Membership:
     def _start_request(
         self, on_reply: ReplyCallback, make_timeout_reply: Callable[[], Reply]
     ) -> _ChangeRequest:
-        """Create a request, and start its timeout."""
+        """Create a request, and start its timeout.
+
+        `make_timeout_reply` builds the reply for a request whose change has been proposed, but
+        whose outcome is unknown.
+        """
         request = _ChangeRequest(on_reply, self._turn.now, make_timeout_reply)
         self._timers.call_in(_REQUEST_TIMEOUT_US, lambda: self._on_timeout(request))
         return request
@@ -291,6 +301,9 @@ class Membership:
 
         `is_committed` says whether the previous change was committed, and is None on the first
         call.
+
+        The generator yields None to wait briefly. A change that the Raft core refuses for a
+        transient reason, such as another change in progress, is retried after a delay.
         """
         if request.is_done:
             return
@@ -304,6 +317,7 @@ class Membership:
             self._advance(request, changes, is_committed=False)
 
         def on_outcome(outcome: Outcome) -> None:
+            """Continue after a commit, retry after a transient refusal, or fail the request."""
             if isinstance(outcome, Committed):
                 self._advance(request, changes, is_committed=True)
             elif request.is_done:
@@ -325,7 +339,11 @@ class Membership:
             self._raft_driver.request_changes((change,), on_outcome)
 
     def _check_no_split_pending(self, change: ConfigurationChange) -> ErrorReply | None:
-        """Return an error if a shard split in progress forbids the change, otherwise None."""
+        """Return an error if a shard split in progress forbids the change, otherwise None.
+
+        Members with the role SPLITTING are leaving to form a new shard. While there are any, the
+        only change allowed is a removal that `may_remove_splitting_member` permits.
+        """
         configuration = self._status.configuration
         names = sorted(
             [member.name for member in configuration.members if member.role is MemberRole.SPLITTING]
@@ -349,7 +367,10 @@ class Membership:
 
 
 def _retry_until_committed(change: ConfigurationChange) -> ChangeSteps:
-    """Yield the same change until it is committed, then return OK."""
+    """Yield the same change until it is committed, then return OK.
+
+    The caller proposes each yielded change, and sends back whether it was committed.
+    """
     while not (yield change):
         pass  # another change was in progress
     return OK

@@ -85,13 +85,20 @@ class OwnMembership:
             self._joiner.bootstrap_without(addresses, on_reply)
 
     def is_of_other_cluster(self, cluster_id: ClusterId) -> bool:
-        """Return whether `cluster_id` names a cluster other than ours and its shards."""
+        """Return whether `cluster_id` names a cluster other than ours and its shards.
+
+        While the log holds a shard split that is not applied yet, an unknown id may be that of the
+        new shard, so the result is False.
+        """
         identity = self._identity
         known = {NO_CLUSTER, identity.cluster_id, *identity.known_shard_ids}
         return cluster_id not in known and not identity.has_unapplied_split
 
     def is_removed(self, node_id: NodeId) -> bool:
-        """Return whether another node is certainly not a member, now or by a pending change."""
+        """Return whether another node is certainly not a member, now or by a pending change.
+
+        Only a leader that has committed an entry of its own term (`is_ready`) can be certain.
+        """
         status = self._status
         return (
             status.is_ready
@@ -100,7 +107,12 @@ class OwnMembership:
         )
 
     def on_configuration_change(self, configuration: Configuration) -> None:
-        """Finish or restart joining when a possibly uncommitted configuration takes effect."""
+        """Finish or restart joining when a possibly uncommitted configuration takes effect.
+
+        A member also learns its own host from the configuration. If there are other nodes
+        (`has_company`), the log records that this node has had peers, so that it is never taken for
+        a cluster that was created by accident.
+        """
         own_member = configuration.member(self._identity.node_id)
         if own_member is not None:
             self._identity.learn_host(own_member.address, is_certain=True)  # also after a restart
@@ -121,7 +133,11 @@ class OwnMembership:
             self._exit_timer.set_in(_EXIT_DELAY_US)
 
     def on_removal_notice(self, sender: Hello, text: str) -> None:
-        """Exit because a peer reports this node's removal, or rejoin if it was never a member."""
+        """Exit because a peer reports this node's removal, or rejoin if it was never a member.
+
+        A `Joiner` is the task that asks the cluster to admit this node. Without -join there is
+        none, and the node exits in any case.
+        """
         was_member = self._is_member or self._status.was_admitted
         if self._exit_timer.deadline is None and not was_member:
             # §4.1: an uncommitted admission may be rolled back, and then this node was never a
@@ -136,6 +152,7 @@ class OwnMembership:
     # --- helpers ---------------------------------------------------------------------
 
     def _is_member_of(self, configuration: Configuration) -> bool:
+        """Return whether `configuration` includes this node."""
         return configuration.member(self._identity.node_id) is not None
 
     def _finish_joining_if_member(self) -> None:

@@ -51,12 +51,12 @@ class Probe:
         self._auth_exchange: AuthExchange | None = None  # set while authentication is in progress
         self._timer = Timer(host.timers, lambda: self.fail("no answer in time"))
         self._dial_id = self._host.connection_table.dial(
-            address, self._on_connected, lambda fact: self.fail(fact.reason)
+            address, self._on_connected, lambda failure: self.fail(failure.reason)
         )
 
     def send_request(self, *arguments: bytes) -> None:
         """Send a request, and restart the response timeout."""
-        assert self._connection is not None, "there is a connection to ask on"
+        assert self._connection is not None, "requests are sent only after connecting"
         self._host.connection_table.transmit(self._connection, encode_request(arguments))
         self._timer.set_in(self._response_timeout_us)
 
@@ -85,7 +85,10 @@ class Probe:
         return self
 
     def on_data(self, data: bytes) -> None:
-        """Parse received bytes, and pass a complete reply to authentication or to `on_response`."""
+        """Parse received bytes, and pass a complete reply to authentication or to `on_response`.
+
+        Only a node's peer port sends data that starts with `FRAME_MAGIC`.
+        """
         if data.startswith(FRAME_MAGIC):  # a peer port starts with a Hello frame
             self.fail("that is the port for nodes: give the member's -listen port")
             return
@@ -140,7 +143,13 @@ def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
 
 
 def parse_probe_result(reply: Reply) -> ProbeResult | None:
-    """Parse the reply to `INFO raft`; return None for any other kind of reply."""
+    """Parse the reply to `INFO raft`; return None for any other kind of reply.
+
+    The reply consists of `name:value` lines. A node that lists no first member (`member0`) is
+    blank: it has no Raft configuration. `founds_without` lists the -join addresses that the
+    operator has declared dead, and `other_groups` the cluster ids of the shards that the node
+    knows.
+    """
     text = reply.text if isinstance(reply, Verbatim) else reply
     if not isinstance(text, bytes):
         return None
