@@ -74,6 +74,10 @@ class Tls:
     """
 
     def __init__(self, files: TlsFiles) -> None:
+        """Load and validate the certificate, key and CA, or raise `TlsUnusable`.
+
+        The files' modification times are remembered, so that `has_changed` can detect a renewal.
+        """
         self.authority = files.authority  # the CA's certificate, which clients need
         self.is_optional = files.is_optional  # whether unencrypted connections are allowed too
         self._files = files
@@ -82,6 +86,9 @@ class Tls:
 
     def reload(self) -> None:
         """Read the files again and use them for new connections.
+
+        Build three SSL contexts: one for connecting to other nodes, one for accepting other nodes,
+        and one for accepting clients.
 
         Raises:
             TlsUnusable: The files cannot be used. The previous certificates stay in use.
@@ -143,7 +150,8 @@ _CERT_MODES: Final = {
 def _check_pem_file(flag: str, path: Path, pem_marker: bytes, description: str) -> None:
     """Raise `TlsUnusable` unless the file is readable and contains `pem_marker`.
 
-    OpenSSL reports these common mistakes only with obscure error codes.
+    OpenSSL reports these common mistakes only with obscure error codes. The error message names the
+    command-line `flag` that gave the path, and the expected content (`description`).
     """
     try:
         is_pem = pem_marker in path.read_bytes()

@@ -160,7 +160,15 @@ async def _serve(
     read_secrets: ReadSecrets | None,
     new_watchdog: Callable[[Callable[[], int | None]], Watchdog] | None,
 ) -> Stop:
-    """Run the server until it stops, with signal handlers, file reloading and the HTTP port."""
+    """Run the server until it stops, with signal handlers, file reloading and the HTTP port.
+
+    SIGHUP reloads the TLS and secret files, and `runtime.post_fact` passes the result to the server
+    as an event. `new_watchdog` creates the monitor that ends a stalled process, given a function
+    that returns the index of the log entry being applied.
+
+    Returns:
+        The exit code and message with which the server stopped.
+    """
     rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys
     server = Server(settings, rng, process_use=process_use, clock=monotonic_us)
     runtime = Runtime(server, directory, listeners, tls)
@@ -203,7 +211,8 @@ def _listen(flag: str, address: Address, exit_stack: ExitStack) -> Sequence[sock
     """Listen on the address of `flag`, and return sockets that `exit_stack` will close.
 
     Raises:
-        CannotStart: The address cannot be bound.
+        CannotStart: The address cannot be bound. The exit code distinguishes a port in use, a
+            temporary failure (`may_pass`), and a wrong address.
     """
     try:
         return [exit_stack.enter_context(sock) for sock in listen(address)]
@@ -214,7 +223,11 @@ def _listen(flag: str, address: Address, exit_stack: ExitStack) -> Sequence[sock
 
 
 def _open_directory(path: Path) -> DataDirectory:
-    """Open and lock the data directory, or raise `CannotStart` with the matching exit code."""
+    """Open and lock the data directory, or raise `CannotStart` with the matching exit code.
+
+    A temporary failure (`may_pass`), such as another process holding the lock, has the same exit
+    code as a port in use.
+    """
     try:
         return DataDirectory(path)
     except DirectoryUnusable as error:
@@ -273,7 +286,10 @@ def _prepare_process() -> None:
 
 
 def _limit_clients_to_descriptors(settings: Settings) -> Settings:
-    """Return settings that cap the clients so that descriptors remain for files and peers."""
+    """Return settings that cap the clients so that descriptors remain for files and peers.
+
+    `clients_possible` is the number of client connections that the limit on open files allows.
+    """
     descriptors_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if descriptors_max == resource.RLIM_INFINITY:
         descriptors_max = sys.maxsize
@@ -284,7 +300,10 @@ def _limit_clients_to_descriptors(settings: Settings) -> Settings:
 
 
 def _print_output(text: str) -> int:
-    """Print `text` to standard output, ignoring a closed pipe, and return exit code 0."""
+    """Print `text` to standard output, ignoring a closed pipe, and return exit code 0.
+
+    A closed pipe is replaced by /dev/null, so that Python's final flush does not fail as well.
+    """
     try:
         print(text, flush=True)
     except BrokenPipeError:  # the reader has exited, as in `leto -h | head`

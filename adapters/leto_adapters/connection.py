@@ -87,8 +87,12 @@ class Connection(asyncio.Protocol):
     ) -> None:
         """Create the protocol object for a connection that asyncio has yet to open.
 
-        `on_opened` is called once it is open, and `on_fact` with each later event. `keepalive_s` is
-        the idle time before TCP keepalive probes start.
+        Args:
+            connection_id: The id by which the server refers to this connection.
+            on_opened: Called once the connection is open.
+            on_fact: Called with each later event (a `Fact`), such as received bytes or the close.
+            keepalive_s: The idle time before TCP keepalive probes start.
+            is_client: Whether the other end is a Redis client rather than another node.
         """
         self.id = connection_id
         self._on_opened = on_opened
@@ -102,6 +106,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def _is_open(self) -> bool:
+        """True until the connection starts to close, including by a lingering close (`linger`)."""
         return not (self._is_lingering or self.transport.is_closing())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -133,7 +138,10 @@ class Connection(asyncio.Protocol):
         return False
 
     def resume_writing(self) -> None:
-        """Send the next pending chunk, or report that the output backlog has drained."""
+        """Send the next pending chunk, or report to the server that 0 bytes remain unsent.
+
+        asyncio calls this when the transport's write buffer has drained.
+        """
         if self._pending_output:
             self._send_next_chunk()
         else:
@@ -194,7 +202,11 @@ class Connection(asyncio.Protocol):
             self.transport.close()
 
     def linger(self) -> None:
-        """Send pending output and do a lingering close, so the client gets the last reply."""
+        """Send pending output and do a lingering close, so the client gets the last reply.
+
+        Closing a socket with unread input would reset the connection. So `Lingering` takes over the
+        transport, shuts down its sending side, and discards input until the client stops sending.
+        """
         if self._is_lingering:
             return
         self._flush_pending_output()
@@ -206,7 +218,10 @@ class Connection(asyncio.Protocol):
             Lingering(transport, self.connection_lost)
 
     def _send_next_chunk(self) -> None:
-        """Write the next chunk of large output if the transport's buffer is empty."""
+        """Write the next chunk of large output if the transport's buffer is empty.
+
+        After the last chunk, report to the server that 0 bytes remain unsent.
+        """
         transport = self.transport
         if not self._pending_output or not self._is_open or transport.get_write_buffer_size():
             return
@@ -233,6 +248,7 @@ class Connection(asyncio.Protocol):
             self.transport.abort()
 
     def _resume_reading(self) -> None:
+        """Resume reading, unless the server has paused it for backpressure or it is closing."""
         if not self._is_paused and self._is_open:
             self.transport.resume_reading()
 

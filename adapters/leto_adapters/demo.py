@@ -186,6 +186,7 @@ def _free_ports(wanted_ports: Sequence[int]) -> Iterator[int]:
 
 
 def _is_free(address: Address) -> bool:
+    """Return whether `address` can be bound, by briefly listening on it."""
     try:
         sockets = listen(address)
     except CannotListen:
@@ -196,7 +197,7 @@ def _is_free(address: Address) -> bool:
 
 
 def _describe_process(node: NodeProcess) -> str:
-    assert node.process is not None, "started"
+    assert node.process is not None, "the process must have been started"
     return f"process {node.process.pid}"
 
 
@@ -206,6 +207,7 @@ def _data_directory(node: NodeProcess) -> Path:
 
 
 def _describe_exit(node: NodeProcess) -> str:
+    """Return a message that the node has exited, with the command that restarts it."""
     leto = Path(sys.executable).parent / "leto"
     return (
         f"\n{node.name} has ended (exit code {node.exit_code}). The cluster works as long as two"

@@ -21,6 +21,7 @@ class CannotConnect(Exception):
     """A failed connection attempt. `refused` is true if no process listens at the address."""
 
     def __init__(self, reason: str, *, refused: bool = False) -> None:
+        """Record the `reason`, and whether the error was "connection refused" (`refused`)."""
         super().__init__(reason)
         self.refused = refused
 
@@ -75,7 +76,7 @@ async def _connect(
 def host_of(socket_address: tuple[str | int | bytes, ...]) -> str:
     """Return the host of a socket address, with the scope that a link-local IPv6 address needs."""
     host, _port, *flow_and_scope = socket_address
-    assert isinstance(host, str), "of a family that has hosts"
+    assert isinstance(host, str), "the address must be an IPv4 or IPv6 one"
     scope = int(flow_and_scope[-1]) if flow_and_scope else 0
     return f"{host}%{socket.if_indextoname(scope)}" if scope else host
 

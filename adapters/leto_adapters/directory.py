@@ -28,6 +28,13 @@ class DirectoryUnusable(Exception):
     """
 
     def __init__(self, message: str, *, may_pass: bool) -> None:
+        """Record why the directory cannot be used.
+
+        Args:
+            message: The error text for the operator.
+            may_pass: Whether the failure may be temporary, so that a later attempt can succeed, for
+                example once another process has released the lock.
+        """
         super().__init__(message)
         self.may_pass = may_pass
 
@@ -47,6 +54,12 @@ class DataDirectory:
     """
 
     def __init__(self, path: Path) -> None:
+        """Create the directory at `path` if necessary, open it, and lock its lock file.
+
+        Raises:
+            DirectoryUnusable: One of these steps failed. Its `may_pass` is true if the failure may
+                be temporary.
+        """
         self.path = path
         try:
             _create_durably(path.resolve())

@@ -74,18 +74,19 @@ class Files:
         self.written_bytes = 0  # the total since this object was created
 
     def perform(self, step: Step, following: Step | None = None) -> bytes | None:
-        """Perform one step, blocking until it is complete.
+        """Perform one file operation (a step), blocking until it is complete.
 
         Args:
-            step: The step to perform.
-            following: The next step, if known. If it syncs the file that `step` writes, both may be
-                done in one system call, and performing the sync afterwards costs nothing.
+            step: The file operation to perform.
+            following: The next one, if known. If it syncs the file that `step` writes, both may be
+                done in one system call, and performing the sync afterwards costs nothing. That call
+                syncs only the new data, so the rest of the file must already be synced.
 
         Returns:
             The data for a `ReadAt` step, otherwise None.
 
         Raises:
-            OSError: The step failed.
+            OSError: The file operation failed.
         """
         match step:
             case WriteAt(file=file, offset=offset, data=data):
@@ -125,7 +126,7 @@ class Files:
         """Return the cached descriptor of `file`, opening the file on first use."""
         descriptor = self._descriptors.get(file)
         if descriptor is None:
-            assert file == os.path.basename(file), f"a plain name (contract 5): {file!r}"  # noqa: PTH119
+            assert file == os.path.basename(file), f"not a plain name, but a path: {file!r}"  # noqa: PTH119
             flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
             descriptor = os.open(file, flags, 0o600, dir_fd=self._directory)
             self._descriptors[file] = descriptor
@@ -147,7 +148,10 @@ class Files:
             written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
     def _write_durably(self, file: str, offset: int, data: bytes) -> bool:
-        """Write and sync in one system call; return False if unsupported or the write was short."""
+        """Write and sync in one system call; return False if unsupported or the write was short.
+
+        `_write_flags` is Linux's RWF_DSYNC, or 0 if the system does not support that flag.
+        """
         if not self._write_flags:
             return False
         try:
@@ -161,6 +165,7 @@ class Files:
         return written == len(data)
 
     def _read(self, file: str, offset: int, size_bytes: int) -> bytes:
+        """Read `size_bytes` at `offset`, or fewer only if the file ends before that."""
         descriptor = self._descriptor(file)
         data = os.pread(descriptor, size_bytes, offset)
         while len(data) < size_bytes:
@@ -220,6 +225,10 @@ class Disk:
     """
 
     def __init__(self, directory: int, wake: Callable[[], None]) -> None:
+        """Start the disk thread for the data directory with the file descriptor `directory`.
+
+        The thread calls `wake` when it has an outcome, such as a finished job, for `pop_outcome`.
+        """
         self._files = Files(directory)
         self._space_monitor = FreeSpaceMonitor(directory)
         self._wake = wake
@@ -282,9 +291,10 @@ class Disk:
             self._wake()
 
     def _run_job(self, job: DiskJob) -> Outcome | Exception | None:
-        """Perform a job's steps in order and return the outcome, or an unexpected exception.
+        """Perform a job's file operations in order; return the outcome or an unexpected exception.
 
-        Return None if the disk was closed while a step was waiting to be retried.
+        The outcome carries the job's id (`job.job`), and the data of its reads or an error message.
+        Return None if the disk was closed while an operation was waiting to be retried.
         """
         results: list[bytes] = []
         last_index = len(job.steps) - 1
@@ -303,10 +313,11 @@ class Disk:
         return DiskJobDone(job.job, tuple(results))
 
     def _perform_with_retry(self, step: Step, next_step: Step | None) -> bytes | None:
-        """Perform a step, retrying while the process lacks file descriptors or disk space.
+        """Perform a file operation, retrying while the process lacks descriptors or disk space.
 
-        A failed sync is never retried, because the kernel may have dropped the unwritten pages.
-        Raise `_Closing` if the disk is closed meanwhile.
+        A full disk is reported to the server as 0 free bytes. A failed sync is never retried,
+        because the kernel may have dropped the unwritten pages. Raise `_Closing` if the disk is
+        closed meanwhile. `next_step` allows a write and the sync after it to be combined.
         """
         has_warned = False
         while True:

@@ -47,6 +47,16 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
     """
 
     def __init__(self, ttl_s: float, owner: object, name: str, *, is_exclusive: bool) -> None:
+        """Prepare a lease that is not acquired yet, with a random id (`_lease_key`) for its holder.
+
+        Args:
+            ttl_s: How long the lease lasts without a renewal.
+            owner: The session or state machine that stores the lease. Tasks of this process with
+                the same `owner` and `name` take turns to request it.
+            name: The name of the lease.
+            is_exclusive: True for a lock, which has one holder. False for a queue, whose jobs can
+                be held concurrently.
+        """
         if ttl_s < TTL_MIN_S:
             raise ValueError(
                 f"ttl_s={ttl_s}: what is held for less than {TTL_MIN_S} s is soon lost"
@@ -75,7 +85,12 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
         """Release the lease. `has_failed` is true if the block raised or never started."""
 
     async def __aenter__(self) -> ResultT:
-        """Acquire the lease, then start its renewal and a timeout that cancels the block."""
+        """Acquire the lease, then start its renewal and a timeout that cancels the block.
+
+        A local lock lets only one task of this event loop request the lease at a time. It stays
+        locked during the block if the lease is exclusive. Return the value for the block: a fencing
+        token or a job.
+        """
         loop = asyncio.get_running_loop()
         self._local_lock = _local_locks.setdefault(
             (id(self._owner), self._lease_name, id(loop)), asyncio.Lock()

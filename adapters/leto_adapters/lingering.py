@@ -45,7 +45,12 @@ class Lingering(asyncio.Protocol):
         self._on_closed(exc)
 
     def _close_when_quiet(self, periods_left: int) -> None:
-        """Close the transport if the last period was quiet or none is left; else wait again."""
+        """Close the transport if no input came for `QUIET_S`; otherwise check again after that
+        time.
+
+        `periods_left` limits the number of further checks. The first call, with the maximum, only
+        starts the timer.
+        """
         if periods_left == _QUIET_PERIODS_MAX or (self._has_received_data and periods_left):
             self._has_received_data = False
             asyncio.get_running_loop().call_later(QUIET_S, self._close_when_quiet, periods_left - 1)

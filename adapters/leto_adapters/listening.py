@@ -22,6 +22,14 @@ class CannotListen(Exception):
     """
 
     def __init__(self, message: str, *, in_use: bool, may_pass: bool = False) -> None:
+        """Record why the address cannot be bound.
+
+        Args:
+            message: The error text for the operator.
+            in_use: Whether another socket already has the port.
+            may_pass: Whether the failure may be temporary, so that binding again later can succeed,
+                for example once the network is up.
+        """
         super().__init__(message)
         self.in_use = in_use
         self.may_pass = may_pass
@@ -61,6 +69,7 @@ def _hosts(address: Address) -> Iterator[str]:
 
 
 def _listening_socket(host: str, port: int) -> socket.socket:
+    """Return a TCP socket that listens on the first address that `host` resolves to."""
     try:
         family, socket_type, protocol, _, socket_address = socket.getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE

@@ -57,6 +57,7 @@ def format_event(event: str, fields: Sequence[tuple[str, str | int]]) -> str:
 
 
 def _format_value(value: str | int) -> str:
+    """Format a field's value, as a quoted JSON string if it has special characters."""
     text = str(value)
     if _UNQUOTED_PATTERN.fullmatch(text):
         return text
@@ -110,6 +111,7 @@ class DroppingHandler(QueueHandler):
 
 
 def _dropped_lines_record(count: int) -> logging.LogRecord:
+    """Return a warning record, without a source location, that `count` lines were dropped."""
     text = format_event("log lines were dropped: their reader is too slow", (("count", count),))
     return LOGGER.makeRecord(LOGGER.name, logging.WARNING, "", 0, text, (), None)
 
@@ -123,6 +125,10 @@ class LogThread:
     """
 
     def __init__(self, log_format: str = "text", level: str = "info") -> None:
+        """Attach a queue to the `leto` logger, and start the thread that writes its records.
+
+        `log_format` is "text" or "json", and `level` is the minimum level to write.
+        """
         self._formatter = FORMATS[log_format]()
         self._lines: Queue[logging.LogRecord | None] = Queue(PENDING_LINES_MAX)
         self._handler = DroppingHandler(self._lines)

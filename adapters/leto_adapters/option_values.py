@@ -39,6 +39,10 @@ class FileMissing(WrongOption):
 def settings_from(flags: Mapping[str, str]) -> Settings:
     """Convert the values of all flags to server settings.
 
+    The node authenticates to its peers with the first secret, and also accepts the others
+    (`also_secrets`). `pass_over` lists the indexes of log entries to skip because no node can apply
+    them.
+
     Raises:
         WrongOption: A value is invalid.
     """
@@ -105,7 +109,7 @@ def _parse_size_flag(flags: Mapping[str, str], name: str, examples: str) -> int:
 
 
 def parse_indexes(text: str) -> tuple[int, ...]:
-    """Parse the comma-separated log indexes of `-pass-over`.
+    """Parse `-pass-over`: the comma-separated indexes of log entries that the node must skip.
 
     Raises:
         WrongOption: An index is not a number.
@@ -172,6 +176,10 @@ def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
 
 def _limits_from(flags: Mapping[str, str]) -> Limits:
     """Parse the flags that limit clients, memory and disk use.
+
+    `-leader-wait` must not exceed the time within which every request gets a reply. With
+    `-maxmemory auto`, the server derives the limit from the available memory. The idle timeout is
+    rounded up to whole seconds.
 
     Raises:
         WrongOption: A value is invalid.
@@ -306,6 +314,7 @@ def parse_duration_us(text: str) -> int | None:
 
 
 def _is_whole_number(text: str) -> bool:
+    """Return whether `text` is a non-negative integer that is short enough to convert."""
     return text.isdecimal() and len(text) <= _DIGITS_MAX
 
 

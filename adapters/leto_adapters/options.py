@@ -148,7 +148,11 @@ class Options:
         return self._parse_with(tls_files_from)
 
     def _parse_with(self, parse: Callable[[Mapping[str, str]], ParsedT]) -> ParsedT:
-        """Call `parse` on the values, and prefix an error with its variable or file."""
+        """Call `parse` on the values, and prefix an error with its variable or file.
+
+        An error message starts with the name of the invalid flag. If an environment variable or the
+        config file set that flag, the new message names that source.
+        """
         try:
             return parse(self.values)
         except WrongOption as error:

@@ -46,7 +46,7 @@ class NodeProcess:
     @property
     def exit_code(self) -> int | None:
         """The exit code: None while the process runs, and negative if a signal killed it."""
-        assert self.process is not None, "started"
+        assert self.process is not None, "the process must have been started"
         return self.process.poll()
 
     def execute(self, *arguments: str, timeout_s: float = REPLY_TIMEOUT_S) -> Reply:
@@ -87,12 +87,12 @@ class NodeProcess:
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to the process, unless it has exited."""
-        assert self.process is not None, "started"
+        assert self.process is not None, "the process must have been started"
         self.process.send_signal(number)
 
     def wait(self) -> int:
         """Wait for the process to exit, killing it after a timeout, and return the exit code."""
-        assert self.process is not None, "started"
+        assert self.process is not None, "the process must have been started"
         try:
             return self.process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:

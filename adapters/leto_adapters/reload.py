@@ -32,6 +32,14 @@ class Reloader:
     def __init__(
         self, tls: Tls | None, read_secrets: ReadSecrets, on_files_read: Callable[[FilesRead], None]
     ) -> None:
+        """Read the secrets, and report them and the certificate's expiry time to the node.
+
+        Args:
+            tls: The certificates, if TLS is on.
+            read_secrets: Reads the secrets with which the cluster's nodes authenticate each other.
+            on_files_read: Passes the node a `FilesRead` event, which holds the current secrets and
+                the certificate's expiry time. It is called now and after each reload.
+        """
         self._tls = tls
         self._read_secrets = read_secrets
         self._secrets = read_secrets()
@@ -73,5 +81,6 @@ class Reloader:
         return True
 
     def _notify_node(self) -> None:
+        """Send the node an event with the current secrets and the certificate's expiry time."""
         expires_at_ms = None if self._tls is None else self._tls.expires_at_ms
         self._on_files_read(FilesRead(secrets=self._secrets, certificate_ends_ms=expires_at_ms))

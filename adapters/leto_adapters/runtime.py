@@ -73,6 +73,14 @@ class Runtime:
         listeners: Listeners,
         tls: Tls | None = None,
     ) -> None:
+        """Prepare to run `program` on the current event loop; `run` starts it.
+
+        Args:
+            program: The sans-IO server, which turns events into actions.
+            directory: The open and locked data directory.
+            listeners: The listening sockets of the client port and the peer port.
+            tls: The certificates, if connections are encrypted.
+        """
         self._directory = directory
         self._listeners = listeners
         self._tls = tls
@@ -127,7 +135,11 @@ class Runtime:
     # --- actions -------------------------------------------------------------------------
 
     def _perform(self, action: RareOrder) -> None:
-        """Perform one of the program's infrequent actions: all except sends and disk jobs."""
+        """Perform one of the program's infrequent actions: all except sends and disk jobs.
+
+        A graceful close lingers: it discards further input for a while, so that the client still
+        gets its last reply. If too many connections are lingering already, it closes normally.
+        """
         match action:
             case Close(connection=connection_id, abort=False) if (
                 len(self._lingering) < LINGERING_MAX
@@ -173,6 +185,10 @@ class Runtime:
         return lambda: AcceptedStream(accept(), tls, port, self._handshakes)
 
     def _new_connection(self, on_opened: OpenedCallback, *, is_client: bool = False) -> Connection:
+        """Create a `Connection` with a new id, whose events go to the program.
+
+        `is_client` is true for a Redis client, and false for another node.
+        """
         return Connection(
             next(self._connection_ids),
             on_opened,
@@ -273,7 +289,11 @@ class Runtime:
 
 
 def process_use() -> ProcessUsage:
-    """Return this process's CPU and memory use. Without /proc, report peak memory as resident."""
+    """Return this process's CPU and memory use. Without /proc, report peak memory as resident.
+
+    `ru_maxrss` is in bytes on macOS and in KiB elsewhere. The `own_` times are those of the calling
+    thread alone, where the system reports them.
+    """
     process_usage = resource.getrusage(resource.RUSAGE_SELF)
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])

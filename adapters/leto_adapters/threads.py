@@ -27,6 +27,7 @@ class LoopThread:
     """
 
     def __init__(self, closed_error: Exception) -> None:
+        """Start a new event loop in a thread. After `close`, `check_open` raises `closed_error`."""
         self._closed_error = closed_error
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="leto", daemon=True)
@@ -92,6 +93,7 @@ class BlockingProxy(Generic[ResultT]):
         return BlockingProxy(value, self._loop) if isinstance(value, Asynchronous) else value
 
     def __bool__(self) -> bool:
+        """Return True; without this, `bool` would call `__len__`, which the target may lack."""
         return True
 
     def __len__(self) -> int:
@@ -115,6 +117,11 @@ class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
     """
 
     def __init__(self, context: AbstractAsyncContextManager[ResultT], loop: LoopThread) -> None:
+        """Wrap `context`, which will run on `loop`.
+
+        The loop completes `_entered` once it has entered the context. The calling thread completes
+        `_exited` when it leaves its `with` block.
+        """
         self._context = context
         self._loop = loop
         self._entered = concurrent.futures.Future[ResultT]()

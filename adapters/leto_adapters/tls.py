@@ -30,6 +30,7 @@ class HandshakeFailed(Exception):
     """A failed TLS handshake with a dialled peer. `is_unencrypted` means that it has no TLS."""
 
     def __init__(self, reason: str, *, is_unencrypted: bool = False) -> None:
+        """Record the `reason`, and whether the peer speaks no TLS at all (`is_unencrypted`)."""
         super().__init__(f"TLS: {reason}")
         self.is_unencrypted = is_unencrypted
 
@@ -94,7 +95,11 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._on_handshake_data()
 
     def eof_received(self) -> bool | None:
-        """Forward EOF to the protocol, and return whether to stay open for writing."""
+        """Forward EOF to the protocol, and return whether to stay open for writing.
+
+        During the handshake, return None, which closes the connection. After the peer's
+        close_notify (`_has_peer_closed`), the protocol has already received an EOF.
+        """
         if not (self._is_unencrypted or self._is_established):
             return None
         return self._has_peer_closed or self._protocol.eof_received()
@@ -380,14 +385,20 @@ class AcceptedStream(TlsStream):
             self._advance_handshake()
 
     def _check_peer_certificate(self) -> str:
-        """Reject a client-only certificate on the peer port; return the reason, if any."""
+        """Return why the peer's certificate is rejected, or an empty string if it is accepted.
+
+        A certificate for client authentication only is valid on the client port, but not on the
+        port for other nodes.
+        """
         is_allowed = self._port is Port.CLIENT or not is_client_only_certificate(self._tls)
         return "" if is_allowed else "it shows a certificate that is for clients alone"
 
     def _on_established(self) -> None:
+        """Send the output that the protocol wrote while the handshake was in progress."""
         self._flush_early_writes()
 
     def _on_failure(self, reason: str) -> None:
+        """Log the failed handshake, with rate limiting."""
         self._handshakes.log(LogLevel.WARNING, self._port, self._peer_host(), reason)
 
     def _peer_host(self) -> str:
@@ -442,10 +453,12 @@ class DialledStream(TlsStream):
         self._fail("it speaks none")
 
     def _on_established(self) -> None:
+        """Connect the protocol now that the handshake has succeeded, and let `handshake` return."""
         self._protocol.connection_made(self)
         self._end_handshake(None)
 
     def _on_failure(self, reason: str) -> None:
+        """Make `handshake` raise `HandshakeFailed` with `reason`."""
         self._end_handshake(HandshakeFailed(reason))
 
     def _end_handshake(self, failure: HandshakeFailed | None) -> None:

@@ -67,6 +67,19 @@ class TurnRunner:
         perform: Callable[[RareOrder], None],
         fail: Callable[[Exception], None],
     ) -> None:
+        """Prepare to run turns, each of which passes all queued events to `program`.
+
+        This starts the disk thread. A `RoundProgram` takes a turn's events in one call, and any
+        other program takes them one at a time.
+
+        Args:
+            program: The sans-IO server, which turns events into actions.
+            loop: The event loop.
+            directory: The data directory's file descriptor.
+            connections: The open connections, which the owner keeps up to date.
+            perform: Performs the infrequent actions (`RareOrder`): all except sends and disk jobs.
+            fail: Called with an unexpected exception from the program or the driver.
+        """
         self._program = program
         self._handle_all: Callable[[Iterable[Fact], Micros, int], Iterable[Order]] = (
             program.handle_all if isinstance(program, RoundProgram) else self._handle_each
@@ -104,7 +117,11 @@ class TurnRunner:
         self._loop.call_soon_threadsafe(self._run_turn)
 
     def _run_turn(self) -> None:
-        """Deliver the queued events and disk outcomes to the program, and perform its actions."""
+        """Deliver the queued events and disk outcomes to the program, and perform its actions.
+
+        The last output of a connection (`is_last`) is corked, so that it is sent together with the
+        FIN.
+        """
         self._is_turn_scheduled = False
         try:
             while (outcome := self._disk.pop_outcome()) is not None:

@@ -45,7 +45,14 @@ class Watchdog:
         log_format: str = "text",
         running_entry: Callable[[], int | None] = lambda: None,
     ) -> None:
-        """Start the event loop's heartbeat, and the thread that watches it."""
+        """Start the event loop's heartbeat, and the thread that watches it.
+
+        Args:
+            timeout_s: How long the loop may stall before the process exits.
+            log_format: The format of the exit message, "text" or "json".
+            running_entry: Returns the index of the log entry that the loop is applying, if any, for
+                the exit message.
+        """
         self._running_entry = running_entry
         self._timeout_s = timeout_s
         self._log_format = log_format
@@ -69,11 +76,17 @@ class Watchdog:
         faulthandler.unregister(signal.SIGPROF)
 
     def _beat(self) -> None:
+        """Count one heartbeat, which shows that the event loop runs, and schedule the next."""
         self._beats += 1
         self._next_beat = self._loop.call_later(self._interval_s, self._beat)
 
     def _watch(self) -> None:
-        """Check the heartbeat periodically, and exit the process after too many missed checks."""
+        """Check the heartbeat periodically, and exit the process after too many missed checks.
+
+        A call that holds the GIL would block this thread too. So each check also resets a kernel
+        timer, which ends the process after twice the timeout of processor time. Setting it to 0
+        disarms it.
+        """
         last_beats, missed_checks = 0, 0
         while not self._is_closed.wait(self._interval_s):
             signal.setitimer(signal.ITIMER_PROF, 2 * self._timeout_s)

@@ -27,6 +27,7 @@ class Cluster(Asynchronous):
     """
 
     def __init__(self, session: Session, name: str) -> None:
+        """Send all commands through `session`, and hold locks and leaderships under `name`."""
         self._session = session
         self._name = name
 

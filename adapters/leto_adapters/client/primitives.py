@@ -47,6 +47,7 @@ class ReplicatedDict(Primitive, Generic[T]):
     """A dict with string keys, stored as a Redis hash. Get one from `Cluster.dict`."""
 
     def __init__(self, session: Session, name: str, kind: type[T]) -> None:
+        """Refer to the hash in the key `name`. `kind` is the Python type of the dict's values."""
         super().__init__(session, name)
         self._codec = codec_of(kind)
 
@@ -76,6 +77,7 @@ class ReplicatedDict(Primitive, Generic[T]):
         return bool(await self._session.write("HDEL", self._name, key))
 
     def _decode_value(self, data: bytes | None) -> T | None:
+        """Decode a stored JSON value to the dict's value type; None (a missing key) stays None."""
         return None if data is None else cast("T", self._codec.decode(from_bytes(data)))
 
 
@@ -91,7 +93,12 @@ class LockContext(LeaseContext[int]):
         self._remaining_ttl_ms = 0  # time left on another holder's lease, at the last attempt
 
     async def _try_acquire(self) -> int | None:
-        """Acquire or renew the lock; return its fencing token, or None if it has another holder."""
+        """Acquire or renew the lock; return its fencing token, or None if it has another holder.
+
+        `_lease_key` is the random id of this holder, and the key `NAME:tokens` counts the fencing
+        tokens. If the lock has another holder, the script returns the token 0 and that holder's
+        remaining TTL.
+        """
         arguments = (self._lease_key, self._ttl_ms, self._holder)
         keys = (self._name, f"{self._name}:tokens")
         token, self._remaining_ttl_ms = await self._session.write(
@@ -108,7 +115,11 @@ class LockContext(LeaseContext[int]):
         await asyncio.sleep(min(max(self._remaining_ttl_ms, 1) / 1000, POLL_INTERVAL_S))
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
-        """Delete the lock in the cluster, if this context still holds it."""
+        """Delete the lock in the cluster, if this context (identified by `_lease_key`) holds it.
+
+        The lock is released whether or not the `with` block raised (`has_failed`). The `1` is
+        EVAL's number of keys.
+        """
         await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._lease_key)
 
 
@@ -132,6 +143,7 @@ class Queue(Primitive, Generic[T]):
     """
 
     def __init__(self, session: Session, name: str, kind: type[T]) -> None:
+        """Refer to the list in the key `name`. `kind` is the Python type of the queue's items."""
         super().__init__(session, name)
         self.codec = codec_of(kind)
 
@@ -166,21 +178,33 @@ class JobContext(LeaseContext[Job[T]]):
     """A context manager that claims the next job of a queue in the cluster."""
 
     def __init__(self, session: Session, name: str, codec: Codec, ttl_s: float) -> None:
-        """Name the queue's keys: its waiting jobs, its claim deadlines and its claimed jobs."""
+        """Prepare to claim a job of the queue `name` for `ttl_s` at a time.
+
+        The queue has three Redis keys: the list of waiting jobs, the deadlines of the claims
+        (`:until`), and the claimed jobs (`:taken`). `codec` decodes a job's item. The lease is not
+        exclusive, because several workers can each hold a job at once.
+        """
         super().__init__(ttl_s, session, name, is_exclusive=False)
         self._session = session
         self._keys = name, f"{name}:until", f"{name}:taken"
         self._codec = codec
 
     async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - any reply
-        """Run a job script with the queue's keys, this worker's lease key, and `arguments`."""
+        """Run a Lua script on the queue's keys, and return its reply.
+
+        The script's ARGV is the random id of this worker's claim (`_lease_key`), followed by
+        `arguments`.
+        """
         keys = self._keys
         return await self._session.write(
             "EVAL", script, len(keys), *keys, self._lease_key, *arguments
         )
 
     async def _try_acquire(self) -> Job[T] | None:
-        """Claim the first waiting job; return None if the queue is empty."""
+        """Claim the first waiting job; return None if the queue is empty.
+
+        A job is stored as its sequence number, a space, and its encoded item.
+        """
         reply = await self._run_script(scripts.TAKE_JOB, self._ttl_ms)
         if reply is None:
             return None
@@ -192,6 +216,7 @@ class JobContext(LeaseContext[Job[T]]):
         return bool(await self._run_script(scripts.RENEW_JOB, self._ttl_ms))
 
     async def _wait_until_free(self) -> None:
+        """Sleep for one poll interval before the next attempt to claim a job."""
         await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _release(self, *, has_failed: bool) -> None:

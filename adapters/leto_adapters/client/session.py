@@ -77,6 +77,10 @@ class Session:
     async def write(self, *command: Any) -> Any:  # noqa: ANN401 - untyped in redis-py
         """Send a write that is applied at most once, however often it is retried; return its reply.
 
+        The command is wrapped in `SESSION PERFORM`, with the session id, the command's sequence
+        number, and the lowest sequence number that still awaits a reply. The command's first key
+        (`command[3]` for EVAL) selects the shard, and so the session.
+
         Raises:
             NoAnswer: No node replied in time.
             Unknown: The session expired after an attempt that may have been applied.
@@ -123,7 +127,8 @@ class Session:
         """Register a session with the shard that owns `key`, after it replied NOSESSION.
 
         The rejected session has either expired or belongs to another shard. If this client already
-        has a different session with the shard, keep that one and close the new one.
+        has a different session with the shard, keep that one and close the new one. A shard is
+        identified by its first hash slot, which is encoded in each session id that it issues.
         """
         async with self._register_lock:
             if self._session_for(key) != rejected_id:

@@ -78,8 +78,13 @@ def fetch_backup(
 ) -> int:
     """Stream a snapshot of every shard to `consume`, and return its exit code.
 
-    Start over, a limited number of times, if a node or leader is lost. With `is_local`, fetch only
-    the addressed node's data, without a read barrier. With `is_dump`, request the RDB format.
+    Start over, a limited number of times, if a node or leader is lost.
+
+    Args:
+        options: The parsed command line, with the nodes' addresses and credentials.
+        consume: Stores the data. It gets each shard's metadata, and (shard index, chunk) pairs.
+        is_local: Whether to fetch only the addressed node's data, without a read barrier.
+        is_dump: Whether to request Redis's RDB format instead of Leto's snapshot format.
 
     Raises:
         Failed: No node could provide the data.
@@ -143,7 +148,8 @@ def _check_slots(descriptions: Sequence[Description]) -> None:
 def _connect_to_follower(node: Client, credentials: Credentials) -> Client | None:
     """If `node` is the leader, connect to a healthy follower, to keep the load off the leader.
 
-    Return None if `node` is not the leader, or no follower is reachable.
+    Return None if `node` is not the leader, or no follower is reachable. Members with the role
+    `dividing` are skipped, because they are moving to a new shard in a split.
     """
     info = subcommand.fetch_info(node)
     if info.get("raft_role") != "leader":
@@ -162,7 +168,14 @@ def _connect_to_follower(node: Client, credentials: Credentials) -> Client | Non
 
 
 def _receive_description(source: Client) -> Description:
-    """Receive the reply to RAFT BACKUP BEGIN, and return its fields with an ISO 8601 `time`."""
+    """Receive the reply to RAFT BACKUP BEGIN, and return its fields with an ISO 8601 `time`.
+
+    The fields describe the snapshot, such as its log index and number of keys.
+
+    Raises:
+        NoLeaderYet: The error is transient, so the backup can be retried.
+        Failed: The node's release has no backup command, or the node replied with another error.
+    """
     (reply,) = source.receive(1)
     if isinstance(reply, ErrorReply) and reply.message.startswith(_OLD_NODE_ERRORS):
         raise Failed(f"the node at {source.address} is of a Leto that has none: upgrade it")

@@ -119,6 +119,10 @@ def atomic_write(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
 def read_backup(path: Path) -> Sequence[Backup]:
     """Verify a backup file, and return the backup of each shard in it.
 
+    The first pass verifies the file's SHA-256. It reads any file as if it had the single-shard
+    format, so that chunk headers are hashed too. The second pass computes each shard's size and
+    CRC-32.
+
     Raises:
         Failed: The file is not a backup, or is corrupt.
         OSError: The file cannot be read.
@@ -156,7 +160,8 @@ def read_backup(path: Path) -> Sequence[Backup]:
 def _read_chunks(file: BinaryIO, header: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield (shard index, chunk) pairs from the current file position up to the checksum.
 
-    `header` selects the format: only format 2 has chunk headers.
+    `header` is the file's first line, which selects the format. With several shards, each chunk is
+    preceded by its shard index and size. With one shard, the data is not framed.
     """
     end = os.fstat(file.fileno()).st_size - _CHECKSUM_BYTES
     while (remaining_bytes := end - file.tell()) > 0:

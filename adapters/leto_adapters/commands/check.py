@@ -45,7 +45,10 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _check_backup(path: Path) -> Mapping[str, object]:
-    """Verify a backup file and return a summary of its contents."""
+    """Verify a backup file and return a summary of its contents.
+
+    If the backup has several shards, "groups" lists one line for each.
+    """
     descriptions = [backup.description for backup in read_backup(path)]
     if len(descriptions) == 1:
         return descriptions[0]
@@ -57,6 +60,9 @@ def _check_backup(path: Path) -> Mapping[str, object]:
 
 def check_directory(path: Path) -> Mapping[str, object]:
     """Verify the log and snapshot in a data directory, and return a summary of them.
+
+    The recovered `head` holds the node's identity and snapshot metadata, and is None if the
+    directory has no log. The snapshot is verified by loading it into a state machine.
 
     Raises:
         Failed: The data is corrupt or missing, or a node is using the directory.
@@ -75,9 +81,14 @@ def check_directory(path: Path) -> Mapping[str, object]:
 
 
 def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Mapping[str, object]:
-    """Summarize a recovered log and its snapshot, as the fields that `leto check` prints."""
+    """Summarize a recovered log and its snapshot, as the fields that `leto check` prints.
+
+    `recovered.head` holds the node's identity, term, last index and snapshot metadata. `machine` is
+    the key-value store that was loaded from the snapshot, if any. `before_log` is the last entry
+    that compaction has removed, and `dropped_tail` an incomplete write at the end of the log.
+    """
     head = recovered.head
-    assert head is not None, "there is a node"
+    assert head is not None, "the caller has checked that the directory holds a log"
     snapshot = head.snapshot
     summary: dict[str, object] = {
         "node": head.identity.name,
@@ -100,6 +111,7 @@ def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Map
 
 
 def _describe_snapshot(snapshot: SnapshotMark, machine: KeyValueMachine | None) -> str:
+    """Format a snapshot's last index, its size, and its key count if it was loaded (`machine`)."""
     keys = "" if machine is None else f", {machine.key_count} keys"
     return f"up to entry {snapshot.last_included.index}{keys}, {snapshot.size_bytes} bytes"
 

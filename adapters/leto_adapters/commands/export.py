@@ -64,7 +64,11 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _has_expiring_fields(options: Namespace) -> bool:
-    """Return whether the addressed node's INFO reports any hash with expiring fields."""
+    """Return whether the addressed node's INFO reports any hash with expiring fields.
+
+    INFO has a line for each database, such as `db0:keys=5,...,subexpiry=2`, where `subexpiry`
+    counts these hashes.
+    """
     with closing(
         subcommand.connect(options.address, subcommand.load_credentials(options))
     ) as client:

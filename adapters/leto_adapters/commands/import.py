@@ -109,7 +109,11 @@ def _connect_to_target(options: Namespace, credentials: Credentials, report: Rep
 def _copy_from_server(
     server: Server, target: Target, report: Report, database: int | None, options: Namespace
 ) -> None:
-    """Replicate from a running server if `--follow` is given and allowed, else copy key by key."""
+    """Replicate from a running server if `--follow` is given and allowed, else copy key by key.
+
+    The key-by-key copy visits each master of a Redis Cluster, or the single server: these are the
+    keys of the layout's `slots`. `database` restricts the copy to one database; None copies all.
+    """
     if options.follow:
         try:
             LiveImport(server, target, report, options.pause).run()

@@ -31,6 +31,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
 
     def print_entries() -> int:
+        """Print the entries from `--from` to `--to`; then raise `Failed` if the log is corrupt."""
         with open_stopped_directory(options.path) as directory:
             log = read_log(directory)
         first, last = getattr(options, "from"), options.to
@@ -66,7 +67,11 @@ def entry_to_json(entry: Entry) -> Mapping[str, object]:
 
 
 def format_entry(entry: Entry) -> Iterator[str]:
-    """Format a log entry as text, with one line per request: index, term, time and arguments."""
+    """Format a log entry as text, with one line per request: index, term, time and arguments.
+
+    An entry without requests only advances the cluster's clock, and is shown as "time passes". The
+    slice `[:-6]` removes the UTC offset `+00:00`, which `Z` replaces.
+    """
     prefix = f"{entry.id.index} {entry.id.term}"
     match entry.payload:
         case Command(data=data):
@@ -85,7 +90,10 @@ def format_entry(entry: Entry) -> Iterator[str]:
 
 
 def _decode_batch(data: bytes) -> tuple[int, Sequence[Request]]:
-    """Return the timestamp (Unix milliseconds) and the requests of a command entry's data."""
+    """Return the timestamp (Unix milliseconds) and the requests of a command entry's data.
+
+    The data holds batches of RESP requests, and `batch_spans` yields the byte range of each.
+    """
     parser = RequestParser()
     for _, _, start, end, _ in batch_spans(data):
         parser.feed(data[start:end])

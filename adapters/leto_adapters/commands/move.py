@@ -33,6 +33,7 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("the new node needs a name of its own")
 
     def move() -> int:
+        """Repeat the steps of the move until the old member has left, and return exit code 0."""
         credentials = subcommand.load_credentials(options)
         leaders = LeaderFinder(options.address, credentials)
         retry_until_done(lambda: _run_next_step(leaders, options.old, options.new))
@@ -42,7 +43,12 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
-    """Perform the next step of the move, raising `RetryLater` until the old member has left."""
+    """Perform the next step of the move, raising `RetryLater` until the old member has left.
+
+    The steps are: wait for the new node to join, give it the old member's role and let it catch up,
+    transfer the leadership if the old member leads, and remove the old member. The caller repeats
+    this call, and prints the message of each `RetryLater` as progress.
+    """
     try:
         leader = leaders.find_for_member(old_name)
     except NoSuchMember:

@@ -111,6 +111,9 @@ def _parse_node_name(name: str) -> Settings:
 def restore(backup: Backup, path: Path, settings: Settings) -> None:
     """Create a data directory at `path` from a backup. On failure, leave the directory empty.
 
+    The backup's command level is the version of the commands' behaviour with which it was written,
+    and `COMMAND_LEVEL` is the highest that this release supports.
+
     Raises:
         Failed: The directory is not empty, or the backup needs a newer release of Leto.
         OSError: The directory cannot be written.
@@ -138,7 +141,13 @@ def restore(backup: Backup, path: Path, settings: Settings) -> None:
 
 
 def _write_data_directory(backup: Backup, directory: DataDirectory, settings: Settings) -> None:
-    """Write the backup as a snapshot file, and bootstrap a new cluster's log on top of it."""
+    """Write the backup as a snapshot file, and bootstrap a new cluster's log on top of it.
+
+    `SnapshotMark` is the snapshot's metadata, in which `before_log` is the entry just before the
+    log's first one. The log does no I/O itself: it returns file operations (steps), which `files`
+    performs. The backup's command level is the version of the commands' behaviour, and shards exist
+    from `SHARDING_LEVEL` on.
+    """
     last_included = EntryId(term=1, index=int(backup.description["index"]))
     file_name = snapshot_name(last_included)
     snapshot = SnapshotMark(
@@ -154,15 +163,15 @@ def _write_data_directory(backup: Backup, directory: DataDirectory, settings: Se
             files.perform(WriteAt(file_name, offset, chunk))
             offset += len(chunk)
         files.perform(SyncFile(file_name))
-        opened = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
-        steps = opened.steps
+        new_log = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
+        file_operations = new_log.steps
         if int(backup.description["command_level"]) >= SHARDING_LEVEL:
             # The backup may contain a shard map, which must learn this shard's new cluster id.
             request = changes.restored_shard_command(
-                opened.log.cluster_id, time.time_ns() // 1_000_000
+                new_log.log.cluster_id, time.time_ns() // 1_000_000
             )
             command = Command(encode_entry(0, [encode_request(request)]).joined())
             first_entry = Entry(EntryId(last_included.term, last_included.index + 1), command)
-            steps += opened.log.steps_for(Write(seq=1, entries=(first_entry,)))
-        for step in steps:
-            files.perform(step)
+            file_operations += new_log.log.steps_for(Write(seq=1, entries=(first_entry,)))
+        for file_operation in file_operations:
+            files.perform(file_operation)

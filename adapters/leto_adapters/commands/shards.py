@@ -107,6 +107,9 @@ class LeaderFinder:
     def find_all(self) -> Sequence["Leader"]:
         """Return the leader of each shard that currently has one, and remember new addresses.
 
+        One node's INFO lists the other shards. In the loop, None stands for that node's own shard,
+        whose INFO has already been fetched.
+
         Raises:
             RetryLater: No node responds.
         """
@@ -129,7 +132,8 @@ class LeaderFinder:
     def find_for_member(self, name: str) -> "Leader":
         """Return the leader of the shard that has the member `name`.
 
-        During a split, the member is in both shards; return the leader of the new one.
+        During a split, the member is in both shards; return the leader of the new one, which has
+        the higher hash slots. The INFO field `groups` is the number of shards.
 
         Raises:
             RetryLater: The member was not found, but some shard has no leader.

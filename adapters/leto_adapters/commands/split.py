@@ -53,6 +53,10 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("name each node once")
 
     def split() -> int:
+        """Repeat the steps of the split until it is complete, and return exit code 0.
+
+        `--anyway` marks the check for commands with keys in several hash slots as already passed.
+        """
         credentials = subcommand.load_credentials(options)
         leaders = LeaderFinder(options.address, credentials)
         retry_until_done(
@@ -83,7 +87,8 @@ class _Split:
         """Perform the next step of the split, and return only if the split is complete.
 
         The members become learners, and `RAFT DIVIDE` (the older name of `RAFT SPLIT`) then moves
-        them to the new shard. INFO shows their role as `dividing` meanwhile.
+        them to the new shard. INFO shows their role as `dividing` meanwhile. The new shard exists
+        once they are the only members of a shard that does not start at hash slot 0.
 
         Raises:
             RetryLater: More steps remain.
@@ -105,7 +110,11 @@ class _Split:
         raise RetryLater("waiting until the new shard has a leader")
 
     def _check_preconditions(self, leader: Leader) -> None:
-        """Raise `Failed` if the shard cannot split, or if clients rely on cross-slot commands."""
+        """Raise `Failed` if the shard cannot split, or if clients rely on cross-slot commands.
+
+        `is_checked` skips the check for cross-slot commands. It is set once that check has passed,
+        or from the start by `--anyway`.
+        """
         if "slots" not in leader.info:
             raise Failed(
                 f"{leader.info['name']} cannot split: it needs Leto 0.3 or newer, and keys"
@@ -147,7 +156,11 @@ class _Split:
                     yield subcommand.fetch_info_at(address, leader.credentials)
 
     def _find_split_point(self, leader: Leader) -> int:
-        """Get the hash slot that halves the data from the leader; print the plan and return it."""
+        """Get the hash slot that halves the data from the leader; print the plan and return it.
+
+        `RAFT WEIGH` replies with three pairs of a label and a value: that slot, the size of the
+        data below it, and the size of the rest.
+        """
         match leader.execute("RAFT", "WEIGH"):
             case (_, int(slot), _, int(lower_bytes), _, int(upper_bytes)):
                 first, last = leader.slots.split("-")

@@ -264,7 +264,11 @@ def _leader_name(members: Sequence[Member]) -> str:
 
 
 def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int) -> Iterator[str]:
-    """Yield a message for each condition that makes the shard unhealthy."""
+    """Yield a message for each condition that makes the shard unhealthy.
+
+    `commit_index` is the highest that any member reports. A member's INFO field `two_clusters`
+    holds a message if it has met a node of another cluster at a member's address.
+    """
     if not _leader_name(members):
         yield "the cluster has no leader, and refuses writes"
     yield from dict.fromkeys(filter(None, [member.info.get("two_clusters") for member in members]))
@@ -295,7 +299,10 @@ def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int
 
 
 def _find_warnings(members: Sequence[Member]) -> Iterator[str]:
-    """Yield a message for mixed versions, each node's own warnings, and missing passwords."""
+    """Yield a message for mixed versions, each node's own warnings, and missing passwords.
+
+    The INFO field `serves_everybody` marks a node that other hosts can use without a password.
+    """
     versions = sorted({member.info["leto_version"] for member in members if member.info})
     if len(versions) > 1:
         yield f"the members run different versions: {', '.join(versions)}"
@@ -310,7 +317,11 @@ def _find_warnings(members: Sequence[Member]) -> Iterator[str]:
 
 
 def report_to_json(report: Report, shard_reports: Sequence[Report]) -> Mapping[str, object]:
-    """Convert the reports to JSON data. Fields outside "groups" describe the seed's shard."""
+    """Convert the reports to JSON data.
+
+    "groups" lists all shards. The top-level fields come from `report`, which describes the shard
+    that was queried first, with the problems and warnings of all shards.
+    """
     return {
         "healthy": not report.problems,
         "problems": report.problems,
@@ -321,7 +332,11 @@ def report_to_json(report: Report, shard_reports: Sequence[Report]) -> Mapping[s
 
 
 def _shard_to_json(report: Report) -> Mapping[str, object]:
-    """Convert one shard's report to JSON data, with null for unknown values."""
+    """Convert one shard's report to JSON data, with null for unknown values.
+
+    "compared" is the result of the last consistency check of the members' data, and "link" the
+    state of the connection to a member from the node that was queried first.
+    """
     return {
         "cluster": report.cluster or None,
         "slots": report.slots,
@@ -431,5 +446,6 @@ def _lag(member: Member, commit_index: int) -> int | None:
 
 
 def _int_field(member: Member, field: str) -> int | None:
+    """Return a field of the member's INFO as an integer, or None if the field is missing."""
     text = member.info.get(field)
     return None if text is None else int(text)

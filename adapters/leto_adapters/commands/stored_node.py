@@ -54,21 +54,29 @@ def open_stopped_directory(path: Path) -> Iterator[int]:
 
 
 def read_log(directory: int) -> StoredLog:
-    """Read the log in the open `directory` up to its end or the first corruption."""
+    """Read the log in the open `directory` up to its end or the first corruption.
+
+    `Recovery` does no I/O: its `step` is the next file read that it needs, and `feed` gives it the
+    bytes.
+    """
     with os.scandir(directory) as listing:
         files = [(file.name, file.stat().st_size) for file in listing if file.is_file()]
     recovery = Recovery(files, chunk_bytes=DEFAULT_RAFT_CONFIG.snapshot_chunk_bytes)
     while (read_op := recovery.step) is not None:
         recovery.feed(_perform_read(directory, read_op))
-    assert recovery.outcome is not None, "nothing is left to read"
+    assert recovery.outcome is not None, "recovery has an outcome once it needs no more reads"
     return StoredLog(outcome=recovery.outcome, entries=recovery.entries)
 
 
 def read_snapshot(directory: int, snapshot: SnapshotMark) -> KeyValueMachine | Corrupt | None:
-    """Verify a snapshot file and load it into a new key-value machine.
+    """Verify a snapshot file and load it into a new key-value state machine.
 
-    Return `Corrupt` if it is damaged. Return None if the snapshot has no file (it only holds the
-    bootstrap configuration), or belongs to another kind of state machine.
+    `snapshot` is the snapshot's metadata. `SnapshotReader` does no I/O: its `step` is the next file
+    read that it needs, and `feed` verifies the bytes.
+
+    Return `Corrupt`, with a file name, offset and reason, if the file is damaged. Return None if
+    the snapshot has no file (it only holds the bootstrap configuration), or belongs to another kind
+    of state machine.
     """
     if not has_file(snapshot):
         return None
@@ -93,7 +101,10 @@ def read_snapshot(directory: int, snapshot: SnapshotMark) -> KeyValueMachine | C
 
 
 def latest_configuration(recovered: Recovered) -> Configuration:
-    """Return the last configuration in the log, or else the one in the snapshot."""
+    """Return the last Raft configuration in the log, or else the one in the snapshot.
+
+    `recovered.head` holds the snapshot's metadata, and is None if no log was found.
+    """
     for entry in reversed(recovered.entries):
         if isinstance(entry.payload, Configuration):
             return entry.payload

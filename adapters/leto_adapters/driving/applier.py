@@ -62,7 +62,11 @@ class Applier:
         self._pending: dict[RequestId, Waiting] = {}
 
     def request(self, request: Request, waiting: Waiting) -> Event:
-        """Assign a request id, register the future `waiting`, and return the event for the node."""
+        """Assign a request id, register the future `waiting`, and return the event for the node.
+
+        `request` is a function that builds the Raft node's input event, a proposal or a read, from
+        the id. `settle` later completes the future with the result.
+        """
         request_id = next(self._request_ids)
         self._pending[request_id] = waiting
         return request(request_id)
@@ -99,8 +103,8 @@ class Applier:
     def frozen(self, order: Order | TakeSnapshot) -> Order:
         """Prepare a Raft action (`order`) for the disk, which cannot access the state machine.
 
-        For `TakeSnapshot`, serialize the machine now and return that as `Content`. Return any other
-        action unchanged.
+        For `TakeSnapshot`, freeze the machine's current state by serializing it, and return those
+        bytes as `Content`, which the disk saves as a snapshot. Return any other action unchanged.
         """
         if isinstance(order, TakeSnapshot):
             return Content(order.last_included, self._machine.snapshot())
@@ -109,8 +113,8 @@ class Applier:
     def restored(self, event: Event | Done) -> Event:
         """Convert an event from the disk into one for the node, restoring a snapshot if it is one.
 
-        For `Content`, load it into the state machine and return `SnapshotRestored`. Return any
-        other event unchanged.
+        `Content` holds the bytes of a snapshot that the disk has read: load it into the state
+        machine and return `SnapshotRestored`. Return any other event unchanged.
         """
         if isinstance(event, Content):
             self._machine.restore(event.data)

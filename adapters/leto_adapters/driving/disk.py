@@ -79,7 +79,11 @@ class Disk:
     """The log and snapshots of one node, in a directory that `bootstrap` created."""
 
     def __init__(self, path: Path) -> None:
-        """Lock the directory and recover the log. Start the node from `restored`."""
+        """Lock the directory and recover the log.
+
+        Opening the log returns file operations (`steps`), after which the whole log is durable.
+        `self.restored` is the recovered Raft state, from which the caller creates its Raft node.
+        """
         self._directory = DataDirectory(path)
         self._files = Files(self._directory.descriptor)
         opened = open_log(_recover_log(self._directory, self._files))
@@ -112,7 +116,12 @@ class Disk:
         self._directory.close()
 
     def _perform(self, action: Order) -> Done | None:
-        """Perform one storage action of the Raft node, and return its completion event or None."""
+        """Perform one storage action of the Raft node, and return its completion event or None.
+
+        The log does no I/O itself: it translates each action into file operations (steps), which
+        are performed here. `Content` holds a serialized state machine: as an action it is saved as
+        a snapshot, and as a result it is a snapshot that was loaded.
+        """
         match action:
             case Write(seq=seq):
                 _perform_steps(self._files, self._log.steps_for(action))
@@ -140,7 +149,11 @@ class Disk:
                 assert_never(action)
 
     def _read_snapshot(self, snapshot: SnapshotMark) -> bytes:
-        """Read a complete snapshot file, and raise `OSError` if its checksum is wrong."""
+        """Read a complete snapshot file, and raise `OSError` if its checksum is wrong.
+
+        `snapshot` is the snapshot's metadata. The reader's `step` is the next file read that it
+        needs, and `feed` verifies the bytes.
+        """
         reader, chunks = SnapshotReader(snapshot), list[bytes]()
         while (read_op := reader.step) is not None:
             chunks.append(_perform_steps(self._files, (read_op,)))
@@ -151,7 +164,11 @@ class Disk:
 
 
 def _recover_log(directory: DataDirectory, files: Files) -> Recovered:
-    """Read the log from the directory's files, and raise `OSError` if it is corrupt."""
+    """Read the log from the directory's files, and raise `OSError` if it is corrupt.
+
+    `Recovery` does no I/O: its `step` is the next file read that it needs, and `feed` gives it the
+    bytes.
+    """
     listing = ((file.name, file.size_bytes) for file in directory.files())
     recovery = Recovery(listing, chunk_bytes=Config().snapshot_chunk_bytes)
     while (read_op := recovery.step) is not None:

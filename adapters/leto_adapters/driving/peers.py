@@ -15,7 +15,11 @@ from leto_adapters.driving.disk import Disk
 
 
 def hello(disk: Disk) -> Hello:
-    """Return the `Hello` that identifies this node at the start of each connection."""
+    """Return the `Hello` that identifies this node at the start of each connection.
+
+    `disk.restored` is the state recovered from the log, and `incarnation` distinguishes this run of
+    the node from earlier ones. `blank` would mean that the node has no Raft configuration yet.
+    """
     return Hello(
         cluster_id=disk.cluster_id,
         node_id=disk.restored.node_id,
@@ -41,7 +45,7 @@ def other_members(raft: Node) -> list[Member]:
 def listen_address(raft: Node) -> tuple[str, int]:
     """Return this node's own host and port from the configuration."""
     own_member = raft.status.configuration.member(raft.status.node_id)
-    assert own_member is not None, "it was founded as a member"
+    assert own_member is not None, "`bootstrap` made this node a member"
     return host_and_port(own_member)
 
 

@@ -103,7 +103,12 @@ class _NodeCollector(Collector):
 
 
 def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
-    """Yield each gauge's name and value. The value is None if it is currently unknown."""
+    """Yield each gauge's name and value. The value is None if it is currently unknown.
+
+    The names are stable, so some use older terms: "groups" are shards, "compared" refers to the
+    last consistency check of the nodes' data, and "two_clusters" means that a node of another
+    cluster answered at a member's address.
+    """
     check_result, raft = server.last_check_result, server.raft
     full_in_us, certificate_expires_at_ms = (
         server.disk_space.time_until_full_us,

@@ -72,7 +72,11 @@ class StatusHistory:
 
 
 def not_ready_reason(server: ServerStatus) -> str:
-    """Return why the node is not ready to serve clients, or an empty string if it is ready."""
+    """Return why the node is not ready to serve clients, or an empty string if it is ready.
+
+    `cluster_view` holds the Raft and membership state, and is None until the log is loaded.
+    `other_cluster_id` is set if the node has met a conflicting cluster.
+    """
     cluster_view = server.cluster_view
     if not server.disk_space.has_space:  # checked first: a full disk also prevents loading
         return "the disk is full"
@@ -129,7 +133,12 @@ class MemberView:
 
 
 def member_views(server: ServerStatus) -> list[MemberView]:
-    """Return a view of each member of the current configuration; empty before the log is loaded."""
+    """Return a view of each member of the current configuration; empty before the log is loaded.
+
+    `is_here` marks this node itself, and `is_linked` a member to which it is connected. `behind`
+    counts the entries that a follower lacks, which only the leader knows; for this node, it counts
+    the committed entries that are not applied yet.
+    """
     cluster_view = server.cluster_view
     if cluster_view is None:
         return []
@@ -153,7 +162,10 @@ def member_views(server: ServerStatus) -> list[MemberView]:
 
 
 def build_status_document(server: ServerStatus, history: StatusHistory) -> dict[str, object]:
-    """Return the JSON data that `/status` serves."""
+    """Return the JSON data that `/status` serves.
+
+    "trouble" is the most urgent problem, or empty if there is none. "groups" lists the shards.
+    """
     cluster_view = server.cluster_view
     return {
         "name": server.settings.name,

@@ -50,7 +50,12 @@ class DumpWriter:
         self._database = 0  # the database of the buffered strings
 
     def write(self, item: Item) -> None:
-        """Write a key, a batch of strings or a function library, or report it as skipped."""
+        """Write a key, a batch of strings or a function library, or report it as skipped.
+
+        `NO_DATABASE` is the reason for skipping a key whose database number is too high for Leto. A
+        library has no database or key, so it is written to database 0 with a label for error
+        reports.
+        """
         match item:
             case StringBatch(database=database, keys_and_values=keys_and_values) if (
                 database < DATABASE_COUNT
@@ -97,6 +102,7 @@ class DumpWriter:
         ]
 
     def _write_mset(self, keys_and_values: list[bytes]) -> None:
+        """Write one MSET. Its first key stands for the whole command in error reports."""
         self._target.write(self._database, keys_and_values[0], (b"MSET", *keys_and_values))
 
     def flush(self) -> None:
@@ -143,7 +149,11 @@ def _collection_commands(
     expires_at_ms: int,
     chunks: Iterator[Sequence[bytes]],
 ) -> Iterator[Request]:
-    """Yield a RESTORE for a collection's first chunk, and commands that append the others."""
+    """Yield a RESTORE for a collection's first chunk, and commands that append the others.
+
+    Each chunk is a flat list of strings. In a sorted set, members alternate with their scores,
+    which `SCORE` unpacks from binary. An `ExpiringHash` is a hash whose fields have TTLs.
+    """
     yield _restore_command(collection_type, name, expires_at_ms, next(chunks))
     for chunk in chunks:
         if collection_type is ExpiringHash:
@@ -177,8 +187,10 @@ def _stream_commands(
     """Yield the commands that recreate a stream from `chunks` of serialized parts.
 
     Each part is one entry, or a piece of the stream's metadata. A small stream takes one RESTORE.
-    For a large one, RESTORE creates the first entries, XADD appends the rest, and further commands
-    set the metadata and the consumer groups.
+    For a large one, RESTORE creates the first entries, with provisional counters
+    (`encode_state_part`: last id, highest deleted id, entries added). XADD appends the other
+    entries. The metadata is collected in a `Stream` without entries, from which further commands
+    set the real counters and the consumer groups.
     """
     parts: list[bytes] = []
     size_bytes = 0
@@ -218,7 +230,10 @@ def _stream_commands(
 
 
 def _consumer_group_commands(key: bytes, stream: Stream) -> Iterator[Request]:
-    """Yield the commands that recreate a stream's groups, consumers and pending entries."""
+    """Yield the commands that recreate a stream's groups, consumers and pending entries.
+
+    `XCLAIM ... FORCE`, with a minimum idle time of 0, creates each pending entry.
+    """
     for name, group in stream.groups.items():
         yield make_request(
             *("XGROUP", "CREATE", key, name, format_id(group.last_id)),

@@ -66,6 +66,10 @@ class DataFiles:
     """
 
     def __init__(self, path: Path) -> None:
+        """Open the RDB file, or all files of the AOF, at `path`.
+
+        `read_bytes` and `size_bytes` give the progress of `read`.
+        """
         self.read_bytes = 0
         self.notes: list[str] = []  # messages about a truncated last write
         paths, self._has_manifest = _find_files(path)
@@ -127,8 +131,9 @@ class DataFiles:
     ) -> Iterator[Request]:
         """Yield the commands of an AOF, holding back those of a transaction until its EXEC.
 
-        As in Redis, an incomplete write is dropped at the end of the last file, and is an error
-        elsewhere.
+        The commands start in the bytes that `source` has buffered beyond any RDB preamble, and
+        continue in `chunks`. As in Redis, an incomplete write is dropped at the end of the last
+        file (`is_last`), and is an error elsewhere.
         """
         parser = RequestParser()
         transaction: list[Request] | None = None
@@ -159,6 +164,7 @@ class DataFiles:
 
 
 def _open(path: Path, exit_stack: ExitStack) -> _File:
+    """Open a file that `exit_stack` will close, and record its current size."""
     file = exit_stack.enter_context(path.open("rb"))
     return _File(path, file, os.fstat(file.fileno()).st_size)
 

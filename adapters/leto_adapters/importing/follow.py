@@ -47,6 +47,14 @@ class LiveImport:
     """
 
     def __init__(self, seed_server: Server, target: Target, report: Report, pause_s: int) -> None:
+        """Prepare to replicate from `seed_server`, and any other masters of its Redis Cluster.
+
+        Args:
+            seed_server: The Redis server that the operator named.
+            target: The destination cluster.
+            report: The receiver of progress messages and skipped keys.
+            pause_s: How long the Redis servers pause writes while applications switch to `target`.
+        """
         self._seed_server = seed_server
         self._target = target
         self._report = report
@@ -71,6 +79,10 @@ class LiveImport:
 
     def _follow(self, layout: Layout, switch_requested: Event) -> bool:
         """Replicate from the masters in `layout`, and return True after the switchover.
+
+        `layout.slots` maps each Redis master's address to its hash slots. HOLDEXPIRY pauses key
+        expiry in the target, because the masters replicate their own expirations. The operator sets
+        `switch_requested` to move the applications to the target.
 
         Return False if the import must start over with a new layout and new connections.
         """
@@ -100,7 +112,12 @@ class LiveImport:
                     self._disconnect_count = self._sources[0].link.disconnect_count
 
     def _follow_until_switched(self, layout: Layout, switch_requested: Event) -> bool:
-        """Apply writes until a switchover succeeds (True) or the layout changes (False)."""
+        """Apply writes until a switchover succeeds (True) or the layout changes (False).
+
+        The layout is the assignment of hash slots to Redis masters. A requested switchover waits
+        until few writes remain in the spools, the files that buffer each master's replication
+        stream.
+        """
         while True:
             self._copy_writes()
             backlog_bytes = sum([source.spool.unread_bytes for source in self._sources])
@@ -118,9 +135,9 @@ class LiveImport:
     def _poll_for_layout_change(self, layout: Layout, *, force: bool) -> bool:
         """Return whether the source's hash slots have moved.
 
-        Unless forced, check only periodically.
-
-        After a slot migration, writes from two masters may have been applied in the wrong order.
+        Unless `force` is true, check only periodically. Fetching the layout raises `Failed` while
+        slots are migrating. A change matters because writes from two masters may then have been
+        applied in the wrong order.
         """
         if not force and time.monotonic() - self._layout_checked_at < LAYOUT_CHECK_INTERVAL_S:
             return False
@@ -145,7 +162,12 @@ class LiveImport:
     # --- initial copy --------------------------------------------------------------------
 
     def _copy_dumps(self) -> None:
-        """Verify each source's RDB snapshot, then replace the cluster's data and copy the users."""
+        """Verify each source's RDB snapshot, then replace the cluster's data and copy the users.
+
+        `target.flush` waits for all pending writes. FLUSHALL has no database or key, so it is
+        written to database 0 with the label `*` for error reports. `pause_expiry` is called
+        repeatedly, because the pause ends unless it is renewed.
+        """
         self._target.flush()
         self._report.reset()
         for source in self._sources:
@@ -164,6 +186,7 @@ class LiveImport:
         self._report.print_skipped()
 
     def _copy_users(self) -> None:
+        """Copy the ACL users of the first source server to the target cluster."""
         with self._sources[0].server.connect() as client:
             copy_users(client, self._target, self._report)
 
@@ -276,7 +299,11 @@ class LiveImport:
     # --- progress ------------------------------------------------------------------------
 
     def _report_lag(self) -> None:
-        """Print the replication lag, and a message if a link has reconnected meanwhile."""
+        """Print the replication lag, and a message if a link has reconnected meanwhile.
+
+        The lag is measured in the spools, the files that buffer received writes until they are
+        applied.
+        """
         disconnect_count = sum([source.link.disconnect_count for source in self._sources])
         if disconnect_count > self._disconnect_count:
             self._report.print_message("the link broke, and goes on where it stood")

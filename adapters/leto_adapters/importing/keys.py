@@ -139,6 +139,7 @@ class _KeyCopier:
                     self._writer.write(Key(database, key, value, expires_at_ms))
 
     def _expiry_request(self, key: bytes) -> Request:
+        """Return the command that reads a key's expiry: as a Unix time if possible, else a TTL."""
         return make_request("PEXPIRETIME" if self._has_pexpiretime else "PTTL", key)
 
     def _parse_expiry_ms(self, reply: Reply) -> int | None:
@@ -187,7 +188,10 @@ class _KeyCopier:
                 return self._stream_commands(key, as_map(first_page))
 
     def _string_commands(self, key: bytes, chunk: bytes) -> Iterator[Request]:
-        """Yield a SET for a string's first chunk, then fetch and APPEND each further chunk."""
+        """Yield a SET for a string's first chunk, then fetch and APPEND each further chunk.
+
+        `STRING_BYTES` is the size of a full chunk, so a shorter first chunk is the whole string.
+        """
         size_bytes = len(chunk)
         yield make_request("SET", key, chunk)
         while size_bytes >= STRING_BYTES and chunk:
@@ -198,7 +202,10 @@ class _KeyCopier:
                 yield make_request("APPEND", key, chunk)
 
     def _list_commands(self, key: bytes, elements: Sequence[bytes]) -> Iterator[Request]:
-        """Yield RPUSH commands for a list's first page, `elements`, and for all further pages."""
+        """Yield RPUSH commands for a list's first page, `elements`, and for all further pages.
+
+        The `1` passed to `_batch_into_commands` is the number of strings per list element.
+        """
         yield from _batch_into_commands(("RPUSH", key), elements, 1)
         count = len(elements)
         while elements and count >= FIRST_PAGE_ELEMENTS:  # a short first page is the whole list
@@ -211,7 +218,10 @@ class _KeyCopier:
     def _collection_commands(
         self, key: bytes, reply: Reply, scan_command: str, write_command: str
     ) -> Iterator[Request]:
-        """Page through a hash, set or sorted set from its first scan `reply`, and yield writes."""
+        """Page through a hash, set or sorted set from its first scan `reply`, and yield writes.
+
+        An element is one string in a set, and two in a hash or sorted set.
+        """
         while True:
             cursor, strings = _parse_scan_reply(reply)
             if write_command == "ZADD":  # swap each pair, because ZADD takes the score first
@@ -248,7 +258,11 @@ class _KeyCopier:
     def _consumer_group_commands(
         self, key: bytes, group_info: Mapping[bytes, Reply]
     ) -> Iterator[Request]:
-        """Yield the commands that recreate a consumer group, its consumers and pending entries."""
+        """Yield the commands that recreate a consumer group, its consumers and pending entries.
+
+        `group_info` comes from XINFO GROUPS. `XCLAIM ... FORCE`, with a minimum idle time of 0,
+        creates each pending entry.
+        """
         name = as_bytes(group_info[b"name"])
         entries_read = group_info.get(b"entries-read")
         counts = ("ENTRIESREAD", entries_read) if isinstance(entries_read, int) else ()
@@ -306,5 +320,6 @@ def _next_page_start(page: Sequence[Reply]) -> bytes | None:
 
 
 def _parse_scan_reply(reply: Reply) -> tuple[bytes, Sequence[bytes]]:
+    """Split the reply of SCAN, HSCAN, SSCAN or ZSCAN into the next cursor and the strings."""
     cursor, strings = as_tuple(reply)
     return as_bytes(cursor), as_strings(strings)

@@ -55,7 +55,9 @@ def _find_unsupported(
 ) -> Iterator[tuple[bytes, int | None, str]]:
     """Yield (key, database, reason) for each part of `item` that Leto cannot import.
 
-    An item that is a tuple is an AOF command; `stream` tracks the database that it applies to.
+    An item that is a tuple is an AOF command; `stream` tracks the database that it applies to. The
+    command is only checked, so it is translated with a dummy timestamp of 0. `NO_DATABASE` is the
+    reason for a database number that is too high for Leto.
     """
     match item:
         case Unsupported():
@@ -84,8 +86,10 @@ def _check_write(write: Request, database: int) -> str | None:
 def write_files(files: DataFiles, target: Target, report: Report, *, has_writes: bool) -> None:
     """Write the contents of validated files to the cluster.
 
-    AOF commands assume the files' own keys, so with `has_writes` the cluster is flushed first.
-    Expiry is then paused until the end, because a later command may extend a key's TTL.
+    `has_writes` means that the files contain AOF commands, which are the items that are tuples.
+    These assume the files' own keys, so the cluster is emptied first (in database 0, with the label
+    `*` for error reports). Expiry is then paused until the end, because a later command may extend
+    a key's TTL.
     """
     if has_writes:
         target.write(0, b"*", (b"FLUSHALL",))

@@ -45,6 +45,12 @@ class ReplicationLink:
     """
 
     def __init__(self, connect: Callable[[], Client], spool: Spool) -> None:
+        """Prepare a link that is not connected yet; `start` connects it.
+
+        Args:
+            connect: Opens an authenticated connection to the Redis server.
+            spool: The buffer file that receives the RDB snapshot and then the command stream.
+        """
         self.applied_offset = 0  # the offset to acknowledge; set by the spool's reader
         self.first_offset = 0  # the replication offset at which the stream starts
         self.disconnect_count = 0
@@ -102,7 +108,15 @@ class ReplicationLink:
     # --- the handshake -------------------------------------------------------------------
 
     def _handshake(self, client: Client) -> None:
-        """Send PSYNC: resume from the current offset if possible, otherwise start a full resync."""
+        """Send PSYNC: resume from the current offset if possible, otherwise start a full resync.
+
+        Resuming is possible once the whole RDB snapshot has been received (`_has_dump`); `PSYNC ?
+        -1` requests a new snapshot. A full resync after an earlier one discards the spool's
+        content.
+
+        Raises:
+            PsyncRejected: The server does not allow replication.
+        """
         client.execute("REPLCONF", "listening-port", _NO_PORT)
         client.execute("REPLCONF", "capa", "eof", "capa", "psync2")
         while True:
@@ -132,7 +146,12 @@ class ReplicationLink:
     # --- the snapshot and the command stream ---------------------------------------------
 
     def _receive(self, client: Client) -> None:
-        """Spool received data and send periodic ACKs, until the link fails or is closed."""
+        """Spool received data and send periodic ACKs, until the link fails or is closed.
+
+        The RDB snapshot (the dump) comes first, unless it has already been received.
+        `dump_delimiter` finds its end, because only the command stream after it counts toward the
+        replication offset.
+        """
         dump_delimiter = None if self._has_dump else _parse_dump_delimiter(_read_line(client))
         client.socket.settimeout(_ACK_INTERVAL_S)
         last_received_at = acknowledged_at = time.monotonic()
@@ -186,7 +205,10 @@ class _MarkerDelimiter:
     _buffered: bytes = b""  # held back because it may be the start of the marker
 
     def split(self, data: bytes) -> tuple[bytes, bytes]:
-        """Split received bytes into the part that is certainly RDB data and the part after it."""
+        """Split received bytes into the part that is certainly RDB data and the part after it.
+
+        Until the marker is found, the last bytes are held back, because they may be its beginning.
+        """
         data = self._buffered + data
         dump, separator, rest = data.partition(self.marker)
         self.is_reached = bool(separator)

@@ -97,6 +97,11 @@ class Master:
     """A source master whose writes are paused, and then rejected, during the switchover."""
 
     def __init__(self, server: Server) -> None:
+        """Connect to the master, whose writes are neither paused nor rejected yet.
+
+        `_previous_min_replicas` saves its `min-replicas-to-write` setting, which `reject_writes`
+        changes and `resume_writes` restores.
+        """
         self.address = server.address
         self.rejects_writes = False
         self._client = server.connect()
@@ -141,15 +146,18 @@ class Master:
         raise Failed(f"{self.address} does not let its writers wait: {error_message}")
 
     def renew_pause(self, duration_s: int) -> None:
-        """Extend a write pause once half of it has elapsed."""
+        """Extend a write pause once half of it has elapsed.
+
+        A pause of all clients cannot be extended, because it blocks this connection too.
+        """
         if not self._pauses_all_clients and time.monotonic() > self._paused_until - duration_s / 2:
             self.pause(duration_s)
 
     def reject_writes(self) -> int:
         """Make the server reject all writes, and return its final replication offset.
 
-        This sets an unreachable `min-replicas-to-write`. Return 0 if the server does not allow
-        that.
+        This sets `min-replicas-to-write` higher than any real number of replicas. Return 0 if the
+        server does not allow that, or if all its clients are paused, including this one.
         """
         if self._pauses_all_clients:
             return 0

@@ -31,6 +31,11 @@ class SourceServer:
     """
 
     def __init__(self, server: Server, *, has_all_keys: bool) -> None:
+        """Prepare to replicate from `server`; `link.start` connects to it.
+
+        `has_all_keys` is true for a standalone server, and false for one of several masters of a
+        Redis Cluster.
+        """
         self.server = server
         self._has_all_keys = has_all_keys
         self.spool = Spool()

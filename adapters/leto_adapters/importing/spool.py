@@ -40,7 +40,11 @@ class Spool:
     # Called by the writer thread.
 
     def write(self, data: bytes) -> None:
-        """Append bytes, record their arrival time, and wake the reader."""
+        """Append bytes, record their arrival time, and wake the reader.
+
+        `_arrival_times` holds (end offset, Unix time) pairs, from which the reader computes its
+        lag. Writes in quick succession share one pair.
+        """
         with self._changed:
             os.pwrite(self._file.fileno(), data, self._written_bytes)
             self._written_bytes += len(data)
@@ -68,6 +72,9 @@ class Spool:
 
     def read(self, timeout_s: float) -> bytes:
         """Return the next chunk, or empty bytes if nothing arrives within `timeout_s`.
+
+        Drop the (end offset, time) pairs in `_arrival_times` whose bytes have been read. Empty the
+        file once it has been read completely, unless the reader keeps it for `rewind`.
 
         Raises:
             FullResyncNeeded: The spool was reset. Later calls return the new data.
@@ -104,6 +111,7 @@ class Spool:
             return self._arrival_times[0][1] if self._arrival_times else time.time()
 
     def _is_readable(self) -> bool:
+        """Return whether `read` has something to report: data, a reset or an error."""
         return self.unread_bytes > 0 or self._was_reset or self._error is not None
 
     def _truncate(self) -> None:

@@ -64,7 +64,9 @@ class Target:
     ) -> None:
         """Connect, reject a sharded cluster, and register a session that deduplicates retries.
 
-        `on_skipped` is called for each write that the cluster rejects.
+        `on_skipped` is called for each write that the cluster rejects. The INFO field `groups` is
+        the number of shards. `_expiry_paused_at` starts in the past, so that the first
+        `pause_expiry` sends its command at once.
         """
         self._addresses = list(addresses)
         self._credentials = credentials
@@ -93,7 +95,9 @@ class Target:
     def write(self, database: int, key: bytes, request: Request) -> None:
         """Add a command to the current batch, and send the batch if it is full.
 
-        `key` is used only to report a failure.
+        `key` is used only to report a failure. So that a resent command is applied only once, it is
+        wrapped in `SESSION PERFORM`, with the session id, its sequence number, and the lowest
+        sequence number that still awaits a reply.
         """
         batch = self._batch
         if batch.database != database and batch.requests:
@@ -113,13 +117,21 @@ class Target:
             self._send_batch()
 
     def pause_expiry(self) -> None:
-        """Keep key expiry paused. Call this regularly; it renews the pause every 30 seconds."""
+        """Keep key expiry paused. Call this regularly; it renews the pause every 30 seconds.
+
+        HOLDEXPIRY pauses expiry for the given milliseconds. It has no database or key, so it is
+        written to database 0 with the label `*` for error reports.
+        """
         if time.monotonic() - self._expiry_paused_at > _EXPIRY_PAUSE_INTERVAL_S:
             self._expiry_paused_at = time.monotonic()
             self.write(0, b"*", make_request("HOLDEXPIRY", EXPIRY_PAUSE_MS))
 
     def resume_expiry(self) -> None:
-        """Resume key expiry."""
+        """Resume key expiry with `HOLDEXPIRY 0`, and let the next `pause_expiry` act at once.
+
+        The command has no database or key, so it is written to database 0 with the label `*` for
+        error reports.
+        """
         self._expiry_paused_at = -_EXPIRY_PAUSE_INTERVAL_S
         self.write(0, b"*", make_request("HOLDEXPIRY", 0))
 
@@ -165,6 +177,7 @@ class Target:
             self._resend_in_flight(error)
 
     def _transmit(self, batch: _Batch) -> None:
+        """Send a SELECT of the batch's database and then its commands, without awaiting replies."""
         self._client.send([make_request("SELECT", batch.database), *batch.requests])
 
     def _wait_for_oldest_batch(self) -> None:
@@ -177,8 +190,9 @@ class Target:
     def _receive_replies(self, batch: _Batch) -> None:
         """Read the replies to `batch`, the oldest in flight, and mark it as complete.
 
-        A transient error raises `_LeaderLost`, and a fatal one `Failed`. Any other error only
-        reports its key as skipped.
+        The first reply belongs to the SELECT before the batch, and is ignored. A transient error
+        raises `_LeaderLost`, and a fatal one `Failed`. Any other error only reports its key as
+        skipped.
         """
         replies = self._client.receive(1 + len(batch.requests))[1:]
         error_messages = [reply.message for reply in replies if isinstance(reply, ErrorReply)]

@@ -12,7 +12,10 @@ _DEFAULT = b"default"
 
 
 def copy_users(client: Client, target: Target, report: Report) -> None:
-    """Create each user except `default` on the target, with its password hashes and rules."""
+    """Create each user except `default` on the target, with its password hashes and rules.
+
+    A user that cannot be copied is reported as skipped, with None as its database.
+    """
     acl_list = client.execute("ACL", "LIST")
     if isinstance(acl_list, ErrorReply):
         if "unknown command" not in acl_list.message:  # Redis before 6.0 has no ACL

@@ -31,7 +31,11 @@ class WriteStream:
         self.database = database
 
     def replay(self, request: Request, sent_ms: int, target: Target, report: Report) -> None:
-        """Translate a command and write it to the target, or report an unsupported database."""
+        """Translate a command and write it to the target, or report an unsupported database.
+
+        `sent_ms` is the Unix time from which the command's relative TTL counts. The command's first
+        argument, or else its name, serves as the key in error reports.
+        """
         write = self.translate(request, sent_ms)
         if write is None:
             return
@@ -100,7 +104,10 @@ def _rewrite_set(request: Request, sent_ms: int) -> Request:
 
 
 def _rewrite_restore(request: Request, sent_ms: int) -> Request:
-    """Convert the relative TTL of a RESTORE to an absolute one (ABSTTL)."""
+    """Convert the relative TTL of a RESTORE to an absolute one (ABSTTL).
+
+    The TTL is in units of 1 ms, and counts from the Unix time `sent_ms`; 0 means no expiry.
+    """
     _, key, ttl, dump, *options = request
     if ttl == b"0" or b"ABSTTL" in [option.upper() for option in options]:
         return request

@@ -36,6 +36,10 @@ def build_settings(
 ) -> Settings:
     """Validate the arguments of `replicate` and convert them to server settings.
 
+    `machine` is the state machine to replicate, and `program_version` the version of its commands.
+    `patience_s` limits the wait to join the cluster, and `timeout_s` the wait for each later call.
+    `pass_over` lists the indexes of log entries to skip because no node can apply them.
+
     Raises:
         InvalidSettings: An argument is invalid. The message names it and says what is expected.
     """
@@ -77,7 +81,11 @@ def build_settings(
 
 
 def _check_machine(machine: object) -> None:
-    """Raise `InvalidSettings` unless `machine` is an unused `Machine` or a `StateMachine`."""
+    """Raise `InvalidSettings` unless `machine` is an unused `Machine` or a `StateMachine`.
+
+    A `Machine` gets a `caller`, its link to a node, when it is first replicated. A `StateMachine`
+    is any object with `apply`, `snapshot` and `restore`.
+    """
     if isinstance(machine, type):
         raise _invalid_argument("machine", machine, f"an object: {machine.__name__}()")
     if isinstance(machine, Machine) and context_of(machine).caller is not None:
@@ -108,6 +116,7 @@ def _parse_join(join: object) -> str | None:
 
 
 def _parse_address_argument(argument: str, value: object) -> Address:
+    """Parse `value` as `host:port`, or raise `InvalidSettings` for the named `argument`."""
     address = parse_address(value) if isinstance(value, str) else None
     if address is None:
         raise _invalid_argument(argument, value, "a text of host and port, such as '10.0.0.1:7001'")

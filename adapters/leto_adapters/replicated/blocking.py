@@ -39,7 +39,10 @@ def replicate_blocking(
 ) -> "Blocking[SharedT]":
     """Start a node that replicates `machine`, and block until it has joined its cluster.
 
-    The arguments and exceptions are the same as for `replicate`.
+    The arguments and exceptions are the same as for `replicate`. In particular, `patience_s` limits
+    the wait to join the cluster, and `timeout_s` the wait for each later call. `pass_over` lists
+    the indexes of log entries to skip because no node can apply them. `shared_by_workers` lets
+    several processes on this host share one node.
 
     Returns:
         A blocking proxy for the machine. The node runs until you call `close`, leave the proxy's
@@ -71,7 +74,10 @@ class Blocking(BlockingProxy[SharedT]):
     """
 
     def __init__(self, machine: SharedT, running: AbstractAsyncContextManager[SharedT]) -> None:
-        """Enter `running`, the context from `replicate`, on a new event loop in a thread."""
+        """Start the node by entering `running`, the context from `replicate`, in a new thread.
+
+        The thread runs its own event loop. After `close`, calls raise the `NodeStopped` given here.
+        """
         super().__init__(machine, LoopThread(NodeStopped("it was closed")))
         self._running = BlockingContext(running, self._loop)
         try:

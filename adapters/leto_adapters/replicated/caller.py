@@ -30,6 +30,13 @@ class Caller:
     def __init__(
         self, machine: ReplicatedMachine, node: NodeHandle[Any], log_access: LogAccess
     ) -> None:
+        """Connect a replicated state machine to its node.
+
+        Args:
+            machine: The server's wrapper around the user's state machine (`machine.machine`).
+            node: The handle through which requests reach the node and results are awaited.
+            log_access: Appends the encoded calls to the Raft log.
+        """
         self.node = node
         self.machine = machine
         self._commands = machine.commands
@@ -44,6 +51,9 @@ class Caller:
         call: str | None = None,
     ) -> Coroutine[Any, Any, Any]:
         """Return a coroutine that replicates a command and returns its result.
+
+        Commands cannot be nested. A call is nested if it comes from the node's event loop
+        (`is_here`) while the undo log is open, which it is only while a command is being applied.
 
         Args:
             name: The command's name.
@@ -75,15 +85,16 @@ class Caller:
     ) -> Callable[[ResultCallback], None]:
         """Return a function that sends this call to the node and passes the result to a callback.
 
-        If `arguments` is None, the function instead looks up the outcome of the earlier call with
-        the same `idempotency_key`.
+        `call_by_name` submits a call under an idempotency key, so that it is applied at most once.
+        If `arguments` is None, the function instead uses `settle` to look up the outcome of the
+        earlier call with the same `idempotency_key`.
         """
         if idempotency_key is not None:
             idempotency_key = (
                 f"{name} {idempotency_key}"  # idempotency keys are scoped to their command
             )
         if arguments is None:
-            assert idempotency_key is not None, "who asks for an outcome says of what"
+            assert idempotency_key is not None, "looking up an outcome requires its key"
             return lambda on_result: self._calls.settle(idempotency_key, on_result)
         encoded_call = self._commands.build_call(name, arguments, keyword_arguments)
         if idempotency_key is not None:
@@ -95,7 +106,8 @@ class Caller:
     async def _await_result(self, name: str, send_request: Callable[[ResultCallback], None]) -> Any:  # noqa: ANN401 - any result
         """Submit a call of the command `name`, and decode its result.
 
-        Retry briefly while a peer's program version is unknown, as it is just after the start.
+        A call may need to know which version of the user's commands each other node runs. Just
+        after the start, that is unknown (`PeerVersionUnknown`), so retry briefly.
         """
         deadline = asyncio.get_running_loop().time() + CONNECT_TIMEOUT_S
         while True:
@@ -107,10 +119,12 @@ class Caller:
             await asyncio.sleep(RETRY_S)
 
     async def upgrade(self) -> None:
-        """Try to raise the command level (the version of the entries' behaviour) of an older log.
+        """Try to bring a log written by an older release up to the current command level.
 
-        This writes an entry to the log, before which the leader raises the level if all nodes
-        support it. From then on, the machine uses this release's encoding of values.
+        The command level is the cluster-wide version of how log entries behave. From
+        `PROGRAMS_LEVEL` on, the state machine uses this release's encoding of values. The leader
+        raises the level before its next entry if all nodes support it, so this method triggers an
+        entry by announcing the version of the machine's commands.
         """
         if self.machine.version and self.machine.command_level < PROGRAMS_LEVEL:
             await self.node.submit(self._calls.announce_version)
@@ -120,7 +134,11 @@ class Caller:
         return await self.node.query(lambda _: read_machine(), policy=policy, patience_s=None)
 
     async def wait_until(self, condition: Callable[[], object]) -> None:
-        """Wait until `condition` is true, checking it after each change to the machine."""
+        """Wait until `condition` is true, checking it after each change to the machine.
+
+        If called from outside the node's event loop (`is_here` is false), do the waiting in that
+        loop.
+        """
         if not self.node.is_here:
             await self.node.run_in_node_loop(self.wait_until(condition))
             return

@@ -30,13 +30,18 @@ class LockContext(LeaseContext[int]):
     """A context manager that holds a lock of a `Machine` and yields its fencing token."""
 
     def __init__(self, machine: "Machine", name: str, ttl_s: float) -> None:
+        """Prepare to hold the lock `name`, stored in the state machine, for `ttl_s` at a time."""
         super().__init__(ttl_s, context_of(machine), name, is_exclusive=True)
         self._machine = machine
         self._name = name
         self._other_lease: Lease | None = None  # the lease that blocked the last attempt
 
     async def _try_acquire(self) -> int | None:
-        """Acquire or renew the lock; return its fencing token, or None if it has another holder."""
+        """Acquire or renew the lock; return its fencing token, or None if it has another holder.
+
+        `_take_lease` is a replicated command that returns the lock's current lease. This context
+        holds the lock if the lease has its random holder id (`_lease_key`).
+        """
         name, node = self._name, self._machine._caller.node.name  # noqa: SLF001
         lease = await self._machine._take_lease(name, self._lease_key, node, self._ttl_ms)  # noqa: SLF001
         self._other_lease = lease if lease.key != self._lease_key else None
@@ -49,10 +54,11 @@ class LockContext(LeaseContext[int]):
     async def _wait_until_free(self) -> None:
         """Wait until the other holder's lease changes or expires."""
         machine, name, other = self._machine, self._name, self._other_lease
-        assert other is not None, "another one holds it"
+        assert other is not None, "the last attempt found another holder"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(other.until_ms - machine.now_ms, 0) / 1000):
                 await machine._caller.wait_until(lambda: machine._leases.get(name) != other)  # noqa: SLF001
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
+        """Release the lock if this context holds it, whether or not the `with` block raised."""
         await self._machine._release_lease(self._name, self._lease_key)  # noqa: SLF001

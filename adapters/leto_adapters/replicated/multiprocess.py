@@ -117,7 +117,11 @@ class WorkerConnection:
     _status_task: asyncio.Task[None] | None = None  # sends N frames once the worker subscribes
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
-        """Send the worker a snapshot, and handle its frames until either side disconnects."""
+        """Send the worker a snapshot, and handle its frames until either side disconnects.
+
+        As an observer of the state machine, this connection forwards each request that is applied
+        after the snapshot. Each of the worker's frames starts with a 64-bit request id.
+        """
         # Take the snapshot and start observing in one step, so that no request is missed.
         chunks = self._machine.snapshot(_CHUNK_BYTES)
         self._machine.observers.append(self)
@@ -141,7 +145,11 @@ class WorkerConnection:
         self._writer.close()
 
     def _on_frame(self, frame_type: bytes, request_id: bytes, payload: bytes) -> None:
-        """Handle a worker's frame: a write (R), a status subscription (L, id 0) or a read (L)."""
+        """Handle a worker's frame: a write (R), a status subscription (L, id 0) or a read (L).
+
+        `program` is the node's interface for writes and read barriers. `next_turn` wakes the node,
+        so that it processes the request.
+        """
         program: Program = self._node.program
 
         def send_reply(reply: Reply) -> None:
@@ -166,7 +174,10 @@ class WorkerConnection:
         self._node.next_turn()
 
     def _send_program_versions(self) -> None:
-        """Send the worker each node's program version, if the versions have changed."""
+        """Send the worker each node's program version in a P frame, if the versions have changed.
+
+        A program version is the version of the user's state machine commands that a node runs.
+        """
         own_version = {self._node.name: self._machine.commands.version}
         versions = {**self._node.program.program_versions, **own_version}
         if versions != self._sent_program_versions:
@@ -174,7 +185,7 @@ class WorkerConnection:
             self._send(encode_frame(b"P", json.dumps(versions).encode()))
 
     async def _send_status_updates(self) -> None:
-        """Poll the node's leader and members, and send the worker an N frame for each change."""
+        """Poll the node's leader and members, and send each change in a status frame (type N)."""
         last_sent: object = None
         while True:
             node = self._node
@@ -194,7 +205,10 @@ class WorkerConnection:
                 self._writer.transport.abort()
 
     async def _send_snapshot(self, chunks: Iterator[bytes]) -> None:
-        """Send the snapshot, its end marker, and the frames that were buffered meanwhile."""
+        """Send the snapshot (S frames), its end (E), and the frames that were buffered meanwhile.
+
+        Setting `_buffered_frames` to None makes `_send` write later frames directly.
+        """
         for chunk in chunks:
             self._writer.write(encode_frame(b"S", chunk))
             await self._writer.drain()
@@ -218,7 +232,9 @@ class RemoteNode(NodeHandle[Any]):
     ) -> None:
         """Create a handle that is not connected yet; `follow` connects it.
 
-        `machine` is this worker's copy, and `run` is the task that keeps it connected.
+        `machine` is this worker's copy of the state machine, and `run` is the task that keeps it
+        connected. `timeout_s` limits the wait for each request. The machine keeps a checksum of its
+        commands' results, and calls `on_mismatch` if that differs from the leader's.
         """
         super().__init__(name, run, timeout_s, Watchers())
         self.is_leader = False
@@ -249,13 +265,17 @@ class RemoteNode(NodeHandle[Any]):
         work()
 
     def submit_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        """Forward a write to the node's process, and call `on_reply` with its reply."""
+        """Send a write to the node's process in an R frame, and pass its reply to `on_reply`."""
         self._last_request_id += 1
         self._pending_writes[self._last_request_id] = request, on_reply
         self._send(b"R", self._last_request_id, encode_requests([request]))
 
     async def _query_once(self, read: Callable[[Any], ResultT], policy: ReadPolicy) -> ResultT:
-        """Request a read barrier from the node's process, then call `read` on the local machine."""
+        """Request a read barrier from the node's process, then call `read` on the local machine.
+
+        The request is a frame of type L. `_machine.machine` is this worker's copy of the user's
+        state machine.
+        """
         result: asyncio.Future[ResultT] = self._loop.create_future()
 
         def on_barrier_response(rejection: str) -> None:
@@ -276,9 +296,11 @@ class RemoteNode(NodeHandle[Any]):
         return await self.wait_while_running(result)
 
     async def follow(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Mirror the node's machine until the connection closes.
+        """Mirror the node's state machine until the connection closes.
 
-        Restore the snapshot that the node sends first, then handle its other frames in order.
+        Subscribe to status updates, with an L frame that has a reserved id. Restore the snapshot
+        that the node sends first, which an E frame ends, and then handle the other frames in order.
+        Requests that are still pending from a previous connection are failed.
         """
         self._machine.begin_restore()
         writer.write(encode_frame(b"L", _SUBSCRIBE_REQUEST_ID, ReadPolicy.STALE.value.encode()))
@@ -302,8 +324,10 @@ class RemoteNode(NodeHandle[Any]):
     async def _on_frame(self, frame_type: bytes, payload: bytes) -> None:
         """Handle a frame from the node's process.
 
-        S is a snapshot chunk, A a request that the node has applied, P the nodes' program versions,
-        and N the cluster's status. The other types are responses to this worker's requests.
+        S is a snapshot chunk. A is a request that the node has applied, which `begin` applies to
+        this worker's copy; if this copy's results have differed from the leader's for too long,
+        raise an error. P has the version of each node's commands, and N the cluster's status. The
+        other types are responses to this worker's requests.
         """
         match frame_type:
             case b"S":
@@ -335,7 +359,9 @@ class RemoteNode(NodeHandle[Any]):
     def _on_response(self, frame_type: bytes, payload: bytes) -> None:
         """Complete the pending read (frame type L) or write (R) that this response belongs to.
 
-        A write's reply starts with a marker: `!` for an error, `-` for null and `=` for bytes.
+        The id 0 belongs to the status subscription, for which no read is pending. A read's response
+        is the reason for its rejection, or empty. A write's reply starts with a marker: `!` for an
+        error, `-` for null and `=` for bytes.
         """
         (request_id,) = _U64.unpack_from(payload)
         body = payload[_U64.size :]
@@ -373,8 +399,9 @@ async def shared_node(
 ) -> AsyncGenerator[Machine, None]:
     """Attach `machine` to the node that this directory's processes share, during a block.
 
-    `shared` is the server's wrapper around `machine`. If no other process hosts the node, this one
-    starts it with `start`. The block begins once the machine has received its first snapshot.
+    `shared` is the server's wrapper around the state machine `machine`. If no other process hosts
+    the node, this one starts it with `start`. Setting the machine's `caller` routes its commands to
+    the shared node. The block begins once the machine has received its first snapshot.
     """
     initial_machine = clone_machine(machine)
     follow_task = asyncio.create_task(
@@ -402,7 +429,12 @@ async def _follow_or_host_node(
     start: StartNode,
     get_remote_node: Callable[[], RemoteNode],
 ) -> Stop:
-    """Stay connected to the shared node, and host it in this process if no other process does."""
+    """Stay connected to the shared node, and host it in this process if no other process does.
+
+    To host the node, call `start` with a copy of `initial_machine`, the state machine before any
+    command. The hosting process then connects to its own socket like any other worker. This
+    function ends only by cancellation or an error.
+    """
     async with contextlib.AsyncExitStack() as exit_stack:
         while True:
             try:
@@ -422,10 +454,14 @@ async def _follow_or_host_node(
 
 @asynccontextmanager
 async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[None, None]:
-    """Accept connections from worker processes on the Unix socket, during a block."""
+    """Accept connections from worker processes on the Unix socket, during a block.
+
+    `machine` is the state machine of the node that this process hosts; its `caller` links it to
+    that node.
+    """
     caller = context_of(machine).caller
-    assert isinstance(caller, Caller), "it is replicated"
-    assert isinstance(caller.node, ReplicatedNode), "in this process"
+    assert isinstance(caller, Caller), "the machine is attached to a node"
+    assert isinstance(caller.node, ReplicatedNode), "the node runs in this process"
     replicated_machine, local_node = caller.machine, caller.node
 
     connections: dict[asyncio.StreamWriter, asyncio.Future[None]] = {}

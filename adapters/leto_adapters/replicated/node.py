@@ -58,6 +58,14 @@ class NodeHandle(ABC, Generic[MachineT]):
     def __init__(
         self, name: str, run: asyncio.Task[Stop], timeout_s: float | None, watchers: Watchers
     ) -> None:
+        """Create a handle in the node's event loop.
+
+        Args:
+            name: The node's name.
+            run: The task that completes when the node stops.
+            timeout_s: How long a request waits for its result, or None for no limit.
+            watchers: The callbacks that run when the state machine changes.
+        """
         self.name = name
         self._watchers = watchers
         self._timeout_s = timeout_s
@@ -95,11 +103,15 @@ class NodeHandle(ABC, Generic[MachineT]):
     async def submit(self, ask: Callable[[ResultCallback], None]) -> bytes:
         """Send a request to the node from its own event loop, and wait for the result.
 
+        A call from another loop (`is_here` is false) is forwarded to the node's. `next_turn` wakes
+        the node, so that it processes the request.
+
         Args:
             ask: A function that sends the request. Its argument is the callback for the result.
 
         Raises:
-            NotDone: See `ReplicatedNode.propose`.
+            NotDone: The request was rejected, or its outcome is unknown (`Unknown`); see
+                `ReplicatedNode.propose`.
         """
         self.check_process()
         if self._run_task.done():
@@ -109,6 +121,7 @@ class NodeHandle(ABC, Generic[MachineT]):
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         def on_result(result: bytes | NotDone) -> None:
+            """Complete the future with the result, or with the error if the request failed."""
             if future.done():
                 return
             if isinstance(result, NotDone):
@@ -228,7 +241,11 @@ class ReplicatedNode(NodeHandle[MachineT]):
         run: asyncio.Task[Stop],
         timeout_s: float | None = None,
     ) -> None:
-        """Wrap an embedded server and its I/O runtime. `run` is the task that runs them."""
+        """Wrap an embedded server and its I/O runtime. `run` is the task that runs them.
+
+        `machine` is the user's state machine, and `server.program` the server's interface for
+        proposals, reads and membership changes. `timeout_s` limits the wait for each request.
+        """
         super().__init__(server.settings.name, run, timeout_s, server.program.watchers)
         self.program = server.program
         self._machine = machine
@@ -378,6 +395,7 @@ async def cancel_when_stopped(run_task: asyncio.Task[Stop]) -> AsyncGenerator[No
     timeout = asyncio.timeout(None)
 
     def cancel_block(_: object) -> None:
+        """Make the timeout expire now, which cancels the enclosed block."""
         timeout.reschedule(asyncio.get_running_loop().time())
 
     try:

@@ -158,7 +158,7 @@ class Queue(Machine, Generic[T]):
     def append(self, item: T) -> int:
         """Append `item` from within another machine's command, and return its sequence number.
 
-        Outside a command, use `put`.
+        Outside a command, use `put`. `last` is the last sequence number that was assigned.
         """
         self.last += 1
         self.waiting[self.last] = item
@@ -191,7 +191,11 @@ class Queue(Machine, Generic[T]):
 
     @command
     def _take_job(self, key: str, ttl_ms: int) -> Job[T] | None:
-        """Requeue expired jobs, then claim the oldest waiting job for the worker `key`, if any."""
+        """Requeue expired jobs, then claim the oldest waiting job for the worker `key`, if any.
+
+        `waiting` maps sequence numbers to unclaimed items, and `lowest` is a lower bound for those
+        numbers. `taken` maps each worker's id to its job, whose claim expires at `until_ms`.
+        """
         for other_key, job in list(self.taken.items()):
             if job.until_ms <= self.now_ms:
                 self._put_back(other_key)
@@ -220,7 +224,11 @@ class Queue(Machine, Generic[T]):
             self._put_back(key)
 
     def _put_back(self, key: str) -> None:
-        """Return the job of the worker `key` to its original position in the queue."""
+        """Return the job of the worker `key` to its original position in the queue.
+
+        `taken` holds the claimed jobs and `waiting` the unclaimed items. `lowest` must remain a
+        lower bound for the sequence numbers in `waiting`.
+        """
         job = self.taken.pop(key)
         self.waiting[job.number] = job.item
         self.lowest = min(self.lowest, job.number)
@@ -230,6 +238,11 @@ class JobContext(LeaseContext[Job[T]]):
     """A context manager that claims the next job of a replicated `Queue`."""
 
     def __init__(self, queue: Queue[T], ttl_s: float) -> None:
+        """Prepare to claim a job of `queue` for `ttl_s` at a time.
+
+        The lease needs no name, because the queue identifies it. It is not exclusive, because
+        several workers can each hold a job at once.
+        """
         super().__init__(ttl_s, queue, "", is_exclusive=False)
         self._queue = queue
 
@@ -242,7 +255,10 @@ class JobContext(LeaseContext[Job[T]]):
         return await self._queue._keep_job(self._lease_key, self._ttl_ms)  # noqa: SLF001
 
     async def _wait_until_free(self) -> None:
-        """Wait until the queue has a waiting item, or the earliest claim expires."""
+        """Wait until the queue has a waiting item, or the earliest claim expires.
+
+        `queue.taken` holds the claimed jobs, and `until(len)` waits until `len(queue)` is not 0.
+        """
         queue = self._queue
         remaining_ms = [job.until_ms - queue.now_ms for job in queue.taken.values()]
         with contextlib.suppress(TimeoutError):

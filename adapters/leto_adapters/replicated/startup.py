@@ -163,7 +163,10 @@ def replicate(
         raise InvalidSettings("shared_by_workers=True: only a Machine can be shared")
 
     def start(hosted_machine: Machine) -> AbstractAsyncContextManager[Machine]:
-        """Return the context that runs the shared node, for the worker that comes to host it."""
+        """Return the context that runs the shared node, for the worker that comes to host it.
+
+        The node gets None as its timeout for calls, because each worker applies its own.
+        """
         return _run_node(
             hosted_machine,
             ReplicatedMachine(hosted_machine),
@@ -192,6 +195,10 @@ async def _run_node(
     `machine_wrapper` is the server's wrapper for a `Machine`, or None for a byte-level
     `StateMachine`. The block gets the machine itself in the first case, and a `ReplicatedNode` in
     the second. `join_timeout_s` limits the wait for admission, and `timeout_s` each later call.
+
+    A `Machine` gets a `Caller`, which routes its commands to the node. Before the block starts, an
+    empty read waits until the machine is up to date, and `upgrade` moves a log of an older release
+    to the current encoding.
     """
     caller: Caller | None = None
     try:
@@ -255,6 +262,7 @@ async def _wait_until_stopped(run_task: asyncio.Task[Stop]) -> None:
 
 
 def _describe_join_timeout(settings: Settings, join_timeout_s: float) -> str:
+    """Return the error text for a node that no cluster admitted in time, with a hint if useful."""
     text = f"no node at {settings.join} has admitted this one in {join_timeout_s:g} s"
     own_address = str(settings.advertised or settings.listen_address)
     if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
