@@ -360,7 +360,7 @@ class ClusterView:
     def clear_links(self) -> None:
         """Repair every cut, clogged or slow link, whichever fault caused it."""
         self._nemesis.cluster.network.heal()
-        self._nemesis.link_healers.clear()  # each would undo a later cut of the same link
+        self._nemesis.link_healers.clear()  # a leftover callback would undo a later cut of its link
 
     def heal_node(self, name: str) -> None:
         """Start or resume the node, and repair its processor, clock and disk."""

@@ -38,8 +38,9 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     operator: Operator[Any]
 
     def __init__(self) -> None:
+        """Start in the fault phase. The nemesis is also the injector behind its own view."""
         super().__init__(self)
-        # Each restores links that a user's test has cut.
+        # Callbacks for `heal_links`; each restores some links that a user's test has cut.
         self.link_healers: list[Callable[[], None]] = []
         self._has_fault_phase_ended = False
 
@@ -61,7 +62,11 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.inject(fault)
 
     def _inject_common(self, fault: f.CommonFault) -> None:
-        """Inject a fault that both simulation levels support."""
+        """Inject a fault that both simulation levels support.
+
+        A `node_mask` selects nodes by their index. The victim 0 in `Pause` is a placeholder,
+        because `_inject_on_node` is given the node's name.
+        """
         match fault:
             case (
                 f.CutLinks()
@@ -96,7 +101,12 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self._with_victim(fault.victim, partial(self._inject_on_node, fault))
 
     def _inject_on_links(self, fault: f.LinkFault) -> None:
-        """Inject a network fault, and schedule its end."""
+        """Inject a network fault, and schedule its end.
+
+        A mask selects endpoints by their index. `CutRing` leaves each node connected only to its
+        two neighbors. `Swizzle` isolates one victim every `step_us`, and then reconnects them at
+        the same pace in `healing_order`. `ClogLinks` holds traffic back for a random time.
+        """
         match fault:
             case f.CutLinks(source_mask, target_mask, one_way, for_us):
                 links = self._links_between(source_mask, target_mask)
@@ -147,7 +157,10 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             self.after(_RETRY_INTERVAL_US, self._with_victim, victim, inject)
 
     def _inject_on_node(self, fault: f.NodeFault, name: str) -> None:
-        """Inject a fault into the named node, and schedule its end if it is temporary."""
+        """Inject a fault into the node `name`, and schedule its end if it is temporary.
+
+        The caller has already resolved the fault's first field, its victim, to `name`.
+        """
         match fault:
             case f.Crash(_, down_us):
                 self._crash_and_restart(name, down_us)
@@ -239,6 +252,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.after(after_us, self._call_if_present, callback, name)
 
     def _call_if_present(self, callback: Callable[[str], None], name: str) -> None:
+        """Call `callback` with the node's name, unless the node has been removed meanwhile."""
         if name in self._names:
             callback(name)
 
@@ -283,7 +297,9 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     def heal_quorum(self, quorum: Collection[str], rng: Random) -> None:
         """End the fault phase, but heal only the nodes in `quorum`; the other nodes stay faulty.
 
-        This checks that a healthy quorum is enough for the cluster to make progress.
+        This checks that a healthy quorum is enough for the cluster to make progress. A leader
+        outside `quorum` is sometimes starved instead: it keeps running, but the followers that it
+        can reach have too few working disks to commit an entry.
         """
         self.stop_faults()
         for name in quorum:
@@ -306,7 +322,11 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.cluster.log_event(f"only {', '.join(quorum)} are healed")
 
     def _leave_broken(self, name: str, quorum: Sequence[str], rng: Random) -> None:
-        """Give a node outside the healed `quorum` a random permanent fault."""
+        """Give a node outside the healed `quorum` a random permanent fault.
+
+        The node is crashed ("down"), paused, cut off from `quorum` in a `Direction`, or given a
+        full disk ("full").
+        """
         # A node whose only fault is a full disk can still admit joining nodes, after which the
         # healed nodes would no longer be a quorum. So exclude "full" during a membership change.
         failure_modes = ("down", "paused", *f.Direction, *(() if self.is_changing else ("full",)))
@@ -369,7 +389,8 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         """Fill or free the named node's disk; see `ClusterView.fill_disk`."""
 
     @abstractmethod
-    def _endpoint(self, name: str) -> object: ...
+    def _endpoint(self, name: str) -> object:
+        """Return the key by which this level's network identifies the named node or client."""
 
 
 def _select_by_mask(names: Iterable[str], mask: int) -> Sequence[str]:

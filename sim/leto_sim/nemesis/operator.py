@@ -100,7 +100,11 @@ class Operator(ABC, Generic[MachineT]):
     """The base class of both levels' operators. Unsafe requests are ignored."""
 
     def __init__(self, world: World, *, round_us: Micros) -> None:
-        """Create an operator that advances a quorum loss or recovery once every `round_us`."""
+        """Create an operator that advances a quorum loss or recovery once every `round_us`.
+
+        It sometimes makes a deliberate mistake in a recovery request, and counts these mistakes.
+        The checkers call `_on_forced` when a node adopts a forced configuration.
+        """
         self.has_lost_quorum = False  # True until the survivors have a working quorum again
         self._world = world
         self._mistake_rng = stream(world.scenario.seed, "recovery")
@@ -146,13 +150,16 @@ class Operator(ABC, Generic[MachineT]):
         """Request a forced recovery while a quorum is alive; the node must refuse it."""
 
     @abstractmethod
-    def _add_blank_node(self) -> None: ...
+    def _add_blank_node(self) -> None:
+        """Start a node with an empty disk, and request that it becomes a member."""
 
     @abstractmethod
-    def _remove(self, machine: MachineT) -> None: ...
+    def _remove(self, machine: MachineT) -> None:
+        """Request the removal of the machine's node from the cluster."""
 
     @abstractmethod
-    def _replace_disk(self, machine: MachineT, *, at_once: bool) -> None: ...
+    def _replace_disk(self, machine: MachineT, *, at_once: bool) -> None:
+        """Wipe the machine's disk and replace its node; with `at_once`, in a single change."""
 
     @abstractmethod
     def _destroy_node(self, node_id: NodeId) -> None:
@@ -207,6 +214,7 @@ class Operator(ABC, Generic[MachineT]):
 
     @property
     def _intact_node_ids(self) -> AbstractSet[NodeId | None]:
+        """The IDs of the nodes whose disks are neither lost nor corrupted."""
         return {machine.node_id for machine in self.machine_states() if not machine.is_damaged}
 
     # --- Losing a quorum ---
@@ -225,8 +233,9 @@ class Operator(ABC, Generic[MachineT]):
     def _destroy_quorum(self) -> None:
         """Destroy just enough voters to leave no quorum, provided that a survivor could recover.
 
-        With `_longest_logs_first`, postpone this for some rounds until it would lose a
-        committed entry.
+        This is attempted once per round of the operator's timer. With `_longest_logs_first`, wait
+        for up to `_rounds_left` rounds for a moment at which the last committed entry is on no
+        survivor's disk, so that the recovery must lose it.
         """
         machines = self.machine_states()
         victims = [
@@ -263,12 +272,16 @@ class Operator(ABC, Generic[MachineT]):
     # --- Recovering from a lost quorum ---
 
     def _schedule_recovery_round(self) -> None:
+        """Schedule the next periodic attempt to lose or recover a quorum, unless one is due."""
         if not self._is_round_scheduled:
             self._is_round_scheduled = True
             self._world.scheduler.after(self._round_us, self._run_recovery_round)
 
     def _run_recovery_round(self) -> None:
-        """Advance the loss of a quorum, or the recovery from it, by one step."""
+        """Destroy the requested `_victims`, or make one attempt to recover the lost quorum.
+
+        Repeat this periodically until both are done.
+        """
         self._is_round_scheduled = False
         if self._victims and self.is_idle:
             self._destroy_quorum()
@@ -299,7 +312,8 @@ class Operator(ABC, Generic[MachineT]):
         """Request a forced recovery from the survivor with the longest log.
 
         Sometimes simulate an operator's mistake instead: send the request to up to two random
-        survivors, possibly with a wrong list of lost members.
+        survivors, possibly with a wrong list of lost members. A survivor's `members` is empty if it
+        is not a member itself, and such a node cannot recover the cluster.
         """
         members = [survivor for survivor in survivors if survivor.members]
         if not members or self._has_working_quorum():
@@ -356,7 +370,11 @@ def _lack_quorum(survivors: Collection[MachineState]) -> bool:
 
 
 def _is_in_configuration(machine: MachineState, *, voters_only: bool = False) -> bool:
-    """Return whether the node is in a configuration that it may use, which recovery requires."""
+    """Return whether the node is a member of a configuration that it has stored.
+
+    Only a member can force a recovery. With `voters_only`, it must also be a voter. For a running
+    node, its status must list it in `possible_members` as well.
+    """
     node_id, status = machine.node_id, machine.status
     if node_id is None or (status is not None and node_id not in status.possible_members):
         return False

@@ -57,7 +57,11 @@ class PlanBounds:
 
 
 def draw_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedFault, ...]:
-    """Draw the fault plan of a node-level run, sorted by time."""
+    """Draw the fault plan of a node-level run (bare Raft nodes), sorted by time.
+
+    Each fault that may leave a deposed leader running is paired with reads from all leaders, to
+    expose stale reads. Some plans also make a node's state machine lag behind its log.
+    """
     excluded = {
         f.LoseQuorum,
         f.RequestInvalidChange,
@@ -120,7 +124,11 @@ def _draw_random_faults(
 
 
 def _draw_quorum_loss(rng: Random, bounds: PlanBounds) -> Iterator[Planned[f.LoseQuorum]]:
-    """Yield one `LoseQuorum` fault early in the run for some seeds, and nothing for the rest."""
+    """Yield one `LoseQuorum` fault early in the run for some seeds, and nothing for the rest.
+
+    Its victims are `LEADER` (-1) and all node indexes, in random order. With `best_first`, the
+    nodes with the longest logs are destroyed first instead.
+    """
     if rng.random() < _SHARE_OF_QUORUM_LOSSES:
         victims = tuple(rng.sample(range(f.LEADER, bounds.nodes), bounds.nodes + 1))
         at_us = rng.randrange(min(bounds.duration_us * 3 // 4, 20 * bounds.election_timeout_us))
@@ -138,7 +146,11 @@ def _draw_times(rng: Random, mean_gap_us: float, end_us: Micros) -> Iterator[Mic
 
 
 def _draw_lagging_machine(rng: Random, bounds: PlanBounds) -> Iterator[Planned[f.Fault]]:
-    """Yield faults that make a node receive a snapshot while it has unapplied entries."""
+    """Yield faults that make a node receive a snapshot while it has unapplied entries.
+
+    Stall the victim's state machine, isolate the victim shortly afterwards, and let the leader take
+    a snapshot before the isolation ends.
+    """
     for at_us in _draw_times(rng, 6 * bounds.election_timeout_us, bounds.duration_us):
         victim, isolated_us = (
             _draw_victim(rng, bounds),
@@ -180,7 +192,11 @@ def _draw_snapshot_interruptions(
 
 
 def draw_fault(rng: Random, bounds: PlanBounds, fault_type: type[FaultT]) -> FaultT:
-    """Return a fault of the given type with random fields, from very mild to very severe."""
+    """Return a fault of the given type with random fields, from very mild to very severe.
+
+    A field's generator is looked up as `Class.field`, then as `field`, and is given the fields
+    drawn so far. Enums and booleans need no generator.
+    """
     fields: dict[str, object] = {}
     for name, field_type in get_type_hints(fault_type).items():
         draw = _FIELD_GENERATORS.get(f"{fault_type.__name__}.{name}") or _FIELD_GENERATORS.get(name)

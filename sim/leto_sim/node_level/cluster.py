@@ -69,7 +69,12 @@ class Cluster:
     def __init__(
         self, scenario: Scenario, parts: SystemUnderTest = REGISTERS, *, traced: bool = False
     ) -> None:
-        """Create and start the scenario's nodes. `parts` has their state machine and workload."""
+        """Create and start the scenario's nodes.
+
+        `parts` has their state machine and workload, and `traced` enables a readable trace of
+        events. The scenario's `weather` is its network conditions. If it `breaks_clock_bound`,
+        clocks err more than leases allow, so the checkers tolerate stale lease reads.
+        """
         self.scenario = scenario
         self.system = parts
         self.seed = scenario.seed
@@ -141,7 +146,10 @@ class Cluster:
             self.log_event(f"{host.name} starts")
 
     def crash(self, host: Host) -> None:
-        """End the host's process as by a power cut, and notify peers if the scenario says so."""
+        """End the host's process as by a power cut.
+
+        If the scenario's `tells_deaths` is set, the peers are notified that the process has died.
+        """
         process, host.process = host.process, None
         if process is not None:
             process.end()
@@ -198,7 +206,10 @@ class Cluster:
         host.process.receive(source, message)  # ignored if the process has ended
 
     def _notify_peers_of_crash(self, crashed: Host) -> None:
-        """Schedule `PeerGone` at each reachable host, as if `crashed` had closed its socket."""
+        """Schedule `PeerGone` at each reachable host, as if `crashed` had closed its socket.
+
+        It arrives after the shortest round trip of the scenario's network conditions (`weather`).
+        """
         delay_us = 2 * self.scenario.weather.delay_least_us
         for host in self.hosts:
             if (
@@ -208,6 +219,7 @@ class Cluster:
                 self.scheduler.after(delay_us, self._deliver_peer_gone, host, crashed)
 
     def _deliver_peer_gone(self, host: Host, crashed: Host) -> None:
+        """Notify `host` that its peer `crashed` is down, unless that peer has restarted."""
         # A real node confirms the crash by a refused connection, so `crashed` must still be down.
         if host.live_process is not None and crashed.live_process is None:
             host.live_process.deliver(PeerGone(crashed.node_id))

@@ -61,7 +61,10 @@ class Disk:
     _has_crashed: bool = False
 
     def submit(self, write: Write) -> None:
-        """Queue a write, which becomes durable after all earlier writes."""
+        """Queue a write, which becomes durable after all earlier writes.
+
+        If a fault is waiting for a write (`_trap`), trigger it now.
+        """
         if write.seq != self._last_submitted + 1:
             raise ImpossibleWrite(f"write {write.seq} follows write {self._last_submitted}")
         self._last_submitted = write.seq
@@ -76,8 +79,9 @@ class Disk:
         self._stalled_until = max(self._stalled_until, time_us)
 
     def set_trap(self, trigger: Callable[[], None]) -> None:
-        """Call `trigger`, which injects a fault, as soon as a write is outstanding; that may be
-        now.
+        """Call `trigger`, which injects a fault, while a write is not yet durable.
+
+        If a write is outstanding, call it now. Otherwise call it after the next `submit`.
         """
         if self._outstanding:
             trigger()
@@ -95,22 +99,26 @@ class Disk:
         self._stalled_until = 0
 
     def crash(self) -> None:
-        """Simulate a power cut: make a random prefix of the outstanding writes durable."""
+        """Simulate a power cut: make a random prefix of the outstanding writes durable.
+
+        If writes complete separately, the prefix ends before the first lost write. An incomplete
+        write is lost if the bit of `random_bits` that its sequence number selects is set.
+        """
         if self._has_crashed:
             return
         self._has_crashed = True
-        random_bits, survivor_count = self._roll()[1], len(self._outstanding)
+        random_bits, kept_write_count = self._roll()[1], len(self._outstanding)
         if self.speed.completes_separately:  # each incomplete write has a 50% chance
             is_lost = (
                 write.seq not in self._completed and random_bits >> write.seq % DRAW_BITS & 1
                 for write in self._outstanding
             )
-            survivor_count = next(
-                (count for count, lost in enumerate(is_lost) if lost), survivor_count
+            kept_write_count = next(
+                (count for count, lost in enumerate(is_lost) if lost), kept_write_count
             )
         else:
-            survivor_count = random_bits % (survivor_count + 1)
-        for _ in range(survivor_count):
+            kept_write_count = random_bits % (kept_write_count + 1)
+        for _ in range(kept_write_count):
             self._make_oldest_durable()
 
     def _roll(self) -> Roll:

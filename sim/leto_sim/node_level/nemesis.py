@@ -32,10 +32,11 @@ class Nemesis(nemesis.Nemesis[Host]):
     """The nemesis of node-level runs, which adds faults that are timed by Raft's own events."""
 
     def __init__(self, cluster: Cluster, operator: NodeOperator) -> None:
+        """Schedule the faults of the scenario's plan, and subscribe to elections."""
         super().__init__()
         self.cluster: Cluster = cluster
         self.operator: NodeOperator = operator
-        self._election_hooks: list[Callable[[Host], None]] = []  # one is called per election
+        self._election_hooks: list[Callable[[Host], None]] = []  # faults waiting for a new leader
         self._next_clock_fault_at: Micros = 0
         cluster.on_elected = self._on_elected
         self._schedule_plan(cluster.scenario.plan)
@@ -43,7 +44,12 @@ class Nemesis(nemesis.Nemesis[Host]):
     # --- Fault injection ---
 
     def inject(self, fault: Fault) -> None:
-        """Inject a fault now, or set a trap that injects it at the right moment."""
+        """Inject a fault now, or set a trap that injects it at the right moment.
+
+        A fault that waits for elections adds one callback per election to `_election_hooks`. A
+        `CoreFault` needs its victim's live process, and is skipped if the victim is down. The
+        scenario's `weather` is its normal network conditions.
+        """
         leader = self.cluster.leader
         match fault:
             case f.DegradeNetwork(loss, duplication, delay_tail_us, for_us):
@@ -84,9 +90,10 @@ class Nemesis(nemesis.Nemesis[Host]):
                 if leader is not None:
                     self._isolate_stale_leader(leader, for_us)
             case f.AddSlowVoter(for_us):
+                # Add one voter, unless a change is pending.
                 self.inject(
-                    f.ChangeMembers(1, 0, (), (), ())
-                )  # adds a voter, unless a change is pending
+                    f.ChangeMembers(joining=1, learning=0, leaving=(), demoted=(), priorities=())
+                )
                 self._partition_to_minimal_quorum(for_us)
             case _:
                 if not isinstance(fault, CoreFault):
@@ -97,7 +104,11 @@ class Nemesis(nemesis.Nemesis[Host]):
                     self._inject_on_process(fault, host.live_process)
 
     def _inject_on_process(self, fault: CoreFault, process: Process) -> None:
-        """Inject a fault that needs access to the node's live process."""
+        """Inject a fault that needs access to the node's live process.
+
+        The trap "writes" waits for a disk write, and "works" for the state machine to apply or
+        restore. A clock rate of 0 stops the clock; a clock jump is admitted like such a stop.
+        """
         name = process.name
         match fault:
             case f.CrashWhileWriting(_, down_us):
@@ -156,7 +167,10 @@ class Nemesis(nemesis.Nemesis[Host]):
         self._crash_and_restart(name, down_us)
 
     def _pause_transfer_target(self, leader: Process, for_us: Micros) -> None:
-        """Pause the node to which `leader` is transferring its leadership, if there is one."""
+        """Pause the node to which `leader` is transferring its leadership, if there is one.
+
+        The victim 0 in `Pause` is a placeholder, because the node is passed by name.
+        """
         target = leader.status.transfer_target
         if target is not None and self.cluster.process_of(target) is not None:
             self._inject_on_node(f.Pause(0, for_us), self.cluster.name_of(target))
@@ -168,14 +182,20 @@ class Nemesis(nemesis.Nemesis[Host]):
         def send_reads() -> None:
             for process in self.cluster.running:
                 if process.status.role is RoleName.LEADER:
-                    number = self.cluster.new_request_id()
-                    process.request(ev.ReadRequested(number, policy), {number: ignore_outcome})
+                    request_id = self.cluster.new_request_id()
+                    process.request(
+                        ev.ReadRequested(request_id, policy), {request_id: ignore_outcome}
+                    )
 
-        for number in range(fault.times):
-            self.after(number * fault.every_us, send_reads)
+        for read_index in range(fault.times):
+            self.after(read_index * fault.every_us, send_reads)
 
     def _isolate_stale_leader(self, leader: Process, for_us: Micros) -> None:
-        """Partition the leader so that it still believes that it leads after being replaced."""
+        """Partition the leader so that it still believes that it leads after being replaced.
+
+        Unless the run's lease reads rely on accurate clocks, also stop the leader's clock, so that
+        it does not time out. The victim 0 in the faults is a placeholder for `leader`.
+        """
         # Its outgoing links stay cut for longer. It thus receives a message from the new leader
         # before any node can respond to it with the new term.
         heartbeat_us = self.cluster.scenario.config.heartbeat_interval_us
@@ -231,8 +251,9 @@ class Nemesis(nemesis.Nemesis[Host]):
     def _try_admit_clock_fault(self, rate: int) -> bool:
         """Return whether a clock fault is allowed now, and if so start a cooldown.
 
-        Leases assume a bound on the error of all clocks together, so runs that rely on leases have
-        only one clock fault at a time.
+        Leases assume a bound on the error of all clocks together. Runs that rely on leases
+        (`_trusts_clocks`) therefore wait three lease durations between clock faults, whatever the
+        `rate`.
         """
         del rate
         if self._trusts_clocks:

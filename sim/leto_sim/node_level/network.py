@@ -74,7 +74,12 @@ class MessageRecorder:
     def on_arrival(
         self, source: NodeId, target: NodeId, message: Message, *, is_handled_now: bool
     ) -> None:
-        """Record an arrival. The next event handles it, unless the node is paused or slow."""
+        """Record that a copy of a message has reached its target.
+
+        With `is_handled_now`, the arrival is attributed to the next event, which handles it.
+        Otherwise the node is paused or slow and only queues it, so it is attributed to the latest
+        event.
+        """
         flight, _ = self._in_flight[source, target, id(message)]
         flight.arrivals.append(Arrival(self._journal.events + is_handled_now))
 
@@ -126,7 +131,11 @@ class DatagramNetwork(Links[NodeId]):
     def _schedule_delivery(
         self, link: Link, traffic: _Traffic, roll: Roll, message: Message
     ) -> None:
-        """Schedule one copy of a message after a random delay, enforcing the link's capacity."""
+        """Schedule one copy of a message after a random delay, enforcing the link's capacity.
+
+        The three random integers of `roll` determine the normal delay, whether the message is a
+        straggler that takes much longer, and that extra delay.
+        """
         conditions = self.conditions
         delay_us = conditions.delay_least_us + exponential_us(conditions.delay_tail_us, roll[0])
         if roll[1] < conditions.straggling * DRAW_RANGE:

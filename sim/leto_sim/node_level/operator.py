@@ -120,7 +120,10 @@ class NodeOperator(Operator[Host]):
     def change_members(self, fault: ChangeMembers, resolve_victim: VictimResolver) -> None:
         """Queue the fault's membership changes as one atomic change.
 
-        Skip any change after which the unchanged voters that may lead would not be a quorum.
+        Skip a change of an existing member if the current voters that may lead would no longer be a
+        quorum afterwards. The fault's `joining` and `learning` are the numbers of new voters and
+        new learners. Remember in `_learners` who must still be a learner once the change is
+        committed.
         """
         configuration = self.stable_configuration
         if (
@@ -213,7 +216,12 @@ class NodeOperator(Operator[Host]):
     def _candidate_changes(
         self, fault: ChangeMembers, resolve_victim: VictimResolver, configuration: Configuration
     ) -> Iterator[tuple[NodeId, ConfigurationChange]]:
-        """Yield each change that `fault` makes to an existing member, with that member's ID."""
+        """Yield each change that `fault` makes to an existing member, with that member's ID.
+
+        The fault names its victims by index or role, and `resolve_victim` finds their hosts. Those
+        in `leaving` are removed, those in `demoted` switch between voter and learner, and those in
+        `moving` get a new address.
+        """
 
         def members(victims: Iterable[Victim]) -> Iterator[Member]:
             hosts = [host for victim in victims if (host := resolve_victim(victim)) is not None]
@@ -256,10 +264,15 @@ class NodeOperator(Operator[Host]):
             leader.request(ReadRequested(read_id), {read_id: lambda _: None})
 
     def _on_change_outcome(self, _: Outcome | None) -> None:
+        """Allow another request. The outcome is ignored: the committed configuration decides."""
         self._pending_changes = ()
 
     def _on_changes_committed(self, changes: Changes, committed: Configuration) -> None:
-        """Check that no learner was promoted by accident, and schedule removed nodes to stop."""
+        """Check that no learner was promoted by accident, and schedule removed nodes to stop.
+
+        `_learners` has the members that must still be learners after `changes`.
+        `_queued_replacement_count` counts the queued changes that replace lost disks.
+        """
         while self._learners:
             if committed.is_voter((learner := self._learners.pop()).node_id):
                 raise PropertyViolated(
@@ -304,7 +317,10 @@ class NodeOperator(Operator[Host]):
             )
 
     def _request_recovery(self, name: str, lost: Sequence[str]) -> None:
-        """Make node `name` force a configuration without the `lost` members."""
+        """Make a node force a configuration without the `lost` members.
+
+        At this level, `name` and the items of `lost` are node IDs as decimal strings.
+        """
         process = self._cluster.process_of(NodeId(int(name)))
         if process is None:
             return
@@ -323,6 +339,7 @@ class NodeOperator(Operator[Host]):
         )
 
     def _on_recovery_outcome(self, outcome: Outcome | None) -> None:
+        """Count a recovery request as answered, and record coverage if a live quorum blocked it."""
         self._pending_recoveries -= 1
         if isinstance(outcome, Refused) and outcome.refusal is Refusal.QUORUM_ALIVE:
             self._cluster.checker_set.coverage.record(CoveragePoint.FORCING_REFUSED)
@@ -373,7 +390,11 @@ def _expect_refusal(outcome: Outcome | None) -> None:
 
 
 def _survivor_of(host: Host) -> Survivor:
-    """Return a host's status for a forced recovery; it lists no members if it is not one."""
+    """Return what a host reports to the operator after the loss of a quorum.
+
+    That is its node ID as a string, its last entry, its commit index and the members that it knows.
+    A host that is down reports commit index 0. If it is down or not a member, it lists no members.
+    """
     process, name = host.live_process, str(host.node_id)
     if process is None:
         return Survivor(name, host.durable_state.last, 0, ())

@@ -85,7 +85,13 @@ class Process:
     def __init__(
         self, cluster: Environment, name: str, restored: Restored, durable_state: DurableState
     ) -> None:
-        """Start a Raft node from its `restored` state, and register it with the checkers."""
+        """Start a Raft node from its `restored` state, and register it with the checkers.
+
+        `durable_state` is the content of its disk, and `memory_log` mirrors its log including
+        unsynced writes. `Draws` and `stream` are seeded random generators. `_listeners` has the
+        callbacks of open requests, and `_traps` the faults that wait for a node to send a certain
+        message.
+        """
         identity, scenario = (restored.node_id, restored.incarnation), cluster.scenario
         self.name = name
         self.node_id = restored.node_id
@@ -147,7 +153,7 @@ class Process:
 
     def request(self, event: RequestEvent, listeners: dict[RequestId, OutcomeListener]) -> None:
         """Submit a client's request event. Each listener is called once with its outcome."""
-        assert not self.has_ended, "a process that is over cannot be asked"
+        assert not self.has_ended, "an ended process cannot take requests"
         self._checkers.on_request(self, event)
         self._listeners.update(listeners)
         self.deliver(event)
@@ -214,7 +220,11 @@ class Process:
         self._trace(description)
 
     def _handle(self, event: Event) -> None:
-        """Pass an event to the node, perform the resulting actions, and run the checkers."""
+        """Pass an event to the node, perform the resulting actions, and run the checkers.
+
+        The event is added to the run's digest, under a key that identifies this incarnation.
+        `last_turn` keeps the event and its actions for inspection.
+        """
         now, node = self._scheduler.now, self.node
         self._journal.record_event(self._digest_key, canonical(event))
         local_now = self.clock.reading_at(now)
@@ -306,6 +316,7 @@ class Process:
             self._cluster.on_elected(self)
 
     def _on_durable(self, write: act.Write) -> None:
+        """Report a newly durable write to the checkers, and add it to the run's digest."""
         self._checkers.on_write_durable(self, write)
         self._journal.record_event(self._digest_key, canonical(write))
 
@@ -316,7 +327,13 @@ class MachineRunner:
     """
 
     def __init__(self, process: "Process", cluster: Environment, draws: Draws) -> None:
-        """Create a new state machine for `process`. `draws` supplies the random delays."""
+        """Create a new state machine for `process`. `draws` supplies the random delays.
+
+        Each command starts with a workload header of `_command_offset` bytes, which is not applied.
+        With `_compares_every_content`, the nodes' whole states are compared after every command.
+        `results` has each command's result by log index, and `_free_at` is when the last queued job
+        ends.
+        """
         system, scenario = cluster.system, cluster.scenario
         self.machine: StateMachine = system.new_machine()
         self.last_applied: Index = 0  # the last applied log index
@@ -404,7 +421,11 @@ class MachineRunner:
         self._process.deliver(Applied(self.last_applied))
 
     def _apply_command(self, index: Index, command: bytes) -> None:
-        """Apply one command, store its result, and check that the other nodes got the same one."""
+        """Apply one command, store its result, and check that the other nodes got the same one.
+
+        With `_compares_every_content`, compare the state machine's whole state as well. The
+        `_checked` helpers turn an exception in the user's code into a violation.
+        """
         where = f" at index {index}"
         result = call_checked(self._process.name, "apply", self.machine.apply, command, where=where)
         self.results[index] = result
@@ -450,7 +471,10 @@ class MachineRunner:
         self._process.deliver(chunk)
 
     def _read_entries(self, action: act.ReadEntries) -> None:
-        """Read old entries from the disk, and deliver a nonempty prefix of them to the node."""
+        """Read old entries from the disk, and deliver a nonempty prefix of them to the node.
+
+        `action.read` is the ID of the read. It also serves to vary the length of the prefix.
+        """
         entries = self._process.durable_state.read_entries(action.first, action.last_index)
         self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
         count = 1 + action.read % len(entries)  # a driver may return only a prefix
@@ -469,7 +493,7 @@ class MachineRunner:
         self._scheduler.after(self._draw_delay_us(extra_us), self._call_if_alive, job)
 
     def _resume(self) -> None:
-        """Enqueue the stalled jobs if the stall has ended."""
+        """Enqueue the jobs that were held back by a stall, if the stall has ended."""
         if self._scheduler.now >= self._stalled_until:
             jobs, self._stalled_jobs = self._stalled_jobs, []
             for job in jobs:
@@ -480,6 +504,7 @@ class MachineRunner:
             job()
 
     def _draw_delay_us(self, extra_us: Micros = 0) -> Micros:
+        """Draw a job's duration, with `extra_us` added to the mean, plus any injected slowdown."""
         self._job_count += 1
         job_us = exponential_us(self._mean_us + extra_us, self._draws.roll(self._job_count)[0])
         return job_us + self.slowed_by_us

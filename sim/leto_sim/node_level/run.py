@@ -42,7 +42,11 @@ class NodeClient(Client[Process, NodeId]):
     """A simulated client that passes proposals and reads directly to a node's process."""
 
     def __init__(self, cluster: Cluster, client_index: int, history: list[HistoryEntry]) -> None:
-        """Create a client that records operations in `history`; schedule its first request."""
+        """Create a client that records operations in `history`; schedule its first request.
+
+        The scenario's `habits` is the clients' profile. Reads with one of `_stale_policies` may
+        return old data, so their results are not checked.
+        """
         name, rng = f"c{client_index + 1}", stream(cluster.seed, "client", client_index)
         workload, profile = cluster.system.workload, cluster.scenario.habits
         super().__init__(name, cluster.scheduler, workload, profile, rng, history)
@@ -53,7 +57,10 @@ class NodeClient(Client[Process, NodeId]):
         self.schedule_next()
 
     def _choose_node(self, requests: Sequence[OpenRequest]) -> Process | None:
-        """Choose the known leader or a random live node; return None if all nodes are down."""
+        """Choose the known leader or a random live node; return None if all nodes are down.
+
+        Writes always prefer the leader, and reads do so with the probability `loyalty`.
+        """
         alive = self._cluster.live_processes
         if not alive:
             return None
@@ -93,7 +100,12 @@ class NodeClient(Client[Process, NodeId]):
     def _on_outcome(
         self, request: OpenRequest, request_id: int, process: Process, outcome: Outcome | None
     ) -> None:
-        """Complete, retry or abandon a request, according to the outcome of one attempt."""
+        """Complete, retry or abandon a request, according to the outcome of one attempt.
+
+        `request_id` identifies the attempt, and `outcome` is None if the process ended first.
+        `_settle` completes the request in the history, with its time, result and log index if
+        given. `_give_up` records that a write's outcome is unknown.
+        """
         if request.is_settled:
             return  # the client has already timed out
         if request_id != request.attempt_id and not isinstance(outcome, Committed):
@@ -128,7 +140,12 @@ class NodeLevelRun(WorkloadRun):
     def __init__(
         self, scenario: Scenario, parts: SystemUnderTest = REGISTERS, *, traced: bool = False
     ) -> None:
-        """Set up the cluster and its clients. `parts` has the state machine and workload."""
+        """Set up the cluster and its clients. `parts` has the state machine and workload.
+
+        If the scenario sets `heals_core_only`, only a quorum is healed at first. The healed cluster
+        must make progress within `_progress_timeout_us`, which allows for several elections, client
+        timeouts (`habits.patience_us`) and a slow snapshot.
+        """
         self._quorum_only_probability = float(scenario.heals_core_only)
         self._progress_timeout_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
         self._progress_timeout_us += _CLIENT_TIMEOUTS_TO_RECOVER * scenario.habits.patience_us
@@ -188,7 +205,7 @@ class NodeLevelRun(WorkloadRun):
     def _run_after_healing(self) -> None:
         """If the plan changed the membership, make each leader in turn remove itself.
 
-        Each removal is combined with an address change of another member.
+        Each removal is combined with an address change (`moving`) of the member at `index`.
         """
         faults, operator = [item.fault for item in self.cluster.scenario.plan], self.operator
         has_changed = any(isinstance(item, ChangeMembers) for item in faults)
@@ -197,10 +214,24 @@ class NodeLevelRun(WorkloadRun):
                 lambda: operator.is_idle and bool(operator.stable_configuration),
                 "members do not settle",
             )
-            self.nemesis.inject(ChangeMembers(0, 0, (LEADER,), (), (), moving=(index,)))
+            self.nemesis.inject(
+                ChangeMembers(
+                    joining=0,
+                    learning=0,
+                    leaving=(LEADER,),
+                    demoted=(),
+                    priorities=(),
+                    moving=(index,),
+                )
+            )
 
     def _check_liveness(self) -> None:
-        """Check that the healed cluster keeps a stable leader and commits in time."""
+        """Check that the healed cluster keeps a stable leader and commits in time.
+
+        `slack_us` is the extra time that a commit may take. It depends on the state machine's delay
+        (`machine_us`) and on the clients' profile (`habits`). The check ends early after
+        `_HEALTHY_EVENTS_MAX` events.
+        """
         self.cluster.network.conditions = CALM_NETWORK
         if not self._await_catch_up():  # a new member may have to apply the entire log
             return
@@ -241,9 +272,7 @@ class NodeLevelRun(WorkloadRun):
         )
 
     def _check_memory(self, number: int) -> None:
-        """Check the memory bounds of one live node; successive values of `number` rotate through
-        them.
-        """
+        """Check the memory bounds of one live node, chosen round-robin by the counter `number`."""
         if alive := self.cluster.live_processes:
             check_busy_memory(alive[number % len(alive)])
 

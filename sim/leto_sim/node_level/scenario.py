@@ -72,7 +72,13 @@ class Scenario(AnyScenario):
 
 
 def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_000) -> Scenario:
-    """Draw the scenario for a seed. Without `nodes`, the cluster size is random too."""
+    """Draw the scenario for a seed. Without `nodes`, the cluster size is random too.
+
+    If the run relies on leases, clock drift and clock faults together stay within the bound that
+    leases tolerate; with `breaks_clock_bound` they deliberately exceed it. `weather` is the network
+    conditions, and `habits` the clients' profile. With `tells_deaths`, nodes are notified of a
+    peer's crash, and with `heals_core_only` only a quorum is healed at first.
+    """
     rng = stream(seed, "scenario")
     size = rng.choice(_CLUSTER_SIZES)
     size = nodes if nodes is not None else size
@@ -134,7 +140,11 @@ def _draw_priorities(rng: Random, nodes: int) -> tuple[int, ...]:
 def _estimate_duration_us(
     events_max: int, nodes: int, config: Config, profile: ClientProfile
 ) -> Micros:
-    """Estimate how much simulated time it takes for `events_max` events to happen."""
+    """Estimate how much simulated time it takes for `events_max` events to happen.
+
+    Assume two events per heartbeat and follower, and five events per node for each client
+    operation, which takes 10 ms plus the client's think time.
+    """
     heartbeat_events_per_second = (nodes - 1) * 2 * 1_000 * MS / config.heartbeat_interval_us
     operations_per_second = profile.clients * 1_000 * MS / (profile.thinking_us + 10 * MS)
     events_per_second = heartbeat_events_per_second + operations_per_second * 5 * nodes

@@ -97,7 +97,11 @@ _PENDING_PIPELINES_MAX: Final = (
 
 
 def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
-    """Check that no container in a running server exceeds its bound under load."""
+    """Check that no container in a running server exceeds its bound under load.
+
+    `bounds` maps `Class.attribute` to the maximum length of that container. `machine.incarnation`
+    is the current run of the server on the simulated host.
+    """
     incarnation = machine.incarnation
     if incarnation is None or not incarnation.has_started:
         return
@@ -148,7 +152,11 @@ def _segment_count(machine: ServerMachine) -> int:
 
 
 def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
-    """Return the maximum size of each container in a server that has no active clients."""
+    """Return the maximum size of each container in a server that has no active clients.
+
+    Containers are named `Class.attribute`. `incarnation_count` is the number of server starts in
+    the whole cluster, and the scenario's `divisions` are its shard splits.
+    """
     process, incarnation = machine.running
     connections = len(process.sockets.ends)
     member_count = len(incarnation.status.configuration.members)
@@ -235,9 +243,10 @@ def obsolete_files(machine: ServerMachine) -> Iterator[str]:
 
 
 def _old_segments(machine: ServerMachine, snapshot: SnapshotMark) -> Iterator[str]:
-    """Yield the oldest segments, as long as `snapshot` covers all their entries.
+    """Yield the oldest log segments, as long as compaction has dropped all their entries.
 
-    Stop at the segment that records the snapshot.
+    `snapshot.before_log` is the last compacted entry. Stop at the segment that records the
+    snapshot.
     """
     for file in machine.directory.listing():  # in segment order, since the names have equal length
         segment = segment_number(file.name)

@@ -57,7 +57,12 @@ class _Client:
     replies: ReplyParser = attrs.field(factory=ReplyParser)
 
     def on_request_data(self, data: bytes, now: Micros) -> None:
-        """Parse data from the client, and add its requests to `pending`."""
+        """Parse data from the client, and add its requests to `pending`.
+
+        `silent_since` starts the reply timeout. Some commands entitle the server to close the
+        connection later: SENTINEL (on a leader change), AUTH (on a password change) and
+        subscriptions (on a missed message).
+        """
         if self.has_quit:
             return
         if not self.pending:
@@ -196,7 +201,11 @@ class ClientConnectionChecker:
             )
 
     def on_restored(self) -> None:
-        """Note that the server closes its subscribers, after answering what has arrived."""
+        """Note that the server has restored a snapshot, and will therefore close its subscribers.
+
+        They may have missed messages. Setting `has_quit` makes the checker ignore their further
+        input.
+        """
         for client in self._clients.values():
             client.has_quit |= client.has_subscribed
 
@@ -210,7 +219,12 @@ class ClientConnectionChecker:
             raise node_violation(NEVER_CLOSED_WITHOUT_REPLY, self._node, message)
 
     def after_turn(self, now: Micros) -> None:
-        """Check acknowledged membership changes, and periodically check for overdue replies."""
+        """Check acknowledged membership changes, and periodically check for overdue replies.
+
+        A client that is not reading (`unsent_bytes`) is exempt. Commands on keys may have a tighter
+        timeout than others. A blocking command gets its own timeout on top, and one extension
+        (`has_grace_period`).
+        """
         for request in self._acknowledged_changes:
             self._check_members(request)
         self._acknowledged_changes.clear()

@@ -96,8 +96,8 @@ class ServerMachine:
     @property
     def running(self) -> tuple[Process, ServerIncarnation]:
         """The process and its observer. The server must be running."""
-        assert self.process is not None, "asked only while its server runs"
-        assert self.incarnation is not None, "a process has a life"
+        assert self.process is not None, "the server must be running"
+        assert self.incarnation is not None, "every server process has an observer"
         return self.process, self.incarnation
 
     @property
@@ -140,7 +140,10 @@ class ServerCluster:
         """Create the scenario's machines, and start their servers.
 
         They replicate the state machine of `system` or the object that `new_object` creates, and by
-        default the key-value store.
+        default the key-value store. In the scenario, `weather` is the network conditions. With
+        `joins_all`, every server's -join setting lists all nodes; otherwise the first has none and
+        the others join it. A nonzero `older_level` makes one node an old release with that command
+        level, which starts at `older_at_us`.
         """
         self.scenario = scenario
         self._system = system  # the user's state machine; None for the key-value store
@@ -149,7 +152,7 @@ class ServerCluster:
         self.journal = Journal(self.scheduler, self.state_labels, traced=traced)
         self.log_event = self.journal.log_event
         self.checker_set = Checkers()
-        # Each command of a user's state machine is unique, so it serves as its own token.
+        # The reply checker identifies writes by unique strings. A user's commands are unique.
         self.reply_checker = reply_checker or (
             ReplyChecker() if system is None else ReplyChecker(commands_in)
         )
@@ -243,7 +246,10 @@ class ServerCluster:
         return next(node_ids, None)
 
     def log_times_ms(self) -> Sequence[int]:
-        """Return each running node's reading of the replicated clock, by which its keys expire."""
+        """Return each running node's reading of the replicated clock, by which its keys expire.
+
+        A reading is the state machine's latest log timestamp plus its clock correction.
+        """
         incarnations = [
             machine.incarnation for machine in self.machines if machine.incarnation is not None
         ]
@@ -306,7 +312,13 @@ class ServerCluster:
         self.removed.append(machine)
 
     def start(self, machine: ServerMachine) -> None:
-        """Start a server process on the machine, unless one runs or the machine is destroyed."""
+        """Start a server process on the machine, unless one runs or the machine is destroyed.
+
+        If the scenario has an old release (`_older_level`), one node advertises that command level
+        in its first incarnation. `starts_to_fail` counts the starts that must fail with a disk read
+        error; `may_stop` marks the resulting exit as expected. `show_answer` passes the reply to
+        each logged request to a checker, and `round_us` is how long the process batches events.
+        """
         if machine.process is not None or machine.is_gone:
             return
         self.network.restore_power(machine.host)
@@ -465,7 +477,11 @@ class ServerCluster:
         return ServerIncarnation(self, machine, user_machine)
 
     def _settings(self, machine: ServerMachine) -> Settings:
-        """Return the settings with which the machine's server starts."""
+        """Return the settings with which the machine's server starts.
+
+        Unless the scenario sets `names_hosts`, the addresses omit the host, and the server must
+        discover it.
+        """
         host = machine.host if self.scenario.names_hosts else ""
         is_old = (
             machine.command_level < COMMAND_LEVEL

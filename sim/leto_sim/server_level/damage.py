@@ -52,8 +52,9 @@ def inject_damage(
 ) -> InjectedDamage | None:
     """Corrupt a random part of a file whose integrity the server must verify at startup.
 
-    Return None if there is no such file, the chosen file is already damaged, or no byte would
-    change.
+    `FLIPPED` inverts one bit, `MISDIRECTED` overwrites a sector with one from a random file, and
+    any other damage zeroes a sector. Return None if there is no such file, the chosen file is
+    already damaged, or no byte would change.
     """
     files, candidates = machine.directory.durable_files, _damageable_files(machine)
     if not candidates:

@@ -87,7 +87,11 @@ class FinalReader:
     def __init__(
         self, cluster: ServerCluster, machine: ServerMachine, workload: Workload, history: History
     ) -> None:
-        """Start a client that connects only to `machine`, and records its reads in `history`."""
+        """Start a client that connects only to `machine`, and records its reads in `history`.
+
+        It first makes a write, then reads `_unread_keys` linearizably, and finally sends
+        `_local_reads` in READONLY mode, to compare this node's data with the others'.
+        """
         self._name = f"audit of {machine.name}"
         self.machine = machine
         self._history = history
@@ -131,7 +135,11 @@ class FinalReader:
         return [ClientRequest((b"READONLY",)), *local_reads] if local_reads else ()
 
     def _on_pop_reply(self, push_replies: Sequence[Reply], reply: Reply) -> None:
-        """Check that BLPOP saw the RPUSH before it in the same pipeline."""
+        """Check that BLPOP saw the RPUSH before it in the same pipeline.
+
+        Then mark the write stage as done, unless the node forwards writes and the pop did not
+        succeed, in which case both commands are sent again.
+        """
         if isinstance(push_replies[0], int) and not reply:
             message = (
                 f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"

@@ -103,7 +103,9 @@ class History:
 def _before_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
     """Return the operation as it was known at the recovery, or None if it is irrelevant there.
 
-    An operation that was answered later counts as unanswered.
+    `invoked`, `returned` and `position` are indexes into the history's total order. An operation
+    that was answered after the recovery counts as unanswered, or is omitted if it is a write that
+    had not been applied by then.
     """
     if operation.invoked > recovery.position:
         return None
@@ -116,7 +118,9 @@ def _before_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOpe
 def _after_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
     """Return the operation as it counts after the recovery, or None if it was discarded.
 
-    If it may have depended on discarded entries and has no token, its outcome becomes unknown.
+    `invoked`, `returned` and `position` are indexes into the history's total order. Replies up to
+    `unaffected_until` depend on no discarded entry. A later operation without a token may have
+    depended on one, so its outcome becomes unknown.
     """
     is_unaffected = (
         operation.returned is not None and operation.returned <= recovery.unaffected_until

@@ -61,7 +61,11 @@ class ReplyComparer:
 
 
 def _replicated_part(command: Request, reply: Reply) -> Reply:
-    """Return a reply without the values that legitimately differ between nodes."""
+    """Return a reply without the values that legitimately differ between nodes.
+
+    A logged transaction has its encoded commands in `command[2]`; their replies are filtered one by
+    one. `unwrap_envelope` strips the prefixes that nodes add to a command.
+    """
     if command[0].upper() in _NODE_LOCAL_COMMANDS:
         return None
     if command[0] == TRANSACTION and isinstance(reply, tuple):
@@ -104,7 +108,7 @@ def format_machine_diff(first: KeyValueMachine, second: KeyValueMachine) -> tupl
     for db_index, key in dict.fromkeys((*_all_keys(first), *_all_keys(second))):
         dumps = [_dump_key(machine, db_index, key) for machine in (first, second)]
         if dumps[0] != dumps[1]:
-            first_text, second_text = [format_request((first,)) for first in dumps]
+            first_text, second_text = [format_request((dump,)) for dump in dumps]
             return (
                 f"{format_bytes(first_text, second_text)} in {format_key(key, db_index)}",
                 format_bytes(second_text, first_text),

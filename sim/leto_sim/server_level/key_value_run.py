@@ -72,7 +72,11 @@ class KeyValueRun(ServerLevelRun):
     """A run in which Redis clients and applications use the key-value store."""
 
     def _start_clients(self) -> None:
-        """Start the workload's random, session and replica clients, and its applications."""
+        """Start the workload's random (c), session (s) and replica (r) clients, and applications.
+
+        The scenario's `manners` is the clients' behaviour. A nonzero `older_level` means that one
+        node simulates an old release.
+        """
         scenario, workload, history = self._scenario, self._scenario.workload, self.key_history
         self.server_operator.on_forced = history.on_forced_recovery
         addresses = self.cluster.addresses
@@ -138,11 +142,10 @@ class KeyValueRun(ServerLevelRun):
         super()._run_recovery_phase()
 
     def _await_final_outcomes(self) -> None:
-        """Pause all clients until their writes are in the log or never will be, then forbid late
-        ones.
+        """Pause all clients until each of their writes is in the log or never will be.
 
-        From then on, a client's write in the log fails the run. The ban stays in force while the
-        remaining nodes are healed, until `_lift_late_write_ban`.
+        A write that enters the log after that deadline is late, and fails the run. This ban stays
+        in force while the remaining nodes are healed, until `_lift_late_write_ban`.
         """
         self._set_clients_paused(paused=True)
         self._run_for(WRITE_DEADLINE_US)
@@ -152,10 +155,11 @@ class KeyValueRun(ServerLevelRun):
         )
 
     def _lift_late_write_ban(self) -> None:
-        """Lift the ban on late client writes in the log, if `_await_final_outcomes` has imposed it.
+        """Allow client writes in the log again, if `_await_final_outcomes` has banned them.
 
-        First run long enough for all nodes to reconnect, so that a node which still holds an old
-        write forwards it and fails the run.
+        During the ban all clients are paused, so any write that enters the log is late: it was sent
+        before the deadline for writes. First run long enough for all nodes to reconnect, so that a
+        node which still holds such a write forwards it and fails the run.
         """
         if self.cluster.reply_checker.writes_banned_after_index is not None:
             self._run_for(_RECONNECT_US)
@@ -166,7 +170,14 @@ class KeyValueRun(ServerLevelRun):
             client.is_paused = paused
 
     def _run_after_healing(self) -> None:
-        """Run the applications through restarts, snapshots, partitions and leader changes."""
+        """Run the applications through restarts, snapshots, partitions and leader changes.
+
+        First check that no write is late, that is, enters the log long after it was sent. The
+        workload's `operators` are clients that send administrative commands, and `recorded` those
+        that replay redis-server sessions; without the latter, no single faults are injected. A
+        nonzero `entry_us` makes applying entries take time. `may_differ` is set once a key has been
+        corrupted on one node.
+        """
         rng, nemesis = stream(self._scenario.seed, "work"), self.nemesis
         has_checked_late_writes = self.cluster.reply_checker.writes_banned_after_index is not None
         self._lift_late_write_ban()
@@ -199,8 +210,9 @@ class KeyValueRun(ServerLevelRun):
     def _check_no_late_write_after_partition(self, rng: Random) -> None:
         """Check that a write sent to a partitioned follower does not enter the log long afterwards.
 
-        The partition is healed only after the write's deadline. The caller then lifts the ban on
-        late writes.
+        The partition is healed only after the write's deadline, and from then on any client write
+        in the log fails the run, until the caller lifts that ban. If the workload has ACL clients
+        (`guests`), the clients stay paused throughout.
         """
         self._pause_clients_and_converge()
         if self._try_cut_off(name := self._pick_follower(rng)):
@@ -239,7 +251,9 @@ class KeyValueRun(ServerLevelRun):
     def _check_rejoin_when_idle(self, name: str) -> None:
         """Check that a node recovers its state without the help of any later log entry.
 
-        The node first catches up by snapshot after a partition, and then restarts in isolation.
+        First partition the node while workers block on it, and change an ACL user more often than
+        the leader keeps entries after a snapshot. The node must catch up by snapshot, serve its
+        workers and know the user. Then restart it in isolation; it must still know all users.
         """
         nemesis = self.nemesis
         worker_rounds = [self._applications.start_worker_round(self, [name]) for _ in range(2)]
@@ -281,7 +295,12 @@ class KeyValueRun(ServerLevelRun):
             self._execute_at(name, (b"DEL", PROGRESS_KEY))
 
     def _inject_single_fault(self, rng: Random) -> None:
-        """Inject one short random fault while blocked workers receive their jobs."""
+        """Inject one short random fault while blocked workers receive their jobs.
+
+        By `fault_kind`, that is a leadership transfer (0), a restart from a snapshot (1), reset
+        connections (2), a full disk (3), a follower that misses entries while the leader takes a
+        snapshot (4 and 5), or just a snapshot.
+        """
         nemesis, fault_kind, leader = (
             self.nemesis,
             rng.randrange(7),
@@ -321,7 +340,11 @@ class KeyValueRun(ServerLevelRun):
                 nemesis.take_snapshot(name)
 
     def _check_slow_starter_not_elected(self) -> None:
-        """Check that a node with many unapplied entries, which delay writes, is not elected."""
+        """Check that a node with many unapplied entries, which delay writes, is not elected.
+
+        Restart a follower with a long time to apply each entry (`entry_us`), and crash the leader
+        while that follower is still replaying its log. Skip the check if leases are in use.
+        """
         self._pause_clients_and_converge()
         nemesis, config, old_leader = self.nemesis, self._scenario.config, self.cluster.leader
         others = [
@@ -399,7 +422,11 @@ class KeyValueRun(ServerLevelRun):
     # --- Final checks ---
 
     def _run_final_checks(self) -> None:
-        """Check the healed cluster: agreement, final reads, applications, and idle state."""
+        """Check the healed cluster: agreement, final reads, applications, and idle state.
+
+        `weather` is the network conditions. With `is_alone`, command fuzzers were the only clients.
+        With `joins_all`, every server's -join setting lists all nodes.
+        """
         self._kill_clients()  # they have received all their replies
         self._await_agreement()
         self._check_removed_nodes_stop()
@@ -420,10 +447,11 @@ class KeyValueRun(ServerLevelRun):
         with detect_stalled_time(self.scheduler):
             self._applications.run_final_checks(self)
             self._kill_clients()
-            if not self._scenario.workload.is_alone:  # otherwise a late SCRIPT FLUSH may arrive
+            # Otherwise a fuzzer's SCRIPT FLUSH may be pending.
+            if not self._scenario.workload.is_alone:
                 self._check_after_ten_years()
         self._check_when_idle()
-        if self._scenario.joins_all:  # wiped machines must wait for the one that has data
+        if self._scenario.joins_all:  # wiped machines must not form a new cluster
             self.server_operator.lose_quorum(self.cluster.machines)
             self._run_for(_RECONNECT_US)
 
@@ -459,15 +487,22 @@ class KeyValueRun(ServerLevelRun):
         return self.cluster.latest_unix_ms > self.cluster.latest_time_ms()
 
     def _advance_wall_clocks(self, years: int = 1) -> Micros:
-        """Set all wall clocks ahead so that keys expire; return how long the cluster takes to
-        notice.
+        """Set all wall clocks ahead so that keys expire.
+
+        Return how long the cluster's replicated clock takes to follow them.
         """
         for machine in self.cluster.machines:
             machine.clock.unix_offset_ms += years * _YEAR_MS
         return _CLOCKS_AGREE_MS * MS
 
     def _run_final_reads(self) -> None:
-        """Wait until all keys with a TTL have expired, then read and compare every node's data."""
+        """Wait until all keys with a TTL have expired, then read and compare every node's data.
+
+        `life_ms_max` is the workload's longest TTL. If the cluster's clock may have been set back,
+        first advance the wall clocks, so that the keys still expire. Workloads that replay
+        redis-server sessions (`recorded`) also write a key that must expire while the cluster is
+        idle.
+        """
         workload = self._scenario.workload
         ttl_max_ms = max(workload.life_ms_max, *TTLS_MS)
         expiry_wait_us = (ttl_max_ms + _EXPIRY_SLACK_MS) * MS * 11 // 10

@@ -26,14 +26,21 @@ from leto_sim.server_level.workloads import Workload
 
 
 def _default_system(scenario: ServerScenario) -> SystemUnderTest:
-    """Return the state machine and workload that a scenario uses unless the user supplies them."""
+    """Return the state machine and workload that a scenario uses unless the user supplies them.
+
+    That is the key-value store, unless `replicates_registers` selects embedded servers. These
+    replicate registers, or with `calls_object` a Python object.
+    """
     if not scenario.replicates_registers:
         return KEYS_AND_VALUES
     return REPLICATED_OBJECT if scenario.calls_object else REGISTERS
 
 
 def _new_run(scenario: ServerScenario, system: SystemUnderTest, *, traced: bool) -> Run:
-    """Create the type of run that suits the replicated state machine and the scenario."""
+    """Create the type of run that suits the replicated state machine and the scenario.
+
+    The scenario's `divisions` are its planned shard splits.
+    """
     if system.machine is keys_and_values:  # only the key-value store can be split
         return (SplitRun if scenario.divisions else KeyValueRun)(scenario, system, traced=traced)
     run_type = ObjectRun if system.machine is replicated_object else MachineRun

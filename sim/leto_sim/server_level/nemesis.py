@@ -39,13 +39,17 @@ class ServerNemesis(Nemesis[ServerMachine]):
         self._schedule_plan(cluster.scenario.plan)
 
     def inject(self, fault: ServerFault) -> None:
-        """Inject a fault now, or as soon as its victim exists."""
+        """Inject a fault now, or as soon as its victim exists.
+
+        `AdvanceAllClocks` sets every wall clock `by_ms` ahead of the log's time, and then restarts
+        the leader.
+        """
         match fault:
             case f.SendCommand(args):
                 self._send_command(self.cluster.addresses, *args)
             case f.AdvanceAllClocks(by_ms):
                 log_time_ms = self.cluster.reply_checker.latest_timestamp_ms
-                # The cluster's clock starts at 0.
+                # Until an entry is applied the log's time is 0, so use at least the true time.
                 unix_ms = max(log_time_ms, HostClock().unix_ms(self.now_us))
                 for machine in self.machines:
                     clock = machine.clock
@@ -62,7 +66,11 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     self._inject_common(fault)
 
     def _inject_on_machine(self, fault: MachineFault, name: str) -> None:
-        """Inject a server-level fault into the named machine."""
+        """Inject a server-level fault into the named machine.
+
+        Setting `may_stop` marks the server's exit as expected. `MoveServer` restarts it with a new
+        peer port. `DamageDisk` is retried until the cluster can afford to lose this disk.
+        """
         machine = self.machine(name)
         match fault:
             case f.CutPower(_, down_us):
@@ -99,7 +107,11 @@ class ServerNemesis(Nemesis[ServerMachine]):
                 assert_never(fault)
 
     def _corrupt_key(self, name: str, reply: Reply) -> None:
-        """Change `CORRUPTED_KEY` in one node's memory, bypassing the log, once the node has it."""
+        """Change `CORRUPTED_KEY` in one node's memory, bypassing the log, once the node has it.
+
+        This is the reply callback of the write that created the key; `reply` is not examined.
+        Setting `may_differ` makes the checkers tolerate the divergence.
+        """
         incarnation = self.machine(name).incarnation
         store = incarnation and incarnation.server.status.machine
         if isinstance(store, KeyValueMachine) and store.type_of(0, CORRUPTED_KEY).text == "hash":

@@ -52,15 +52,25 @@ class _LinkRng:
         self._delay_count = self._chunk_count = 0
 
     def draw_delays(self, conditions: StreamConditions) -> tuple[Micros, Micros]:
-        """Return the next packet's normal delay, and its extra retransmission delay or 0."""
+        """Return the next packet's normal delay, and its extra retransmission delay or 0.
+
+        `roll` is a tuple of random integers. A retransmission has the probability `slow_chance`,
+        and takes up to `slow_us`.
+        """
         self._delay_count += 1
         roll = self._delay_draws.roll(self._delay_count)
-        is_late = conditions.slow_chance and roll[1] < probability_threshold(conditions.slow_chance)
+        is_retransmitted = conditions.slow_chance and roll[1] < probability_threshold(
+            conditions.slow_chance
+        )
         delay_us = conditions.delay_least_us + exponential_us(conditions.delay_tail_us, roll[0])
-        return delay_us, roll[2] % (conditions.slow_us + 1) if is_late else 0
+        return delay_us, roll[2] % (conditions.slow_us + 1) if is_retransmitted else 0
 
     def draw_chunk_bytes(self, conditions: StreamConditions, size: int) -> int:
-        """Return how many of `size` available bytes go into the next chunk."""
+        """Return how many of `size` available bytes go into the next chunk.
+
+        With the probability `cut_chance`, that is a random part instead of all. `roll` is a tuple
+        of random integers.
+        """
         self._chunk_count += 1
         if conditions.cut_chance:
             roll = self._chunk_draws.roll(self._chunk_count)
@@ -283,8 +293,8 @@ class StreamNetwork(Links[str]):
 
     def draw_delay_us(self, link: Link) -> Micros:
         """Draw the latency of the link's next packet, including any slowdown or retransmission."""
-        delay_us, late_us = self._rng_for(link).draw_delays(self.conditions)
-        return self.delayed_us(link, delay_us) + late_us
+        delay_us, retransmission_us = self._rng_for(link).draw_delays(self.conditions)
+        return self.delayed_us(link, delay_us) + retransmission_us
 
     def _resend(self, matches: Callable[[Link], bool]) -> None:
         """Schedule the delivery of the waiting chunks on each link that `matches` selects."""
@@ -314,7 +324,11 @@ class StreamNetwork(Links[str]):
             self._scheduler.after(DIAL_TIMEOUT_US, self._fail_dial, dial)
 
     def _on_dial_arrived(self, dial: _Dial) -> None:
-        """Accept or refuse a connection attempt that has reached the target host."""
+        """Accept or refuse a connection attempt that has reached the target host.
+
+        On acceptance, create both ends and a pipe for each direction. The dialling process learns
+        of the connection (`is_announced`), and starts reading, only when the acceptance reaches it.
+        """
         if self.is_blocked(dial.forward_link):
             self._scheduler.after(self.conditions.unreachable_us, self._fail_dial, dial)
             return
@@ -342,7 +356,7 @@ class StreamNetwork(Links[str]):
             listener_end.connection, port, dial.address, dial.local
         )
         listener.deliver(accepted_event)
-        # After any data that the listener sent immediately.
+        # The acceptance must not overtake data that the listener has sent immediately.
         arrival = listener_end.outgoing.last_arrival
         if arrival < now + DIAL_TIMEOUT_US:
             self._scheduler.at(arrival, self._on_accept_arrived, dial, dialler_end)
@@ -417,7 +431,11 @@ class StreamNetwork(Links[str]):
         self._scheduler.at(arrival, self._on_chunk_arrived, pipe, chunk)
 
     def _on_chunk_arrived(self, pipe: Pipe, chunk: bytes) -> None:
-        """Deliver a chunk, or keep it for retransmission if the link is blocked."""
+        """Deliver a chunk, or keep it for retransmission if the link is blocked.
+
+        A sender that has lost power (`is_source_dead`) cannot retransmit. The chunk is then lost,
+        and the pipe is marked as broken so that no later chunk arrives.
+        """
         if pipe.is_broken:
             return
         if not (pipe.waiting or self.is_blocked(pipe.link)):

@@ -105,7 +105,12 @@ class Callers:
         )
 
     def _make_call(self) -> None:
-        """Call a random command at a random active node, and schedule the next call."""
+        """Call a random command at a random active node, and schedule the next call.
+
+        The deliberately faulty commands are used only once the object supports the current command
+        level. `call_by_name` uses the call's token as an idempotency key. Setting `is_over` stops
+        the calls.
+        """
         rng, active_machines = (
             self._rng,
             [machine for machine in self._cluster.machines if machine.is_active],
@@ -157,7 +162,11 @@ class Callers:
             del self._watching[incarnation.name]
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
-        """Check that stopping a node wakes its waiting program, then have it restarted."""
+        """Check that stopping a node wakes its waiting program, then have it restarted.
+
+        A woken program tries to watch again, which fails on a stopped node and removes it from
+        `_watching`.
+        """
         if watching := self._watching.get(machine.name):
             watching[0].server.program.watchers.on_node_stopped(stop.message)
         if machine.name in self._watching:

@@ -97,7 +97,11 @@ class ServerIncarnation:
         machine: MachineT,
         user_machine: UserMachine | None = None,
     ) -> None:
-        """Create the observer for a server that is about to start on `machine`."""
+        """Create the observer for a server that is about to start on `machine`.
+
+        `memory_log` mirrors the node's log, including unsynced writes. `_applied_until` and
+        `_restored_until` are the last log indexes seen to be applied and restored from a snapshot.
+        """
         checkers = cluster.checker_set
         self.name = machine.name
         cluster.journal.restored_at_event.pop(self.name, None)
@@ -123,10 +127,10 @@ class ServerIncarnation:
             may_close_any=scenario.writes is WriteMode.READONLY,
             is_enabled=scenario.workload.clients > 0,  # not for a user's own requests
         )
-        # The last segment written.
+        # The name of the log segment that was last written, and the decoder of its records.
         self._log_file: tuple[str, SegmentReader] = ("", SegmentReader(0))
         self._status: Status | None = None  # None until the Raft node has started
-        self._unchecked_entries: list[Entry] = []  # since the last turn
+        self._unchecked_entries: list[Entry] = []  # applied, but not checked yet
         self._applied_until: Index = 0
         self._restored_until: Index = 0
         self._new_snapshot: SnapshotMark | None = None  # from the write that just became durable
@@ -141,7 +145,7 @@ class ServerIncarnation:
 
     @property
     def status(self) -> Status:
-        assert self._status is not None, "asked only once it takes part"
+        assert self._status is not None, "the Raft node must have started"
         return self._status
 
     @property
@@ -149,7 +153,10 @@ class ServerIncarnation:
         return self._disk.durable_state
 
     def on_apply(self, entries: tuple[Entry, ...]) -> None:
-        """Buffer applied entries for checking, and charge the process for the time they take."""
+        """Buffer applied entries for checking, and simulate the CPU time that they take.
+
+        Adding to `work_us` keeps the process busy for that long after this turn.
+        """
         self._unchecked_entries.extend(entries)
         if self._machine.process is not None:
             entry_us = self._cluster.scenario.entry_us + self._machine.entry_us
@@ -210,7 +217,11 @@ class ServerIncarnation:
                 pass
 
     def after_turn(self, process: Process) -> None:
-        """Run the checks that need the server's state at the end of a turn."""
+        """Run the checks that need the server's state at the end of a turn.
+
+        If `last_applied` has advanced beyond the entries that were seen being applied, the server
+        has restored a snapshot. `damages` are the corruptions injected into its disk.
+        """
         self._register_if_started()
         if self.has_started:
             if self._written_hard_state is not None:
@@ -313,7 +324,7 @@ class ServerIncarnation:
             is_latest_snapshot = index == snapshot.last_included.index
             content = self.durable_state.snapshot_content(snapshot) if is_latest_snapshot else None
             self._checkers.safety.on_restored(self, index, content)
-            if index > self._restored_until:  # in this turn
+            if index > self._restored_until:  # `after_turn` has not reported this restore yet
                 self.connection_checker.on_restored()
         self._checkers.safety.on_applied(self, entries)
         self._applied_until = entries[-1].id.index
@@ -329,10 +340,14 @@ class ServerIncarnation:
                 self._cluster.command_level_checker.on_applied(entries)
 
     def _check_members(self) -> None:
-        """Check that there is one cluster, and that a wiped node's old member has been removed."""
+        """Check that there is one cluster, and that a wiped node's old member has been removed.
+
+        `_replaced_node_id` is the node that ran on this machine before its disk was wiped. It must
+        not be a member together with the new node.
+        """
         self._committed_configuration = self.status.committed_configuration
         cluster_view, cluster = self.server.status.cluster_view, self._cluster
-        assert cluster_view is not None, "it takes part"
+        assert cluster_view is not None, "the Raft node has started"
         if cluster.cluster_id is None:
             cluster.cluster_id = cluster_view.identity.cluster_id
         elif not cluster.has_shard(cluster_view.identity.cluster_id):

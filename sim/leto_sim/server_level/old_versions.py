@@ -58,7 +58,9 @@ class CommandLevelChecker:
     def on_applied(self, entries: Sequence[Entry]) -> None:
         """Fail the run if an entry needs a higher command level than some member supports.
 
-        Each entry is checked once, when the first node applies it.
+        Each entry is checked once, when the first node applies it. A request `DATABASE <index>
+        LEVEL <level>` sets the cluster's command level. In the two cases below that is legitimate
+        despite an old member, and `_allows_newest_level` then turns the check off.
         """
         configuration = self._committed()
         for entry in entries:
@@ -82,8 +84,7 @@ class CommandLevelChecker:
                     if sets_level
                     else required_command_level(unwrap_envelope(request))
                 )
-                # The old node only pretends: as the leader it admits every command that it really
-                # knows.
+                # The old node really runs current code, so as the leader it may raise the level.
                 self._allows_newest_level |= sets_level and oldest_machine.is_leader
                 # An unused cluster starts at the newest level, regardless of which nodes join.
                 self._allows_newest_level |= (

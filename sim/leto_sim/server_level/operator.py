@@ -60,8 +60,9 @@ class ServerOperator(Operator[ServerMachine]):
     """An operator that administers the cluster by sending commands from simulated clients."""
 
     def __init__(self, cluster: ServerCluster) -> None:
+        """Create the operator, which from now on handles every exit of a server."""
         super().__init__(cluster, round_us=_ROUND_US)
-        self.on_forced: Callable[[Index], None] = lambda _: None  # gets the last kept index
+        self.on_forced: Callable[[Index], None] = lambda _: None  # called after a forced recovery
         self._cluster = cluster
         self._rng = stream(cluster.scenario.seed, "operator")
         self._removal: _PendingRemoval | None = None  # at most one at a time
@@ -183,14 +184,17 @@ class ServerOperator(Operator[ServerMachine]):
 
     def _add_blank_node(self) -> None:
         leader = self._cluster.leader
-        assert leader is not None, "the configuration is settled"
+        assert leader is not None, "a stable configuration implies a leader"
         self._cluster.add_machine(self._cluster.machine_of(leader).client_address)
 
     def _remove(self, machine: ServerMachine) -> None:
         self._request_leave(machine, self._on_removed, _REMOVAL_GRACE_US)
 
     def _on_removed(self, machine: ServerMachine) -> None:
-        """Switch a removed node off, or leave it running to check that it stops by itself."""
+        """Switch a removed node off, or leave it running to check that it stops by itself.
+
+        It is left running if the workload has command fuzzers (`anything`).
+        """
         if self._cluster.scenario.workload.anything and machine.process is not None:
             self._cluster.mark_removed(machine)
         else:
@@ -246,7 +250,13 @@ class ServerOperator(Operator[ServerMachine]):
         self._cluster.start(machine)
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
-        """Replace or restart a server that has exited, or fail the run if that was unexpected."""
+        """Replace or restart a server that has exited, or fail the run if that was unexpected.
+
+        The exit message gives the reason. A wiped machine is rejected while its old node
+        (`lost_id`) is still a member, so remove that member first. A machine with a damaged disk is
+        removed and wiped. A removed server stays down. Any other server is restarted, if a fault
+        explains its exit (`may_stop`) or it runs too old a release.
+        """
         self._cluster.log_event(f"{machine.name} exits {stop.exit_code}: {stop.message}")
         was_removed = machine in self._cluster.removed
         is_leaving = was_removed or (self._removal is not None and self._removal.machine is machine)
@@ -305,7 +315,7 @@ class ServerOperator(Operator[ServerMachine]):
             machine.awaits_old_member_removal = False
             self._recovery_requests.pop(machine.name, lambda: None)()
             if self._removal is not None and self._removal.machine is machine:
-                self._removal.disconnect()  # a late LEAVE would remove its replacement
+                self._removal.disconnect()  # a delayed LEAVE would remove its replacement
                 self._removal = None
 
     def _destroy_nodes(self, machines: Collection[MachineState]) -> None:
@@ -344,7 +354,11 @@ class ServerOperator(Operator[ServerMachine]):
             )
 
     def _request_recovery(self, name: str, lost: Sequence[str]) -> None:
-        """Send `RAFT RECOVER LOST` to the named node, and check that an OK has removed `lost`."""
+        """Send `RAFT RECOVER LOST` to the named node, and check that an OK has removed `lost`.
+
+        The request is registered with the checker of forced recoveries while it may still take
+        effect, because that checker rejects any recovery that was not requested.
+        """
         machine = next(other for other in self._cluster.machines if other.name == name)
         node_id, forced_recoveries = machine.node_id, self._cluster.checker_set.forced_recoveries
         if node_id is None or not lost:
@@ -382,7 +396,7 @@ class ServerOperator(Operator[ServerMachine]):
     def _restore_cluster_size(self) -> None:
         """Remove each destroyed machine's old member, and restart it with an empty disk."""
         leader = self._cluster.leader
-        assert leader is not None, "the cluster goes on"
+        assert leader is not None, "a recovered cluster has a leader"
         address = self._cluster.machine_of(leader).client_address
         live_addresses = [
             other.client_address for other in self._cluster.machines if not other.is_gone
@@ -421,7 +435,10 @@ def confirms_leave(reply: Reply) -> bool:
 
 
 def confirms_move(reply: Reply) -> bool:
-    """Return whether a reply to JOIN is final: OK, or the node was wiped and must leave first."""
+    """Return whether a reply to the JOIN that announces a node's new address is final.
+
+    That is OK, or the error that the old member must leave first, if the node was wiped meanwhile.
+    """
     return reply == OK or (isinstance(reply, ErrorReply) and "first" in reply.message)
 
 

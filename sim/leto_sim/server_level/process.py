@@ -191,7 +191,10 @@ class Process:
             self._handle(facts)
 
     def _handle(self, facts: Sequence[world.Fact]) -> None:
-        """Run one turn: pass facts to the program, and perform the orders that it returns."""
+        """Run one turn: pass facts to the program, and perform the orders that it returns.
+
+        `work_us` is the simulated CPU time that the turn used; further facts wait for that long.
+        """
         for fact in facts:
             self._observer.on_fact(self, fact)
         handlers = self._order_handlers

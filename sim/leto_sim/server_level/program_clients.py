@@ -35,6 +35,7 @@ class ProgramClientPool:
     def __init__(
         self, cluster: ServerCluster, system: SystemUnderTest, profile: ClientProfile
     ) -> None:
+        """Create an empty pool. Its clients choose among the read `policies` that are safe."""
         self.history: list[HistoryEntry] = []
         self.cluster = cluster
         self.workload = system.workload
@@ -78,7 +79,10 @@ class ProgramClient(Client[ServerMachine, str]):
         self._pool = client_pool
 
     def _choose_node(self, _requests: Sequence[OpenRequest]) -> ServerMachine | None:
-        """Choose the known leader or a random active node; return None if there is none."""
+        """Choose the known leader or a random active node; return None if there is none.
+
+        `loyalty` is the probability of choosing the known leader.
+        """
         machines = [machine for machine in self._pool.cluster.machines if machine.is_active]
         leaders = [machine for machine in machines if machine.client_address == self._leader]
         if leaders and self._rng.random() < self._profile.loyalty:
@@ -126,7 +130,11 @@ class ProgramClient(Client[ServerMachine, str]):
         machine: ServerMachine,
         result: bytes | Readable | NotDone,
     ) -> None:
-        """Complete, retry or abandon a request, according to the result of one attempt."""
+        """Complete, retry or abandon a request, according to the result of one attempt.
+
+        `request_id` identifies the attempt, and `machine` is the host that answered it. `_settle`
+        records the result in the history, and `_give_up` records that a write's outcome is unknown.
+        """
         self._pool.end_request(request_id)
         if request.is_settled or request.attempt_id != request_id:
             return  # the client has already timed out or retried

@@ -39,7 +39,11 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     """A server-level run that replicates a user's state machine."""
 
     def _start_clients(self) -> None:
-        """Start the programs, with a client profile derived from the scenario's Redis workload."""
+        """Start the programs, with a client profile derived from the scenario's Redis workload.
+
+        The scenario's `manners` is the behaviour of its Redis clients, and `patience_us` their
+        reply timeout.
+        """
         workload, behaviour = self._scenario.workload, self._scenario.manners
         profile = ClientProfile(
             clients=workload.clients,
@@ -66,7 +70,11 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         )
 
     def _run_after_healing(self) -> None:
-        """Make one node, preferably the leader, compute wrong results, and check that it stops."""
+        """Make one node, preferably the leader, compute wrong results, and check that it stops.
+
+        Setting `may_stop` marks the exit as expected. The server has stopped once its host no
+        longer has the same `incarnation`.
+        """
         machines, rng = self.cluster.machines, stream(self._scenario.seed, "work")
         can_compare = len(machines) >= NODES_TO_OUTVOTE_ONE and self.client_pool.has_proposed
         # Without a majority that has caught up, a correct node could be the one to stop.

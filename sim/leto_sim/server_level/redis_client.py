@@ -171,7 +171,10 @@ class RedisClient:
 
     @property
     def deadline(self) -> Micros | None:
-        """The time of the next action, or of the oldest request's timeout if that is earlier."""
+        """The time of the next action, or of the oldest request's timeout if that is earlier.
+
+        `_outstanding` has each request with its send time, and `patience_us` is the reply timeout.
+        """
         action_at = self._next_action_at
         if not self._outstanding:
             return action_at
@@ -179,7 +182,10 @@ class RedisClient:
         return timeout_at if action_at is None else min(action_at, timeout_at)
 
     def handle(self, fact: world.Fact, now: Micros, _unix_ms: int) -> Sequence[world.Order]:
-        """Process a network or timer event, and return the resulting orders."""
+        """Process a network or timer event, and return the resulting orders.
+
+        Reconnect if the oldest outstanding request has waited for the reply timeout, `patience_us`.
+        """
         self._now = now
         match fact:
             case world.ConnectionDialled(dial=dial, connection=connection):
@@ -221,7 +227,12 @@ class RedisClient:
             self._send(self._connection)
 
     def _send(self, connection: world.ConnectionId) -> None:
-        """Send the source's next pipeline, then randomly disconnect, stop reading or send more."""
+        """Send the source's next pipeline, then randomly disconnect, stop reading or send more.
+
+        `abandon_chance`, `doze_chance` and `hurry_chance` are the probabilities of these three, and
+        `farewell_chance` that of appending QUIT. A source that `is_over` starts nothing new, but
+        may retry a request until it `is_done`.
+        """
         behaviour, source = self._behaviour, self._source
         has_capacity = len(self._outstanding) < behaviour.outstanding_max
         is_stopping = self.is_paused or getattr(source, "is_over", False)
@@ -272,7 +283,12 @@ class RedisClient:
         self._next_action_at = self._now
 
     def _on_data(self, data: bytes) -> None:
-        """Pass each received reply to its request's callback, then follow any redirect."""
+        """Pass each received reply to its request's callback, then follow any redirect.
+
+        The leader's address comes from a redirect error, or from the callback of a Sentinel query,
+        which leaves it in `_master_address`. A plain client is not cluster-aware, and `follows`
+        enables redirects.
+        """
         self._parser.feed(data)
         leader_address: str | None = None
         is_refused = is_read_only = False
@@ -303,7 +319,11 @@ class RedisClient:
             self._end_pipeline(is_refused=is_refused)
 
     def _end_pipeline(self, *, is_refused: bool) -> None:
-        """Schedule the next pipeline. After a rejection, wait longer and often switch nodes."""
+        """Schedule the next pipeline. After a rejection, wait longer and often switch nodes.
+
+        `leave_chance` is the probability of switching. After QUIT, only wait for the server to
+        close the connection, for up to the reply timeout `patience_us`.
+        """
         behaviour = self._behaviour
         if self._is_reading_paused:
             return
@@ -326,7 +346,7 @@ class RedisClient:
             address = b":".join(strings_in(reply)).decode()
             self._master_address = address or self._rng.choice(self._addresses)
 
-        assert self._connection is not None, "it has just been told something"
+        assert self._connection is not None, "a reply has just arrived on this connection"
         args = (b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"mymaster")
         self._outstanding.append((ClientRequest(args, on_reply), self._now))
         self._orders.append(world.Transmit(self._connection, encode_request(args)))

@@ -75,27 +75,37 @@ class ReplyChecker:
     """
 
     def __init__(self, tokens_in: Callable[[bytes], Sequence[bytes]] = TOKEN.findall) -> None:
+        """Create a checker that has seen no writes.
+
+        The run replaces the placeholders `history_position` and `clocks`. It also uses this checker
+        to find late writes: those that enter the log more than `WRITE_DEADLINE_US` after they were
+        sent. A forced recovery rebuilds a cluster that has lost its quorum, and may discard
+        committed entries.
+        """
         self._tokens_in = tokens_in
-        self.latest_timestamp_ms = 0  # the latest timestamp that any node has applied
-        self.history_position: Callable[[], int] = int  # the current position in the history
+        self.latest_timestamp_ms = 0  # the highest timestamp of any applied entry
+        # Returns the number of invocations and returns in the clients' history so far.
+        self.history_position: Callable[[], int] = int
         self.has_forced_recovery = False  # if so, writes and sessions may have been lost
-        # Returns the monotonic clocks of all machines. A write is late only if it is by all of
-        # them.
+        # Returns the reading of every host's monotonic clock. Clocks drift, so a write counts as
+        # late only if every clock shows that its deadline has passed.
         self.clocks: Callable[[], Sequence[Micros]] = tuple
-        # Set while all clients are paused: a client write after this index is late.
+        # Set once all clients have been paused for longer than the deadline. A client's write in an
+        # entry after this index is late, and fails the run.
         self.writes_banned_after_index: Index | None = None
-        self.scripts: dict[bytes, Request] = {}  # by the token that their replies contain
-        self._sent_at: dict[bytes, Sequence[Micros]] = {}  # the readings of `clocks`, by token
-        self._written_at: dict[EntryId, Sequence[Micros]] = {}  # when a node first wrote the entry
+        self.scripts: dict[bytes, Request] = {}  # EVAL requests to verify, by their token
+        self._sent_at: dict[bytes, Sequence[Micros]] = {}  # clock readings at sending, by token
+        self._written_at: dict[EntryId, Sequence[Micros]] = {}  # clock readings at the first write
         self._outcomes: dict[bytes, RequestOutcome] = {}
-        self._applied: dict[bytes, Index] = {}  # in log order
+        self._applied: dict[bytes, Index] = {}  # each token's log index, in log order
         self.log_positions: dict[bytes, int] = {}  # each token's rank among all applied tokens
-        # Acknowledged, but not seen in the log yet. A server replies while it applies an entry, and
-        # the checker learns of the entry only after the server has handled that event.
+        # The tokens of writes that are acknowledged, but not seen in the log yet. A server replies
+        # while it applies an entry, before the checker learns of that entry.
         self._awaiting_apply: dict[bytes, None] = {}
         self._discarded: dict[bytes, None] = {}  # applied, then lost in a forced recovery
         self._checked_index: Index = 0
-        self._applied_positions: list[tuple[Index, int]] = []  # log index and history position
+        # For each applied entry: its index, and `history_position()` when it was first applied.
+        self._applied_positions: list[tuple[Index, int]] = []
 
     def on_request(self, token: bytes) -> None:
         """Record that a client is sending the write with this token."""
@@ -129,7 +139,12 @@ class ReplyChecker:
             raise PropertyViolated(REFUSED_NEVER_APPLIED, f"{token!r} was refused, and is applied")
 
     def on_applied(self, entries: Iterable[Entry]) -> None:
-        """Check the tokens in each entry when the first node applies it."""
+        """Check the tokens in each entry when the first node applies it.
+
+        Also record how long the clients' history was at that moment. `writes_banned_after_index` is
+        set while all clients have long been paused, so that no later entry may have a client's
+        write.
+        """
         for entry in entries:
             index = entry.id.index
             if index > self._checked_index:
@@ -148,8 +163,9 @@ class ReplyChecker:
                         self._check_no_late_write(entry.id, entry.payload.data)
 
     def _check_no_late_write(self, entry_id: EntryId, data: bytes) -> None:
-        """Fail the run if this entry has a client write, although all clients have long been
-        paused.
+        """Fail the run if this entry has a client's write, although all clients have long paused.
+
+        The servers' own control commands, and the run's writes of `PROGRESS_KEY`, are allowed.
         """
         for request in map(unwrap_envelope, client_requests_in(data)):
             if request[0] not in _CONTROL_COMMANDS and PROGRESS_KEY not in request:
@@ -159,7 +175,12 @@ class ReplyChecker:
                 )
 
     def _on_token_applied(self, token: bytes, entry_id: EntryId) -> None:
-        """Check that an applied write was requested, not rejected, not duplicated and not late."""
+        """Check that an applied write was requested, not rejected, not duplicated and not late.
+
+        It is late if it entered a log more than `WRITE_DEADLINE_US` after it was sent, by every
+        host's clock. `_sent_at` and `_written_at` have one reading per clock. `_discarded` has the
+        tokens that were applied and then lost in a forced recovery.
+        """
         outcome, index = self._outcomes.get(token), entry_id.index
         if outcome is None:
             raise PropertyViolated(ONLY_REQUESTED_APPLIED, f"no client asked for {token!r}")
@@ -181,7 +202,12 @@ class ReplyChecker:
         self._awaiting_apply.pop(token, None)
 
     def on_forced_recovery(self, last_kept_index: Index) -> RecoveryPoint:
-        """Discard the writes after `last_kept_index`, and return a record of the recovery."""
+        """Discard the writes after `last_kept_index`, and return a record of the recovery.
+
+        A forced recovery rebuilds a cluster that has lost its quorum, and may lose committed
+        entries. A position here is an index into the clients' history of invocations and returns.
+        Replies from before the first discarded entry was applied are unaffected.
+        """
         position = self.history_position()
         discarded = [token for token, index in self._applied.items() if index > last_kept_index]
         first_discarded_position = next(
@@ -258,7 +284,11 @@ class ClientOrderChecker:
         return access
 
     def check(self, position_of: Callable[[bytes], int | None]) -> None:
-        """Check all recorded accesses. `position_of` returns a token's position in the log."""
+        """Check that no access goes back in log order, and no read sees a write sent after it.
+
+        `position_of` returns a token's rank in the log, or None if it was never applied. An access
+        without a token is a read of a missing key, which ranks before all writes.
+        """
         for accesses in self._accesses.values():
             latest_seen = _NOT_IN_LOG  # the latest log position seen so far, and its token
             latest_on_connection, connection = _NOT_IN_LOG, 0  # likewise, on this connection

@@ -71,13 +71,19 @@ class ServerLevelRun(Run):
         *,
         traced: bool = False,
     ) -> None:
-        """Set up the cluster and start the clients. `parts` has the replicated state machine."""
+        """Set up the cluster and start the clients. `parts` has the replicated state machine.
+
+        `user_system` is None for the two built-in ones, the key-value store and the replicated
+        object. Subclasses choose the classes of the cluster, operator and nemesis through the
+        `_kind` attributes.
+        """
         self._scenario = scenario
         self._progress_timeout_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
         self._progress_timeout_us += _RECOVERY_US
         user_system = None if parts.machine in (keys_and_values, replicated_object) else parts
         self._redis_clients: dict[RequestSource, RedisClient] = {}  # by their request sources
-        # Without simulated clients, ignore tokens: a user's own values may look like them.
+        # The reply checker finds writes in the log by unique strings (tokens). Without simulated
+        # clients it must find none, because a user's own values may look like tokens.
         reply_checker = (
             None if user_system or scenario.workload.clients else ReplyChecker(lambda _: ())
         )
@@ -102,7 +108,11 @@ class ServerLevelRun(Run):
     def _run_client(
         self, name: str, addresses: Sequence[str], source: RequestSource, behaviour: ClientBehaviour
     ) -> None:
-        """Start a Redis client. If one node runs an old release, it waits until all have joined."""
+        """Start a Redis client.
+
+        If one node runs an old release (`older_level`), the client waits until all nodes have
+        joined.
+        """
         if self._scenario.older_level:
             behaviour = attrs.evolve(behaviour, begins_us=ALL_HAVE_JOINED_US)
         self._redis_clients[source] = self.cluster.run_client(name, addresses, source, behaviour)
@@ -164,7 +174,9 @@ class ServerLevelRun(Run):
     ) -> Callable[[], None]:
         """Send a command from a new client, and return a function that disconnects it.
 
-        With `name`, send it once to that node. Otherwise try any node until it is not rejected.
+        `words` are the command's arguments. With `name`, send it once to that node, whatever the
+        reply. Otherwise try any node until it is not rejected. In runs with simulated clients, a
+        blocking command gets a long reply timeout.
         """
         send = self.server_operator.send_command
         if name is None:
@@ -187,7 +199,11 @@ class ServerLevelRun(Run):
         super()._run_recovery_phase()
 
     def _await_progress(self) -> None:
-        """Run until a write succeeds. Prefer healed nodes: others take seconds to reject it."""
+        """Run until a write succeeds.
+
+        The client picks a random address, so the healed nodes are listed several times; the others
+        take seconds to reject a write. `workload.operators` counts the administrative clients.
+        """
         # An administrative client may have set maxmemory, which rejects SET but not DEL.
         write = (
             (b"DEL", PROGRESS_KEY)
@@ -217,7 +233,11 @@ class ServerLevelRun(Run):
             process.kill()
 
     def _check_when_idle(self) -> None:
-        """Check idle memory use, the invariants, acknowledged writes and linearizability."""
+        """Check idle memory use, the invariants, acknowledged writes and linearizability.
+
+        A forced recovery, after the loss of a quorum, may discard increments, so counters are then
+        not checked for linearizability.
+        """
         self._check_idle_memory()
         self._invariants.check_all()
         reply_checker = self.cluster.reply_checker

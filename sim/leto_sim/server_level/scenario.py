@@ -145,8 +145,11 @@ class ServerScenario(AnyScenario):
 
     @property
     def has_accurate_time(self) -> bool:
-        """True if the cluster's replicated clock is always accurate, because most machines' clocks
-        are, even while nodes join.
+        """True if the cluster's replicated clock is always accurate.
+
+        That needs a majority of accurate wall clocks and no clock faults. The node that bootstraps
+        the cluster sets the initial time, so it must be accurate too: the first node, or with
+        `joins_all` any node.
         """
         wrong_clock_count = sum(clock.unix_offset_ms != 0 for clock in self.clocks)
         if wrong_clock_count and (self.joins_all or self.clocks[0].unix_offset_ms):
@@ -213,7 +216,12 @@ _SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
 def draw_server_scenario(
     seed: int, *, nodes: int | None = None, events_max: int = 10_000
 ) -> ServerScenario:
-    """Draw the scenario for a seed. Without `nodes`, the cluster size is random too."""
+    """Draw the scenario for a seed. Without `nodes`, the cluster size is random too.
+
+    `weather` is the network conditions, and `manners` the clients' behaviour. With `joins_all`,
+    every server's -join setting lists all nodes. A nonzero `older_level` makes one node simulate an
+    old release with that command level. See `ServerScenario` for the other fields.
+    """
     rng, plan_rng = stream(seed, "server scenario"), stream(seed, "server plan")
     node_count = rng.choice(_CLUSTER_SIZES)
     node_count = node_count if nodes is None else nodes

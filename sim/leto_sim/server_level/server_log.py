@@ -164,7 +164,10 @@ class ReferenceKeyValueMachine:
         self.machine.begin_entry(index)
 
     def apply(self, command: bytes) -> bytes:
-        """Expire keys up to the entry's timestamp, then apply each request in the entry."""
+        """Expire keys up to the entry's timestamp, then apply each request in the entry.
+
+        An `OUTCOME` request has the effects of a script that the leader ran; verify them first.
+        """
         timestamp_ms = timestamp_of(command)
         previous_bytes = -1
         while previous_bytes != self.machine.memory_bytes:  # until all expired keys are swept
@@ -179,14 +182,16 @@ class ReferenceKeyValueMachine:
     def _verify_script_effects(self, logged_effects: Request, timestamp_ms: int) -> None:
         """Run a registered script again, and check that it has the logged effects.
 
-        The leader computed these effects on a copy of its state, before the entry was in the log.
-        The script is identified by the token in its logged reply.
+        The leader ran the script on a copy of its state, and logged a request with the script's
+        reply (argument 4) and its writes instead of the script. That request is `logged_effects`,
+        and `rewrite_requests` computes it again. The script is identified by the token in its
+        reply.
         """
         reply = logged_effects[4]
         script = next(
             (self._scripts[part] for part in TOKEN.findall(reply) if part in self._scripts), ()
         )
-        # The effects depended on the leader's free space.
+        # Skip unregistered scripts, and those that hit the leader's memory or disk limit.
         if not script or b"OOM" in reply or b"MISCONF" in reply:
             return
         [recomputed_effects] = run_steps(

@@ -94,5 +94,5 @@ class ReferenceUserMachine:
 
 def commands_in(data: bytes) -> Sequence[bytes]:
     """Return the user's commands in an entry's data."""
-    # A command is a request with one argument. This skips the ticket before each node's commands.
+    # A command is a request with one argument. Longer ones are markers that identify batches.
     return [request[0] for request in requests_in(data) if len(request) == 1]

@@ -70,6 +70,7 @@ class Workload:
 
 
 def expiring_keys(workload: Workload) -> Sequence[bytes]:
+    """Return the keys that are written with a TTL."""
     return [b"p%d" % key for key in range(workload.keys)]
 
 
@@ -79,6 +80,7 @@ def ordered_keys(workload: Workload) -> Sequence[bytes]:
 
 
 def counter_keys(workload: Workload) -> Sequence[bytes]:
+    """Return the keys that session clients increment; `tallies` is their number."""
     return [b"s%d" % key for key in range(workload.tallies)] if workload.counters else []
 
 
@@ -145,6 +147,11 @@ class RandomKeyClient(RequestSource):
     """A client that sends random pipelines of string commands, and records them in the history."""
 
     def __init__(self, name: str, workload: Workload, history: History, rng: Random) -> None:
+        """Create a client with a random mix of commands (`_verbs`).
+
+        An ordered pipeline reads and writes a single key, to check that the client's commands take
+        effect in order.
+        """
         super().__init__()
         self.order_checker = ClientOrderChecker(name)
         self._name = name
@@ -202,7 +209,12 @@ class RandomKeyClient(RequestSource):
         )
 
     def _draw_request(self, key_index: int) -> ClientRequest:
-        """Return a keyless command, a command on a persistent key, or one on an expiring key."""
+        """Return a keyless command, a command on a persistent key, or one on an expiring key.
+
+        `workload.echoes` and `workload.expiring` are the shares of the first and the last.
+        Persistent keys are named `k<index>`, and expiring ones `p<index>`, with a TTL of up to
+        `life_ms_max`.
+        """
         rng, workload, reply_checker = self._rng, self._workload, self._history.reply_checker
         roll = rng.random()
         if roll < workload.echoes:
@@ -297,7 +309,12 @@ class SessionCounterClient(RequestSource):
         self._last_acknowledged: tuple[bytes, ...] = ()  # the last acknowledged request, as sent
 
     def __call__(self) -> Sequence[ClientRequest]:
-        """Return a request that opens or closes the session, or sends or retries an increment."""
+        """Return a request that opens or closes the session, or sends or retries an increment.
+
+        `is_done` is false while an increment is unacknowledged. The second `sequence` in PERFORM is
+        the lowest one that the client may still retry. Sometimes the last acknowledged request is
+        sent again too, in random order, and must have no effect.
+        """
         if self._is_waiting:
             return ()
         session = b"%d" % self._session_id

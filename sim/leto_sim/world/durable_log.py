@@ -50,7 +50,11 @@ class LogImage:
         return self.entries[max(after - base_index, 0) : max(up_to - base_index, 0)]
 
     def contains(self, entry: EntryId) -> bool:
-        """Return whether the log holds the entry, or has compacted it (so it was committed)."""
+        """Return whether the log holds the entry, or has compacted it (so it was committed).
+
+        `position` is the entry's offset in `entries`: -1 for `before_log`, and lower for compacted
+        entries.
+        """
         position = entry.index - self.before_log.index - 1
         if position < 0:
             return position < -1 or self.before_log == entry

@@ -141,15 +141,16 @@ class Processor(Generic[EventT]):
 
     @property
     def is_occupied(self) -> bool:
+        """True during the busy time that `occupy_for` has set."""
         return self._scheduler.now < self._free_at
 
     def occupy_for(self, work_us: Micros) -> None:
-        """Charge `work_us` for the event just handled, and defer other events until then."""
+        """Keep the process busy for `work_us` from now, and defer other events until then."""
         self.is_deferring, self._free_at = True, self._scheduler.now + work_us
         self._scheduler.at(self._free_at, self._on_free)
 
     def _on_free(self) -> None:
-        """Handle the waiting events once the work charged by `occupy_for` has ended."""
+        """Handle the waiting events once the busy time set by `occupy_for` has ended."""
         if not (self.is_paused or self.is_occupied or self._has_ended):
             self._catch_up()
 

@@ -1,6 +1,6 @@
 """Simulated Redis clients that check that ACL changes take effect in order. One client, the owner,
-repeatedly grants a guest user access to a key and a channel, revokes it, and then writes a secret
-there. Calling a client returns its next pipeline of requests.
+repeatedly grants an ACL user (the guest) access to a key and a channel, revokes it, and then writes
+a secret there. Calling a client returns its next pipeline of requests.
 
 Invariants:
     1. A guest never sees what the owner writes or publishes after the revocation.
@@ -46,6 +46,7 @@ class Owner(RequestSource):
     """
 
     def __init__(self, node_at: Callable[[str], object]) -> None:
+        """Start with no guest user. Users, passwords and keys are named by increasing numbers."""
         super().__init__()
         self.node_at = node_at
         self.user_number = 0  # the number of the current guest user
@@ -66,7 +67,11 @@ class Owner(RequestSource):
             raise PropertyViolated(REVOKED_IS_UNREADABLE, self.seen_by_guests[value])
 
     def __call__(self) -> Sequence[ClientRequest]:
-        """Return a pipeline that changes the guest's rules, then writes and publishes a secret."""
+        """Return a pipeline that changes the guest's rules, then writes and publishes a secret.
+
+        The ACL SETUSER grants the next key, `lent:<key_number + 1>`, and revokes the current one,
+        which then gets the secret. Every few keys it also sets a new password.
+        """
         self._secret_count += 1
         changes_password = not self.password_number or self.key_number % _KEYS_PER_PASSWORD == 0
         password_rules = (
@@ -88,18 +93,27 @@ class Owner(RequestSource):
         secret = b"secret-%d" % self._secret_count
         set_user = ClientRequest(
             (b"ACL", b"SETUSER", *rules),
-            partial(self._on_setuser_reply, secret, is_new=changes_password),
+            partial(self._on_setuser_reply, secret, changes_password=changes_password),
         )
         return set_user, *[
             ClientRequest((name, b"lent:%d" % self.key_number, secret))
             for name in _SECRET_WRITE_COMMANDS
         ]
 
-    def _on_setuser_reply(self, secret: bytes, reply: Reply, *, is_new: bool) -> None:
-        """Advance to the next key, and check the secret, once the revocation is acknowledged."""
-        if (
-            request_outcome_of(reply) is RequestOutcome.UNKNOWN
-        ):  # the user's state is unknown, so continue with a new user and new keys
+    def _on_setuser_reply(self, secret: bytes, reply: Reply, *, changes_password: bool) -> None:
+        """Handle the reply to the ACL SETUSER that moved the guest's access to the next key.
+
+        On success, advance the numbers that name the guest's key and password, and check that no
+        guest has seen the secret. If the command was rejected, change nothing.
+
+        Args:
+            secret: The value written to the revoked key right after the ACL SETUSER.
+            reply: The reply to the ACL SETUSER.
+            changes_password: Whether the command also gave the guest its next password.
+        """
+        # With an unknown outcome, the command may still grant the next key. So skip that key, and
+        # continue with a new user, which has no password yet.
+        if request_outcome_of(reply) is RequestOutcome.UNKNOWN:
             self.user_number, self.password_number, self.key_number = (
                 self.user_number + 1,
                 0,
@@ -107,7 +121,7 @@ class Owner(RequestSource):
             )
         elif not isinstance(reply, ErrorReply):
             self.password_number, self.key_number = (
-                self.password_number + is_new,
+                self.password_number + changes_password,
                 self.key_number + 1,
             )
             self._secrets.add(secret)
@@ -153,8 +167,11 @@ class GuestClient(RequestSource):
     def _on_auth_reply(
         self, user_and_node: tuple[int, object], password: int, newest_accepted: int, reply: Reply
     ) -> None:
-        """Record a successful login; fail the run if the node had already accepted a newer
-        password.
+        """Record a successful login, and fail the run if its password was already superseded.
+
+        Passwords are numbered in the order in which they were set. `newest_accepted` is the highest
+        one that this node had accepted for this user when the AUTH was sent. The check is skipped
+        if another node has taken over the address since then.
         """
         if isinstance(reply, ErrorReply):
             return

@@ -81,7 +81,12 @@ class RestrictedUserFuzzer(CommandFuzzer):
     _verifies_scripts = False
 
     def __init__(self, cluster: ServerCluster, rng: Random, *, burst_size: int = 0) -> None:
-        """Create the fuzzer. With `burst_size`, skip the setup; the user must exist."""
+        """Create the fuzzer. With `burst_size`, skip the setup; the user must exist.
+
+        The setup creates the user and the protected keys. A nonzero `burst_size` makes a
+        short-lived client, which sends that many batches of pipelines. `_tricky_syntaxes` has the
+        commands whose keys or access modes depend on their arguments.
+        """
         super().__init__(cluster, rng, burst_size=burst_size)
         self._tricky_syntaxes = [
             syntax
@@ -151,7 +156,11 @@ class RestrictedUserFuzzer(CommandFuzzer):
             world.start_client(f"bob-{name}", name, self._clients_by_node[name])
 
     def check(self, world: World) -> None:
-        """Check that every node accepted the user, and that no protected key was changed."""
+        """Check that every node accepted the user, and that no protected key was changed.
+
+        The expected values come from applying the setup's writes to a fresh state machine at time
+        0.
+        """
         for name, client in self._clients_by_node.items():
             if client.auth_reply != OK:
                 message = f"{name} answers {client.auth_reply!r}"

@@ -70,7 +70,7 @@ class _Worker:
         self.replies: list[Reply] = []  # at most one
         self.has_disconnected = False
         self._disconnect = world.command(request, node, self.replies.append)
-        # False after a lost connection.
+        # Returns whether the node still has the request; False after a lost connection.
         self._is_pending = partial(world.has_pending, node, request)
 
     @property
@@ -98,7 +98,11 @@ class _Subscriber:
     """
 
     def __init__(self, channel: bytes, rng: Random) -> None:
-        """Choose randomly between the kinds of subscription and client tracking."""
+        """Choose randomly between the kinds of subscription and client tracking.
+
+        `_message_prefix` is what precedes the payload in each message on the channel. `_requests`
+        is the queue of requests to send next.
+        """
         self.node = ""  # the node that it connects to
         self._subscribe_command, self.publish_command, prefix = rng.choice(_SUBSCRIPTION_KINDS)
         self._message_prefix = (*[channel if arg == b"CHANNEL" else arg for arg in prefix], channel)
@@ -264,7 +268,10 @@ class WorkerRound:
         return b"job%d" % (self._round_index * _JOBS_MAX + self._job_count)
 
     def end(self) -> None:
-        """End the round: pushes that are acknowledged after this are not checked."""
+        """End the round: pushes that are acknowledged after this are not checked.
+
+        Pending pushes append to the old `_pushed` list, so continuing with a copy excludes them.
+        """
         self._pushed = self._pushed.copy()
         self._subscriber.finish()
 
@@ -303,14 +310,17 @@ class WorkerRound:
         return None
 
     def _find_job_violation(self, was_sent: Callable[[bytes], bool]) -> PropertyViolated | None:
-        """Return a violation if a worker is stuck, or a job was lost or duplicated."""
+        """Return a violation if a worker is stuck, or a job was lost or duplicated.
+
+        A worker is stuck if it still blocks although its queue has a job or it had a timeout
+        (`wait_ms`). A BLMOVE worker's job is counted in its destination, `own_list`. `was_sent`
+        returns whether a node sent a job to any client.
+        """
         lists = (*self._lists.values(), *[worker.own_list for worker in self._workers])
         jobs_by_list = {
             key: jobs_in(self._world.execute((b"LRANGE", key, b"0", b"-1"))) for key in lists
         }
-        accounted_jobs = [
-            job for waiting_jobs_text in jobs_by_list.values() for job in waiting_jobs_text
-        ]
+        accounted_jobs = [job for jobs in jobs_by_list.values() for job in jobs]
         for worker in self._workers:
             request, received = worker.request, jobs_in(tuple(worker.replies))
             request_text = b" ".join(request)
@@ -339,7 +349,12 @@ class WorkerRound:
     def _miscounted_jobs(
         self, accounted_jobs: Sequence[bytes], was_sent: Callable[[bytes], bool]
     ) -> list[tuple[bytes, int]]:
-        """Return the duplicated and the lost jobs, each with its count in `accounted_jobs`."""
+        """Return the duplicated and the lost jobs, each with its count in `accounted_jobs`.
+
+        `accounted_jobs` has the jobs found in a list or received by a worker. A job that is not
+        among them is still not lost if `was_sent` reports that a node sent it to a client that then
+        disconnected. Each worker with an unknown outcome also explains one missing job.
+        """
         counts = [(job, accounted_jobs.count(job)) for job in self._pushed]
         miscounted = [job_count for job_count in counts if job_count[1] > 1]
         missing = [

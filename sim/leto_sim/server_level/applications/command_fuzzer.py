@@ -98,6 +98,10 @@ class CommandFuzzer(RequestSource):
     def __init__(
         self, cluster: ServerCluster, rng: Random, *, is_admin: bool = False, burst_size: int = 0
     ) -> None:
+        """Create a fuzzer for the commands of the grammar that this client may send.
+
+        `_generator` draws their arguments. `_address` is that of the connected node.
+        """
         super().__init__()
         self._cluster = cluster
         self._burst_size = self._bursts_left = burst_size
@@ -117,7 +121,11 @@ class CommandFuzzer(RequestSource):
         return syntax.is_admin == self.is_admin and (is_alone or not syntax.disturbs_others)
 
     def __call__(self) -> Sequence[ClientRequest]:
-        """Return the next random pipeline, or `burst_size` of them, and end after the last one."""
+        """Return the next random pipeline, or `burst_size` of them, and end after the last burst.
+
+        Without `burst_size`, `_bursts_left` becomes negative, so the client never ends by itself. A
+        request with `is_last` closes the connection, so nothing may follow it.
+        """
         self._bursts_left -= 1
         self.is_over = not self._bursts_left
         requests: list[ClientRequest] = []
@@ -150,7 +158,11 @@ class CommandFuzzer(RequestSource):
                 yield ClientRequest((b"EXEC",), lambda reply: self._on_exec_reply(queued, reply))
 
     def _wrap_in_script(self, syntax: CommandSyntax, request: Request) -> ClientRequest:
-        """Wrap a request in a script call; sometimes register it to have its effects verified."""
+        """Wrap a request in a script call; sometimes register it to have its effects verified.
+
+        A registered script carries a unique string (its token), by which the reply checker finds it
+        in the log. The reference model then reruns it and compares the effects.
+        """
         reply_checker, rng = self._cluster.reply_checker, self._rng
         if not self._verifies_scripts or syntax.name in _NONDETERMINISTIC or rng.random() < _HALF:
             return self._with_reply_handler(
@@ -170,7 +182,11 @@ class CommandFuzzer(RequestSource):
         return ClientRequest(script, on_reply)
 
     def _draw_request(self, syntax: CommandSyntax) -> Request:
-        """Draw a request for the command, sometimes with internal or session prefixes."""
+        """Draw a request for the command, sometimes wrapped in one or more prefixes.
+
+        A prefix (envelope) is either one that only nodes may add to a command, or `SESSION PERFORM`
+        with the client's session ID and next sequence number.
+        """
         request, rng = self._generator.draw_request(syntax), self._rng
         while COMMANDS_BY_NAME[syntax.name].runs_in_machine and rng.random() < self._envelope_share:
             self._session_sequence += 1
@@ -193,7 +209,12 @@ class CommandFuzzer(RequestSource):
     def _with_reply_handler(
         self, syntax: CommandSyntax, request: Request, context: str
     ) -> ClientRequest:
-        """Attach a handler that records coverage and remembers reply values for later requests."""
+        """Attach a handler that records coverage and remembers reply values for later requests.
+
+        A command counts as covered if it succeeds, or fails when it is expected to
+        (`is_always_rejected`). SYNC has no ordinary reply, so it counts at once, and the client
+        disconnects after it (`is_last`).
+        """
 
         def on_reply(reply: Reply) -> None:
             if syntax.is_always_rejected == isinstance(reply, ErrorReply):

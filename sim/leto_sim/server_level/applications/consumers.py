@@ -74,7 +74,12 @@ class DeliveryChecker:
     _acknowledged: dict[bytes, int] = attrs.field(factory=dict[bytes, int])
 
     def begin_request(self, idle_ms: float) -> Callable[[Sequence[bytes]], None]:
-        """Start a request for entries idle for `idle_ms`; return a check for those it receives."""
+        """Record that a read or claim is sent, and return a check for the entries that it gets.
+
+        `idle_ms` is how long an entry must have been idle for this request to take it. The check
+        fails if an entry was acknowledged before the request was sent, or is redelivered too soon.
+        It is skipped if a forced recovery may have lost data (`_may_be_lost`).
+        """
         self._request_count += 1
         request_index, sent_ms = self._request_count, self._times_ms()
 
@@ -96,7 +101,7 @@ class DeliveryChecker:
         return [clock() for clock in self._clocks]
 
     def on_ack_reply(self, entry: bytes, reply: Reply) -> None:
-        """Record that the entry is acknowledged, if XACK reports that."""
+        """If XACK acknowledged the entry, record how many requests had been sent by then."""
         if reply == 1:
             self._acknowledged[entry] = self._request_count
 

@@ -77,7 +77,7 @@ class ExpiryClient(RequestSource):
             ]
             last_expired = max(
                 expired, key=lambda candidate: candidate.latest_expiry_us, default=key
-            )  # the key most likely to be seen late
+            )  # the most recently expired key is the likeliest to still be visible
             key = self._rng.choice((key, last_expired))
             read_request = (*self._rng.choice(_READ_COMMANDS), key.name)
             return [
@@ -104,7 +104,10 @@ class ExpiryClient(RequestSource):
     ) -> None:
         """Fail the run if the key expired early or late, allowing for some slack.
 
-        A nonempty `reply` means that the key still exists.
+        A nonempty `reply` means that the key still exists. `early_us` is how much of its TTL
+        certainly remains, and `late_us` how long ago it must have expired when the read was sent.
+        The slack covers clock slewing, and after an election also a new leader whose clock lags by
+        `stall_us`. A missing key is ignored if a forced recovery may have lost it.
         """
         if isinstance(reply, ErrorReply) or (not reply and self._shared.may_be_lost()):
             return

@@ -220,7 +220,10 @@ class RequestGenerator:
         return [arg for option in chosen for subterm in option for arg in self._expand(subterm)]
 
     def _key_generator(self, name: str | None) -> Callable[[], bytes]:
-        """Return a function that draws keys which usually hold `type_name`; None means any type."""
+        """Return a function that draws keys which usually hold the data type `name`.
+
+        If `name` is None, any type will do. Recent keys are sometimes reused, whatever their type.
+        """
 
         def draw() -> bytes:
             rng = self._rng

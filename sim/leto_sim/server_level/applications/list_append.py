@@ -46,7 +46,8 @@ class ListAppendHistory:
     """The history of the list transactions of all clients."""
 
     def __init__(self) -> None:
-        self._positions = count()  # orders all invocations and completions
+        """Create an empty history. `_value_count` generates the unique values to append."""
+        self._positions = count()  # a logical clock for invocations and completions
         self._history: list[Transaction] = []
         self._value_count = 0
 

@@ -59,8 +59,11 @@ class Applications:
     """The application clients of one run, and the state that their checks share."""
 
     def __init__(self, cluster: ServerCluster) -> None:
-        """Create the state that each application's clients share; `create_clients` makes the
-        clients.
+        """Create the state that each application's clients share.
+
+        `create_clients` makes the clients later. A forced recovery may lose acknowledged writes, so
+        the checks are given a way to detect one. A worker round is a group of clients that block on
+        job queues. `_is_thorough` selects the longer final checks for some seeds.
         """
         self._cluster = cluster
         self._workload = cluster.scenario.workload
@@ -86,7 +89,11 @@ class Applications:
     def _create_replays(
         self, databases: Sequence[bytes], first_offset: int
     ) -> list[TranscriptReplay]:
-        """Create a replay per database, starting at `first_offset` in this seed's transcripts."""
+        """Create a transcript replay for each database.
+
+        Each seed starts at a different transcript, and `first_offset` is added to that index. The
+        replays advance by `len(databases)` transcripts at a time, so that they do not overlap.
+        """
         cluster = self._cluster
 
         def earliest_log_time_ms() -> int:
@@ -107,7 +114,13 @@ class Applications:
         ]
 
     def create_clients(self) -> Iterator[tuple[str, RequestSource, ClientBehaviour]]:
-        """Yield the name, request source and behaviour of each client in the workload."""
+        """Yield the name, request source and behaviour of each client in the workload.
+
+        Each row of `client_types` has a name prefix, the number of clients, their behaviour and
+        their factory. In the workload, `anything` counts command fuzzers, `operators`
+        administrative fuzzers, `guests` users whose access gets revoked, `ruled` users that try to
+        bypass their ACL rules, and `recorded` transcript clients.
+        """
         workload, cluster = self._workload, self._cluster
         acl_owner, expiry_client_count = (
             Owner(cluster.node_at),
@@ -154,7 +167,7 @@ class Applications:
         return stream(self._cluster.scenario.seed, "errands", name)
 
     def _with_redirect_policy(self, behaviour: ClientBehaviour) -> ClientBehaviour:
-        """Make the client follow redirects, unless the nodes forward writes to the leader."""
+        """Make the client follow redirects (`follows`), unless the nodes forward its writes."""
         return attrs.evolve(
             behaviour, follows=self._cluster.scenario.writes is not WriteMode.FORWARD
         )
@@ -183,7 +196,11 @@ class Applications:
         return self._worker_rounds[-1]
 
     def finish_worker_rounds(self, world: World) -> None:
-        """End all worker rounds, and check their invariants."""
+        """End all rounds of blocked workers, and check their invariants.
+
+        First check that no job or message was lost or duplicated. Then check (`deletes`) that
+        deleting each round's stream unblocks its reader.
+        """
         world.run_briefly()
         for worker_round in self._worker_rounds:
             worker_round.end()
@@ -199,7 +216,9 @@ class Applications:
     def run_final_checks(self, world: World) -> None:
         """Run the applications' checks on the healed cluster, after all other clients have left.
 
-        They are skipped after a forced recovery, which may have lost data.
+        They are skipped after a forced recovery, which may have lost data. `workload.anything` is
+        the number of command fuzzers. A restricted client tries to bypass the ACL rules of the user
+        bob, and setting a client's `is_over` stops it.
         """
         cluster, workload = self._cluster, self._workload
         if cluster.reply_checker.has_forced_recovery:
@@ -265,7 +284,11 @@ class Applications:
         expiry_client.is_over = True
 
     def _replay_transcripts(self, world: World) -> None:
-        """Replay a batch of transcripts at full speed on the healed cluster."""
+        """Replay a batch of transcripts at full speed on the healed cluster.
+
+        Do nothing if the workload has no transcript clients (`recorded`). With `is_hurried`, a
+        client sends long pipelines; setting `is_over` stops it.
+        """
         cluster = self._cluster
         if not self._workload.recorded:
             return

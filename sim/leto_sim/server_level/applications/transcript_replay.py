@@ -106,7 +106,12 @@ class TranscriptReplay:
         return self._reply_checker.has_forced_recovery or self.may_be_flushed
 
     def start_next(self, until_ms: int = 0) -> None:
-        """Load the next transcript. It reuses the keys, which have expired by `until_ms`."""
+        """Load the next transcript. It reuses the keys, which have expired by `until_ms`.
+
+        `position` is the index of the next step to send. Incrementing `key_generation` would give
+        the keys a new prefix. `expiring_reads` are the previous transcript's final reads, which
+        clients cache while its keys expire.
+        """
         transcripts, self._keys_expire_at_ms = load_transcripts(), until_ms
         self.started_count += 1
         self._transcript_index += self._stride
@@ -123,7 +128,7 @@ class TranscriptReplay:
         final_reads = [
             step.request for step in self.steps[self.final_reads_position :] if step.is_cacheable
         ]
-        # The previous transcript's reads.
+        # Keep the previous transcript's final reads, since its keys are about to expire.
         self.expiring_reads, self._final_reads = self._final_reads, final_reads
 
     def restart_with_new_keys(self) -> None:
@@ -203,7 +208,13 @@ class TranscriptClient(RequestSource):
             del self._cache[request]
 
     def __call__(self) -> Sequence[ClientRequest]:
-        """Return the next pipeline: connection setup, a check, transcript steps or cleanup."""
+        """Return the next pipeline: connection setup, a check, transcript steps or cleanup.
+
+        Only one client of the replay sends at a time (`is_busy`). While the previous transcript's
+        keys expire, a client with tracking caches them. If it watched those keys
+        (`_watch_generation`), its next transaction must abort. `replay.position` is the index of
+        the next step, and is sometimes moved back to repeat the transcript's final reads.
+        """
         replay = self._replay
         if replay.is_busy or replay.may_have_lost_data:
             return ()
@@ -265,7 +276,12 @@ class TranscriptClient(RequestSource):
         return self._begin_pipeline(requests, on_replies)
 
     def _build_steps_pipeline(self, steps: Sequence[Step]) -> Sequence[ClientRequest]:
-        """Return a pipeline that sends steps in MULTI, in scripts, under WATCH or directly."""
+        """Return a pipeline that sends steps in MULTI, in scripts, under WATCH or directly.
+
+        Under WATCH, each step is sent between a WATCH of all keys and a transaction without effect,
+        which must abort if the step modified a key. A client that `_is_hurried` sends directly more
+        often.
+        """
         requests, keys = [step.request for step in steps], self._replay.keys
 
         def check_replies(replies: Sequence[Reply], context: str = "alone") -> Sequence[Step]:
@@ -329,7 +345,10 @@ class TranscriptClient(RequestSource):
                 return self._begin_pipeline(requests, check_replies)
 
     def _update_cache(self, steps: Sequence[Step]) -> None:
-        """Check and cache the replies of executed reads, and invalidate the keys of writes."""
+        """Check and cache the replies of executed reads, and invalidate the keys of writes.
+
+        A read is not cached if one of its keys was invalidated while the pipeline was in flight.
+        """
         for step in steps:
             if not step.is_read:
                 self._invalidate(step.request)  # a client invalidates its own writes
@@ -382,7 +401,9 @@ class TranscriptClient(RequestSource):
     def _on_cleanup_replies(self, replies: Sequence[Reply]) -> None:
         """Start the next transcript once the cleanup has succeeded.
 
-        `replies` is the reply to UNLINK or FLUSHDB, or ends with the expiry times of the keys.
+        `replies` is the reply to UNLINK or FLUSHDB, or ends with the expiry times of the keys. In
+        the latter case the next transcript waits for the last expiry, and `_watch_generation`
+        records that this client is watching the expiring keys.
         """
         if any(request_outcome_of(reply) is RequestOutcome.UNKNOWN for reply in replies):
             self._replay.restart_with_new_keys()

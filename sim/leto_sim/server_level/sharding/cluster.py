@@ -145,7 +145,12 @@ class _ShardIncarnation(ServerIncarnation):
             self._checkers.coverage.record(CoveragePoint.JOINED_NEW_GROUP)
 
     def _on_write_issued(self, write: Write) -> None:
-        """Report a log write to the checkers, and report any split phase that it begins."""
+        """Report a log write to the checkers, and report any split phase that it begins.
+
+        A write with a `cluster_id` moves the node to that new shard. A configuration's `splitting`
+        lists the members that are to move, and DIVIDE is the command of the split entry. If members
+        leave `splitting` but stay in the configuration, the split was cancelled.
+        """
         if write.cluster_id is not None:
             self._move_to_new_shard(write, write.cluster_id)
         old_splitting = self._checkers.configurations.latest_in_log(self).splitting
@@ -219,7 +224,11 @@ class _ShardIncarnation(ServerIncarnation):
         self._report_phase(SplitPhase.MOVING)
 
     def _on_write_durable(self, write: Write) -> None:
-        """Report a durable write to the checkers of the shard that the disk belongs to."""
+        """Report a durable write to the checkers of the shard that the disk belongs to.
+
+        The running node may already be in a newer shard than its disk, so switch checkers only for
+        this call. A write with a `cluster_id` moves the disk to that shard.
+        """
         cluster, current_shard = self._cluster, self._shard
         shard = cluster.shard_of(self._machine)
         self.node_id = self._disk.node_id or self.node_id
@@ -235,7 +244,12 @@ class _ShardIncarnation(ServerIncarnation):
             self._switch_shard(current_shard)
 
     def _on_reply(self, entry: EntryId, request: Request, reply: Reply) -> None:
-        """Report split phases, and check slot ownership when a shard first executes a request."""
+        """Report split phases, and check slot ownership when a shard first executes a request.
+
+        `GROUPS DIVIDE` is the split entry, and `GROUPS SWEEP` deletes keys that the shard no longer
+        owns. Entries up to `checked_index` were already checked at another node. A MOVED reply
+        means that the split overtook the request, which was not executed.
+        """
         args = unwrap_envelope(request)[:2]
         if args in {(b"GROUPS", b"DIVIDE"), (b"GROUPS", b"SWEEP")}:
             self._report_phase(SplitPhase.APPLIED if args[1] == b"DIVIDE" else SplitPhase.SWEEPING)

@@ -35,7 +35,12 @@ class SplitNemesis(ServerNemesis):
     cluster: ShardedCluster
 
     def __init__(self, cluster: ShardedCluster, operator: ServerOperator) -> None:
-        """Set up the planned splits, and subscribe to split phases and server exits."""
+        """Set up the planned splits (`divisions`), and subscribe to split phases and exits.
+
+        `_phase_faults` has the faults of the current split, and `_phase_counts` how often each of
+        its phases has been reached. `_may_be_removed` names the nodes whose removal a fault would
+        explain.
+        """
         super().__init__(cluster, operator)
         self.pending_splits = list(cluster.scenario.divisions)
         self.to_replace: dict[str, None] = {}  # machines that exited after being removed
@@ -115,7 +120,8 @@ class SplitNemesis(ServerNemesis):
     def _request_split(self, split: PlannedSplit) -> None:
         """Request a split, and retry until it succeeds.
 
-        If an error reply suggests a command that makes a node a learner, send that first.
+        The split's `cues` are the faults that its phases trigger. If an error reply suggests a
+        command that makes a node a learner, send that first.
         """
         if self._phase_faults is not split.cues:
             self._phase_faults, self._phase_counts = split.cues, Counter()
@@ -141,7 +147,11 @@ class SplitNemesis(ServerNemesis):
         self.send_to_leader(shard, args, on_reply)
 
     def _on_split_phase(self, phase: SplitPhase, machine: ServerMachine) -> None:
-        """Schedule the faults that were planned for this occurrence of a split phase."""
+        """Schedule the faults that were planned for this occurrence of a split phase.
+
+        A group of faults is triggered the `nth` time that any node reaches the phase `moment`. With
+        `hits_that_node`, their victim is that node's `machine`.
+        """
         self._phase_counts[phase] += 1
         for phase_faults in self._phase_faults:
             for planned in (

@@ -68,7 +68,12 @@ class SplitRun(ServerLevelRun):
         self._lists, self._jobs = clients.TaggedListHistory(), clients.Jobs()
 
     def _start_workload(self) -> None:
-        """Start the random (c), session (s), list (l) and queue (q) clients."""
+        """Start the random (c), session (s), list (l) and queue (q) clients.
+
+        A plain client is not cluster-aware, and relies on the nodes to proxy its requests. It sends
+        no keyless commands (`echoes`), since CLUSTER SLOTS would turn proxying off. The scenario's
+        `manners` is the clients' behaviour.
+        """
         scenario, history, session_ids = self._scenario, self.key_history, set[int]()
         scenario_workload = scenario.workload
         for prefix, total in zip(
@@ -106,7 +111,10 @@ class SplitRun(ServerLevelRun):
     # --- Fault and recovery phases ---
 
     def _run_fault_phase(self) -> None:
-        """Form the cluster, write the probe keys, then run the splits under load and faults."""
+        """Form the cluster, write the probe keys, then run the splits under load and faults.
+
+        The scenario's `weather` is its network conditions, and `divisions` are its planned splits.
+        """
         scheduler, journal, scenario = self.scheduler, self.journal, self._scenario
         # Form the cluster at normal speeds: the slowest ones can prevent any membership change.
         self.nemesis.set_speeds(StreamConditions(), DiskTiming())
@@ -160,8 +168,9 @@ class SplitRun(ServerLevelRun):
 
     @property
     def is_converged(self) -> bool:
-        """True if all splits are complete, no node awaits replacement, and each shard has caught
-        up.
+        """True if all planned splits (`divisions`) are complete and the cluster is stable.
+
+        No node may await replacement, and each shard's nodes must have caught up.
         """
         shards = self.cluster.shards
         has_split = len(shards) == 1 + len(self._scenario.divisions)
@@ -273,7 +282,7 @@ class SplitRun(ServerLevelRun):
         cluster, pipelines = self.cluster, [[ClientRequest(_AS_CLUSTER_CLIENT), *requests]]
         self.run_until(lambda: cluster.leader_of(shard) is not None, f"{shard.name} has no leader")
         leader = cluster.leader_of(shard)
-        assert leader is not None, "the run has waited for one"
+        assert leader is not None, "`run_until` has waited for a leader"
         address = cluster.machine_of(leader).client_address
         client = cluster.run_client(
             "last", [address], lambda: pipelines.pop() if pipelines else (), _FINAL_CLIENT_BEHAVIOUR

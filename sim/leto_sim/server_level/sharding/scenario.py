@@ -50,7 +50,12 @@ _SHARE_AT_THAT_NODE: Final = 0.6
 def draw_split_scenario(
     seed: int, *, nodes: int | None = None, events_max: int = 10_000
 ) -> ServerScenario:
-    """Draw a scenario with one or two splits, and with faults timed by their phases."""
+    """Draw a scenario with one or two splits, and with faults timed by their phases.
+
+    Each split is given by the first hash slot of the new shard, and by the indexes of the extra
+    machines that form it. In the scenario, `divisions` are the splits, `cues` their faults,
+    `manners` the clients' behaviour and `weather` the network conditions.
+    """
     rng = stream(seed, "division")
     size = rng.choice((1, 2, 3, 3))
     base = draw_server_scenario(seed, nodes=nodes or size, events_max=events_max // _EVENTS_DIVISOR)
@@ -146,7 +151,10 @@ def _draw_phase_faults(
 ) -> Iterator[PhaseFaults]:
     """Yield up to four groups of faults, each triggered by a phase of the split.
 
-    With `allows_admin_commands`, a fault may also be a membership command for a splitting node.
+    A group is triggered the `nth` time that any node reaches the phase `moment`; with
+    `hits_that_node`, that node is the victim. `split_nodes` has the indexes of the nodes that move
+    to the new shard. With `allows_admin_commands`, a fault may also be a membership command for one
+    of them.
     """
     for _ in range(rng.choice((0, 1, 2, 2, 3, 4))):
         phase, at_us = (
