@@ -62,7 +62,9 @@ class BackupCommands:
     ) -> None:
         """Serve RAFT BACKUP BEGIN [LOCAL | RDB], RAFT BACKUP NEXT, or SYNC.
 
-        Except with LOCAL, a backup starts after a read barrier, so that it is up to date.
+        Except with LOCAL, a backup starts after a read barrier, so that it is up to date. `member`
+        is this node's Raft side. `pending` is the placeholder for the reply; its `transform`
+        function sees each reply just before it is encoded.
         """
         args = [arg.upper() for arg in request]
 
@@ -149,7 +151,7 @@ class BackupCommands:
         marker, as in Redis's diskless replication.
         """
         turn, limits, backup = self._status.turn, self._status.settings.limits, connection.backup
-        assert backup is not None, "it has just begun"
+        assert backup is not None, "the caller has just started the backup"
         marker_seed = f"{member.identity.node_id} {member.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
         eof_marker = sha1(marker_seed.encode(), usedforsecurity=False).hexdigest().encode()
         pending.reply_raw(b"$EOF:%b\r\n" % eof_marker)

@@ -83,7 +83,11 @@ class ClusterCommands:
         )
 
     def _topology_reply(self, request: Request, shards: list[ShardView]) -> Reply:
-        """Build the reply to CLUSTER NODES, SLOTS, SHARDS, REPLICAS or SLAVES."""
+        """Build the reply to CLUSTER NODES, SLOTS, SHARDS, REPLICAS or SLAVES.
+
+        The last case serves REPLICAS and SLAVES, whose argument names a master. The first node of
+        each shard is its leader.
+        """
         match request[1].upper(), request[2:]:
             case b"NODES", _:
                 lines = [line for shard in shards for line in self._format_node_lines(shard)]
@@ -103,7 +107,7 @@ class ClusterCommands:
                             else _NOT_A_MASTER
                         )
                 return ErrorReply(f"ERR Unknown node {node_id.decode('utf-8', 'surrogateescape')}")
-        raise AssertionError("its length was compared")
+        raise AssertionError("`serve` has checked the number of arguments")
 
     def _local_reply(self, subcommand: bytes, request: Request) -> Reply:
         """Build the reply to a CLUSTER subcommand that does not have to wait for a leader."""
@@ -129,7 +133,10 @@ class ClusterCommands:
         return help_or_error(request)
 
     def _keys_in_slot(self, slot: int | None) -> list[bytes]:
-        """Return the keys of a hash slot. As in Redis, only this node's own data is searched."""
+        """Return the keys of a hash slot. As in Redis, only this node's own data is searched.
+
+        Keys count as expired according to `stamp_ms`, the time of the last applied log entry.
+        """
         store = self._topology.status.store
         keys = () if store is None else store.read((b"KEYS", b"*"), store.stamp_ms)
         assert isinstance(keys, tuple), "KEYS answers with keys"

@@ -93,7 +93,11 @@ def _cluster_warnings(server: ServerStatus) -> dict[str, str]:
 
 
 def _upgrade_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
-    """Return a warning if all nodes run the new release, but RAFT UPGRADE has not been sent."""
+    """Return a warning if all nodes run the new release, but RAFT UPGRADE has not been sent.
+
+    `COMMAND_LEVEL` is the highest level of this release, and `members_below` lists the members that
+    do not support it yet.
+    """
     if not is_half_upgraded(server) or cluster_view.members_below(COMMAND_LEVEL):
         return {}
     return {
@@ -178,7 +182,9 @@ def _lag_warnings(cluster_view: ClusterView) -> dict[str, str]:
 def is_half_upgraded(server: ServerStatus) -> bool:
     """Return whether the log still uses an older release's features, and awaits RAFT UPGRADE.
 
-    A log to which nothing was ever written (`stamp_ms` is 0) needs no upgrade.
+    `COMMAND_LEVEL` is the highest level of this release. No RAFT UPGRADE is needed if nothing was
+    ever written to the log (`stamp_ms`, the time of the last entry, is 0), if the state machine has
+    no levels, or if it raises its level automatically.
     """
     machine = server.machine
     has_old_level = machine.stamp_ms > 0 and machine.command_level < COMMAND_LEVEL
@@ -221,7 +227,8 @@ def spare_voter_count(server: ServerStatus) -> int | None:
     """Return how many more reachable voters can fail before the quorum is lost.
 
     The result is negative if the quorum is already lost. It is None before the node has joined a
-    cluster, and for a node that has never had peers, whose operator wants a single node.
+    cluster (`is_blank`), and for a node that has never had peers, whose operator wants a single
+    node.
     """
     cluster_view = server.cluster_view
     if cluster_view is None or cluster_view.own_membership.is_blank:
@@ -244,7 +251,12 @@ class HealthLog:
         self._next_log_at: dict[str, Micros] = {}  # when to log each active warning next
 
     def poll(self) -> None:
-        """Check the warnings, at most once per `CHECK_INTERVAL_US`, and log those that are due."""
+        """Check the warnings, at most once per `CHECK_INTERVAL_US`, and log those that are due.
+
+        A warning is first logged when two consecutive checks find it. When it disappears, an "over"
+        line is logged, but only if the warning itself was logged: its next log time is then in the
+        future.
+        """
         now = self._turn.now
         if now < self._next_check_at:
             return

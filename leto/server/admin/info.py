@@ -140,7 +140,10 @@ def wait(server: ServerStatus, request: Request) -> Reply:
 
 
 def waitaof(server: ServerStatus, request: Request) -> Reply:
-    """Serve WAITAOF: count the local disks (always 1) and replicas that have the earlier writes."""
+    """Serve WAITAOF: count the local disks (always 1) and replicas that have the earlier writes.
+
+    Without its first word, the request has the shape of WAIT, so `wait` validates it.
+    """
     replicas = wait(server, request[1:])
     return (1, replicas) if isinstance(replicas, int) else replicas
 
@@ -373,7 +376,16 @@ def _replication_fields(server: ServerStatus) -> InfoFields:
 
 
 def _raft_fields(server: ServerStatus) -> InfoFields:
-    """Yield the fields of INFO's Raft section: identity, Raft state, and one line per member."""
+    """Yield the fields of INFO's Raft section: identity, Raft state, and one line per member.
+
+    Some field names are fixed for compatibility, and need explaining:
+
+    - `waits_for`: why this node has neither joined nor bootstrapped a cluster yet.
+    - `founds_without`: the join addresses that the operator has declared dead.
+    - `two_clusters`: describes a peer that belongs to a different cluster.
+    - `compared`: the result of the last consistency check between the nodes.
+    - `stamp_ms`: the replicated clock's time at the last applied entry.
+    """
     cluster_view = server.cluster_view
     if cluster_view is None:
         yield "cluster_id", f"{0:016x}"

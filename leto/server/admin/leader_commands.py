@@ -75,7 +75,8 @@ class LeaderCommands:
             and self._admission.forwards_writes
             and member.links.peer_versions.supports_forwarding(leader)
         ):
-            self.send_to_leader(with_former_name(request), on_reply)  # the leader may be older
+            # Send renamed subcommands by their old names, which a leader of an older release knows.
+            self.send_to_leader(with_former_name(request), on_reply)
         elif member is not None and rejection is errors.NO_LEADER:
             on_reply(ErrorReply(rejection.message + member.membership.describe_unlinked_members()))
         else:
@@ -113,7 +114,7 @@ class LeaderCommands:
     def _serve_forwarded(self, sender: NodeId, message: ForwardedAdminCommand) -> None:
         """Execute a request that another node has forwarded, and send the response to that node."""
         member = self._status.member
-        assert member is not None, "it has links"
+        assert member is not None, "only a booted node receives peer messages"
         parser = RequestParser()
         parser.feed(message.request)
         (request,) = parser.take(1)

@@ -230,7 +230,9 @@ class NodeCommands:
     def _serve_raft(self, connection: ClientConnection, request: Request) -> None:
         """Dispatch a RAFT subcommand to its handler.
 
-        PROVE and AS are sent only by other nodes, to authenticate: see `leto.server.host.secret`.
+        PROVE and AS are sent only by other nodes. With PROVE, a node shows by challenge and
+        response that it knows the cluster secret. With AS, it then names the ACL user whose
+        commands it forwards.
         """
         match request[1].upper(), request[2:]:
             case b"PROVE", _:

@@ -127,7 +127,11 @@ class ConfigChanges:
         return not {_KEYSPACE_EVENTS, _MAXMEMORY}.isdisjoint(self.cluster_wide)
 
     def apply(self, status: ServerStatus) -> None:
-        """Apply the new values to this node's runtime configuration."""
+        """Apply the new values to this node's runtime configuration.
+
+        A changed TCP keepalive is also passed to the I/O layer. `derives_memory_max` means
+        `maxmemory auto`. `tuning` holds the Redis parameters that Leto reports but ignores.
+        """
         runtime_config = status.runtime_config
         if self.keyspace_events is not None:
             runtime_config.keyspace_events = self.keyspace_events
@@ -160,7 +164,12 @@ def config_get(status: ServerStatus, patterns: Request) -> Reply:
 
 
 def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges | ErrorReply:
-    """Validate the parameter-value pairs of CONFIG SET; return the changes, or the first error."""
+    """Validate the parameter-value pairs of CONFIG SET; return the changes, or the first error.
+
+    *Tuning* parameters are those of Redis that Leto stores and reports, but otherwise ignores. An
+    immutable parameter accepts only its current value. The changes that must be replicated to all
+    nodes are also recorded in `cluster_wide`.
+    """
     if len(args) % 2:
         return errors.SYNTAX
     parameters, changes, seen = _current_parameters(status), ConfigChanges(), dict[bytes, None]()
@@ -203,7 +212,11 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
 
 
 def _check_tuning_value(status: ServerStatus, name: bytes, value: bytes) -> str:
-    """Return why a tuning parameter cannot have this value, or an empty string if it can."""
+    """Return why a tuning parameter cannot have this value, or an empty string if it can.
+
+    Tuning parameters are those of Redis that Leto stores and reports, but otherwise ignores.
+    `min-replicas-to-write` may not promise more replicas than a Raft majority guarantees.
+    """
     if TUNING_DEFAULTS[name] in _YES_OR_NO:
         return "" if value.lower() in _YES_OR_NO else "argument must be 'yes' or 'no'"
     parsed = (

@@ -36,10 +36,10 @@ class PubSubCommand:
 
     def serve(self, connection: ClientConnection, request: Request) -> None:
         """Serve PUBSUB by merging this node's reply with those of all reachable members."""
-        pubsub, node = self._status.clients.pubsub, self._status.member
+        pubsub, local_member = self._status.clients.pubsub, self._status.member
         local_reply, subcommand = pubsub.pubsub_reply(request), request[1].upper()
         if (
-            node is None
+            local_member is None
             or isinstance(local_reply, ErrorReply)
             or subcommand not in _MERGE_FUNCTIONS
         ):
@@ -52,12 +52,12 @@ class PubSubCommand:
         if subcommand == b"NUMPAT":  # fetch the patterns themselves, to count duplicates once
             peer_request = PUBSUB_COMMAND, PATTERNS_SUBCOMMAND
             local_reply = pubsub.pubsub_reply(peer_request)
-        assert isinstance(local_reply, tuple), "a list, or there was an error"
-        replies, links = [local_reply], node.links
+        assert isinstance(local_reply, tuple), "every PUBSUB reply that is merged is an array"
+        replies, links = [local_reply], local_member.links
         peer_ids = [
             member.node_id
-            for member in node.raft_driver.status.configuration.members
-            if member.node_id != node.identity.node_id
+            for member in local_member.raft_driver.status.configuration.members
+            if member.node_id != local_member.identity.node_id
             and links.is_up(member.node_id)
             and links.peer_versions.supports_forwarding(member.node_id)
         ]
@@ -79,7 +79,7 @@ class PubSubCommand:
                 pending.reply(merge(replies))
 
         for peer_id in peer_ids:
-            self._leader_commands.send_request(node, peer_id, peer_request, on_response)
+            self._leader_commands.send_request(local_member, peer_id, peer_request, on_response)
         self._timers.call_in(RESPONSE_TIMEOUT_US, lambda: pending.reply(merge(replies)))
 
 

@@ -96,7 +96,11 @@ class AdminCommand:
 
 
 def parse_raft_command(request: Request) -> AdminCommand | Reply:
-    """Parse a RAFT request into an `AdminCommand`; return a reply instead for HELP or an error."""
+    """Parse a RAFT request into an `AdminCommand`; return a reply instead for HELP or an error.
+
+    SPLIT (formerly DIVIDE), MEET and WEIGH manage shards, and are parsed when they run. FOUND
+    WITHOUT bootstraps a new cluster without waiting for the nodes at the given addresses.
+    """
     subcommand, arguments = request[1].upper(), [decode_arg(argument) for argument in request[2:]]
     match subcommand, arguments:
         case b"TRANSFER", []:
@@ -156,7 +160,10 @@ _ROLES: Final = {
 
 
 def _parse_role(name: str, role_text: str) -> AdminCommand | ErrorReply:
-    """Parse RAFT ROLE, which makes the member called `name` a voter or a learner."""
+    """Parse RAFT ROLE, which makes the member called `name` a voter or a learner.
+
+    VOTER maps to the role JOINING: a non-voter that the leader promotes once it has caught up.
+    """
     role = _ROLES.get(role_text.upper())
     if role is None:
         return ErrorReply(f"ERR a role is VOTER or LEARNER, not '{role_text}'")
@@ -223,8 +230,11 @@ def _force_recovery(
 ) -> None:
     """Execute RAFT RECOVER LOST: force a configuration without the members named in `lost_names`.
 
-    The command is rejected if a name is unknown, or if an unreachable member may have moved to a
-    new shard.
+    `possible_members` also includes the members whose removal is not known to be committed. A
+    *splitting* member is about to leave this Raft group to form a new shard.
+
+    The command is rejected if a name is unknown, or if a splitting member is unreachable and not
+    declared lost, because it may already have moved to the new shard.
     """
     status = local_member.raft_driver.status
     possible_members = status.possible_members.values()

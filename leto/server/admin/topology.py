@@ -189,7 +189,8 @@ class Topology:
     def _publish_switch_master(self, leader: Address) -> None:
         """Publish `+switch-master` if the leader has changed, as Redis Sentinel does.
 
-        There is one message for each master name, with the old and the new leader's address.
+        There is one message for each master name, with the old and the new leader's address. It
+        goes to an ordinary channel (`is_sharded` is False).
         """
         cluster_view, previous_leader_id = self.status.cluster_view, self._published_leader
         assert cluster_view is not None, "a leader is known"

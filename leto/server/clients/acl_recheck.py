@@ -14,6 +14,7 @@ def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | No
     """Return the denial of any of the pending requests, or None if all are still allowed.
 
     A client without a guard is unrestricted, unless the ACL change is closing its connection.
+    `pending.transform` is set if the server has replaced the client's request by another one.
     """
     if client.guard is None:
         return errors.USERS_CHANGED if client.close_after_reply else None
@@ -29,7 +30,11 @@ def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | No
 
 
 def check_read(client: ClientState, pending: PendingRead, request: Request) -> ErrorReply | None:
-    """Return the denial of one request of a pending read, or None if it is still allowed."""
+    """Return the denial of one request of a pending read, or None if it is still allowed.
+
+    If the client has no guard, or the server has rewritten the request (`transform` is set), there
+    is nothing to check per request, and `check_pending` decides for the whole read.
+    """
     if client.guard is None or pending.transform is not None:
         return check_pending(client, pending)
     return _check_request(client.guard, request)

@@ -95,7 +95,10 @@ class AccessControl:
         connected: Mapping[ConnectionId, ClientConnection],
         users: Users | None = None,
     ) -> None:
-        """Set up the ACL for the `connected` clients; `users` is the replicated user table."""
+        """Set up the ACL for the `connected` clients; `users` is the replicated user table.
+
+        `bootstrap_password` is the hash of `-requirepass`, or empty if that flag is not set.
+        """
         settings = host.settings
         password = settings.requirepass
         self._is_protected = settings.protected_mode
@@ -166,7 +169,8 @@ class AccessControl:
     ) -> ErrorReply | None:
         """Log the client in as user `name`; return an error if the credentials are wrong.
 
-        `command_name` (AUTH or HELLO) is recorded in ACL LOG if the failure is final.
+        A failure is recorded in ACL LOG under `command_name` (AUTH or HELLO), but only after the
+        read barrier. Before it, the users may be stale, and the request will be tried again.
         """
         user, password_hash = self.users.get(name), hash_password(password)
         is_valid = user is not None and user.is_enabled
@@ -182,7 +186,11 @@ class AccessControl:
         return None
 
     def authenticate_as_node(self, connection: ClientConnection) -> None:
-        """Grant full access to a connection that has proved that it is a node of this cluster."""
+        """Grant full access to a connection that has proved that it is a node of this cluster.
+
+        The connection becomes the default user, without a password hash, and counts as
+        authenticated.
+        """
         connection.identity = ClientIdentity(
             DEFAULT_USER,
             None,
@@ -241,8 +249,10 @@ class AccessControl:
     ) -> CheckedRequest:
         """Reject commands with LOADING while the users are not known yet.
 
-        RAFT PROVE from other nodes and `_CONTEXT_SETTING_COMMANDS` always pass. `_BOOT_COMMANDS`
-        pass if no password is required or given.
+        RAFT PROVE, with which other nodes authenticate, always passes. So do MULTI, DISCARD and
+        SELECT (`_CONTEXT_SETTING_COMMANDS`), because rejecting them would change the meaning of
+        later pipelined commands. HELLO, INFO and similar `_BOOT_COMMANDS` pass if no password is
+        required or given.
         """
         if (
             isinstance(command, ErrorReply)
@@ -265,7 +275,10 @@ class AccessControl:
     ) -> CheckedRequest:
         """Check a request against the user's ACL; if denied, an error replaces the command.
 
-        A script's request is wrapped with the user's name, so that its commands are checked too.
+        A script's request is prefixed with the user's name, so that the state machine checks the
+        script's commands too. While `_uses_boot_acl` is true, this node has just restarted and has
+        only provisional users. A denial with the reason "option" (a forbidden option of SORT) is
+        not recorded in ACL LOG.
         """
         if isinstance(command, ErrorReply):
             return command, request
@@ -289,7 +302,8 @@ class AccessControl:
         """Reload the users, and update or close each connection whose user has changed.
 
         `changed_at_ms` is the timestamp of the change's log entry, or None if the users come from a
-        snapshot.
+        snapshot. If the replicated default user does not have this node's `-requirepass`
+        (`bootstrap_password`), the flag is ignored from now on, with a warning.
         """
         old_users, self.users = self.users, self._load_users()
         if self.bootstrap_password and self.bootstrap_password not in self.default_user.passwords:
@@ -361,7 +375,9 @@ def recheck_permissions(
 ) -> Sequence[CheckedRequest]:
     """Check a transaction's commands again, because the ACL may have changed since MULTI.
 
-    In the result, each denied command is replaced by its error.
+    In the result, each denied command is replaced by its error. A request's *envelope* is an
+    internal prefix that names its user or database; it is removed for the check, and the user is
+    added again where the request needs one.
     """
     guard = connection.guard
     if guard is None:
@@ -404,7 +420,7 @@ def _may_stay_connected(
         and not logged_in_before_change
         and not user.accepts_password_hash(identity.password_hash)
     ):
-        return False  # it logged in with an old password before this node knew
+        return False  # it logged in with an outdated password before this node applied the change
     return all(
         user.may_subscribe(name, is_pattern=kind is SubscriptionKind.PATTERN)
         for kind, names in connection.subscriptions.items()
@@ -413,5 +429,8 @@ def _may_stay_connected(
 
 
 def _is_acl_write(pending: PendingReply | bytes) -> bool:
-    """Return whether an item of a connection's reply queue is a pending change of ACL users."""
+    """Return whether an item of a connection's reply queue is a pending change of ACL users.
+
+    Such a write is an internal command, whose name follows a prefix of two words.
+    """
     return isinstance(pending, PendingWrite) and pending.requests[0][2:3] == (CHANGE_USERS,)

@@ -124,7 +124,11 @@ def _set_name(connection: ClientConnection, name: bytes) -> Reply:
 
 
 def _set_info(connection: ClientConnection, attribute: bytes, value: bytes) -> Reply:
-    """Serve CLIENT SETINFO, which records the name or version of the client's library."""
+    """Serve CLIENT SETINFO, which records the name or version of the client's library.
+
+    The value counts against the clients' memory limit. A node of an older release that forwards
+    commands identifies itself with `FORWARDER_LIB_NAME`.
+    """
     name = attribute.decode("utf-8", "surrogateescape")
     if name.lower() not in {"lib-name", "lib-ver"}:
         return ErrorReply(f"ERR Unrecognized option '{name}'")

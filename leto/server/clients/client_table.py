@@ -85,7 +85,7 @@ class ClientTable(ConnectionOwner):
 
     def execute_read(self, read: PendingRead, bytes_max: int) -> bool:  # noqa: ARG002 - see `ConnectionOwner`
         """Execute a pending read. Only the key-value subclass has reads, and it overrides this."""
-        raise AssertionError("`leto.server.keys` alone has reads")
+        raise AssertionError("only the key-value subclass has reads")
 
     def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
         """Record a client's reads for CLIENT TRACKING. A subclass overrides this."""
@@ -188,7 +188,7 @@ class ClientTable(ConnectionOwner):
 
         If the total grows beyond the limit, the newest large request that is still arriving is
         rejected. A client that is the only one with a large buffer may exceed `maxmemory-clients`,
-        but not the budget.
+        but not the *budget*: the memory that the process can spare for all clients.
         """
         previous_bytes = self._buffered_bytes_by_client.get(connection, 0)
         self.memory.buffered_bytes += size_bytes - previous_bytes
@@ -212,20 +212,21 @@ class ClientTable(ConnectionOwner):
                 newest.reject_large_request()
 
     def must_evict(self, connection: ClientConnection) -> bool:
-        """Decide whether to disconnect a client for its unread output, and count the eviction if
-        so.
+        """Return whether to disconnect a client for its unread output; if so, count the eviction.
 
-        A client is evicted if the memory budget is exceeded because of unread output, and the
-        client has at least the average amount. The unsent rest of a large reply does not count: it
-        was admitted, and is sent only as it is read.
+        The *budget* is the memory that the process can spare for all clients. A client is evicted
+        if unread output alone makes the clients exceed the budget, and this client has at least the
+        average amount. Other buffers do not count: neither incomplete requests, nor the unsent rest
+        of a large reply, which is sent only as the client reads it.
         """
         memory = self.memory
         if memory.free_budget_bytes >= 0:
             return False
-        sizes = [client.replies.unsent_bytes for client in self._buffered_bytes_by_client]
-        excess_bytes = sum(sizes) - memory.buffered_bytes - memory.free_budget_bytes
+        unread_sizes = [client.replies.unsent_bytes for client in self._buffered_bytes_by_client]
+        excess_bytes = sum(unread_sizes) - memory.buffered_bytes - memory.free_budget_bytes
         is_evicted = (
-            excess_bytes > 0 and connection.replies.unsent_bytes * len(sizes) >= sum(sizes) > 0
+            excess_bytes > 0
+            and connection.replies.unsent_bytes * len(unread_sizes) >= sum(unread_sizes) > 0
         )
         self.memory_rejection_count += is_evicted
         return is_evicted
@@ -244,7 +245,8 @@ class ClientTable(ConnectionOwner):
     def reserve_reply_memory(self, reply_bytes: int) -> bool:
         """Reserve memory for a large reply, and return whether it fits within the clients' limit.
 
-        A reply of any size fits if nothing else is buffered.
+        A reply of any size fits if nothing else is buffered. Reservations last only for the current
+        turn; after it, the I/O layer reports the bytes that are really buffered.
         """
         if self._sent_in_turn != self._turn.number:
             self._sent_in_turn, self._reserved_reply_bytes = self._turn.number, 0

@@ -50,7 +50,12 @@ class CommandStats:
         self._histograms: dict[str, dict[int, int]] = defaultdict(dict)
 
     def end_turn(self, now: Micros) -> None:
-        """Record the latency and the keyspace hits of the commands that completed in this turn."""
+        """Record the latency and the keyspace hits of the commands that completed in this turn.
+
+        Each item of `completed` holds one or more pipelined requests. `name` is empty if they have
+        different commands, or if the command's name is not cached; then each request is recorded on
+        its own.
+        """
         if not self.completed:
             return
         completed, self.completed = self.completed, []
@@ -82,7 +87,10 @@ class CommandStats:
         self._record_calls(group_name, now - group_received_at, group_count)
 
     def _record_calls(self, name: str, duration_us: Micros, count: int) -> None:
-        """Add `count` calls with the same duration to the command's total time and histogram."""
+        """Add `count` calls with the same duration to the command's total time and histogram.
+
+        The histogram's bucket is the duration rounded down to its `_PRECISION_BITS` leading bits.
+        """
         if not count:
             return
         self._total_us[name] += duration_us * count
@@ -97,7 +105,7 @@ class CommandStats:
         """Return the name under which a request is counted, and cache it if possible."""
         raw_name = unwrap_envelope(request)[0]
         command = find_command(raw_name)
-        if command is None:  # a control command that replaced the client's command
+        if command is None:  # an internal log command, which has replaced the client's command
             return _CONTROL_COMMAND_NAMES.get(raw_name, "exec")
         if (
             raw_name is request[0]

@@ -135,7 +135,9 @@ class ClientState:
         self.client_mode = ClientMode.PLAIN
         self.transaction: TransactionQueue | None = None  # set between MULTI and EXEC
         self.watched_keys: dict[tuple[int, bytes], bytes] = {}  # WATCH tokens, by database and key
-        self.ticket: bytes | None = None  # the ticket of a forwarded EXEC; see `compat`
+        # Identifies an EXEC that a node of an older release has forwarded, so that it runs only
+        # once.
+        self.ticket: bytes | None = None
         self.blocked: PendingBlocked | None = None  # the blocking or proxied command in progress
         self.subscriptions: dict[SubscriptionKind, dict[bytes, None]] = {}  # see `pubsub`
         self.is_monitoring = False  # see `interceptors`

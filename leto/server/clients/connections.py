@@ -118,9 +118,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         # Two parts of the reply queue that other modules inspect.
         self.pending = self.replies.items
         self.unbatched_reads = self.replies.unbatched_reads
-        # For writes and for reads: the number of the last round of replies that included this
-        # client, and whether it sends its next request right after a reply. A batch waits briefly
-        # for such clients; see `leto.server.log.batch_linger`.
+        # State for `leto.server.log.batch_linger`, which delays a batch briefly for clients that
+        # are about to send again. Each list has one item for writes and one for reads.
+        # `reply_rounds` numbers the last group of replies that included this client.
+        # `is_closed_loop` is True if the client sends its next request right after a reply.
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
         self.is_serving = True  # False while later requests must wait for a reply
         self._backpressure = Backpressure(self.id, self.replies, owner.connection_table, limits)
@@ -137,8 +138,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._current_requests: list[Request] | None = None
         self._accounted_bytes = 0  # buffered bytes reported to the owner; 0 below the threshold
         self._has_yielded_turn = False
-        self._work = 0  # see `charge_work`
-        self.is_step_full = False  # further requests must wait for the next turn
+        self._work = 0  # estimated CPU cost of the requests served since the last yield
+        self.is_step_full = False  # this turn's CPU allowance is spent, so requests must wait
 
     @property
     def is_receiving_large_request(self) -> bool:
@@ -166,7 +167,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     # --- events from the I/O layer ---
 
     def on_data(self, data: bytes) -> None:
-        """Parse bytes from the client, and serve the requests that are complete."""
+        """Parse bytes from the client, and serve the requests that are complete.
+
+        Input is ignored once the connection is closing. Large buffers are reported to the owner,
+        which limits the memory of all clients; `_accounted_bytes` is the size last reported.
+        """
         self._last_seen_at = self._turn.now
         stats = self._command_stats
         stats.received_count += 1
@@ -187,7 +192,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self.schedule_flush()
 
     def on_backlog(self, unsent_bytes: int) -> None:
-        """Record how many bytes are still in the output buffer, and schedule a flush."""
+        """Record how many bytes are still in the output buffer, and schedule a flush.
+
+        The memory use is reported to the owner if the buffers are large now, or were large at the
+        last report (`_accounted_bytes`).
+        """
         self.replies.unsent_bytes = unsent_bytes
         if self._accounted_bytes or unsent_bytes >= _ACCOUNTING_THRESHOLD_BYTES:
             self._update_memory_use()
@@ -211,13 +220,21 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self._owner.flush_queue.append(self)
 
     def resume(self) -> None:
-        """Continue after `_yield_turn`. By now the I/O layer has reported the output backlog."""
+        """Continue in the turn after `_yield_turn` has let other clients go first.
+
+        This renews the connection's CPU allowance (`is_step_full`), and lets a partly sent reply
+        continue. By now the I/O layer has reported how much output is still buffered.
+        """
         self._has_yielded_turn = self.replies.awaits_next_turn = self.is_step_full = False
         if self.pending or self._has_more_requests:
             self.schedule_flush()
 
     def charge_work(self, work: int) -> None:
-        """Count the work of a request that the node serves itself, and yield after much of it."""
+        """Add a request's estimated CPU cost, and yield to other clients once the total is high.
+
+        `work` is in abstract units, and `WORK_PER_STEP` is the allowance between two yields.
+        Setting `is_step_full` stops this connection from serving requests until the next turn.
+        """
         self._work += work
         if self._work >= WORK_PER_STEP:
             self._work, self.is_step_full = 0, True
@@ -268,7 +285,12 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self.replies.insert_pending(pending, successor)
 
     def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
-        """Put reads back into `unbatched_reads` in request order, for the next write's batch."""
+        """Put reads back into `unbatched_reads` in request order, for the next write's batch.
+
+        A read that precedes a pipelined write is attached to that write's batch, so that it
+        executes just before the write. `unbatched_reads` holds the reads that are not attached to
+        any batch.
+        """
         self.replies.restore_unbatched_reads(reads)
 
     def encode_for_log(self, requests: list[Request]) -> Body:
@@ -327,7 +349,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._start_closing(Closing.AFTER_REPLY)
 
     def reject_large_request(self) -> None:
-        """Discard an incomplete large request and close, because clients use too much memory."""
+        """Discard an incomplete large request and close, because clients use too much memory.
+
+        Replacing the parser frees its buffer. `_accounted_bytes`, the size last reported to the
+        owner, is reset so that the next report can be lower.
+        """
         self._parser = _new_parser(self._limits)
         self.reply(errors.CLIENT_MEMORY_EXCEEDED)
         self.close_after_replies()
@@ -371,7 +397,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def _process_requests(self) -> None:
         """Serve the deferred requests, or else as many new ones as the pipeline limit allows.
 
-        After the last valid request, a protocol error is reported and the connection is closed.
+        Deferred requests were parsed earlier, but had to wait while the connection was suspended.
+        `_accounted_bytes` is the size of the connection's buffers; only one client per turn may
+        parse a large request. After the last valid request, a protocol error is reported and the
+        connection is closed.
         """
         if not self._can_accept_requests():
             return
@@ -415,7 +444,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def _update_memory_use(self) -> None:
         """Report this connection's buffered bytes to the owner; small amounts count as zero.
 
-        First free what remains of large requests, which an idle client would keep for ever.
+        First free the parsed input and truncate `last_command`, because an idle client would
+        otherwise keep a large request in memory for ever. `_accounted_bytes` is the size last
+        reported.
         """
         self._parser.release_parsed_bytes()
         self.last_command = tuple([word[:_COMMAND_NAME_BYTES_MAX] for word in self.last_command])
@@ -433,19 +464,30 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self.schedule_flush()
 
     def _advance_closing(self) -> bool:
-        """Move on to the last stage of closing if possible; return whether to close now."""
+        """Move on to the last stage of closing if possible; return whether to close now.
+
+        In the last stage, AFTER_REPLY, the connection only waits for its pending replies. It gets
+        there once all received requests are served. If the client has half-closed (INPUT_ENDED)
+        while a command such as BLPOP blocks, the pending replies are dropped instead.
+        """
         if self.closing is Closing.INPUT_ENDED:
             if self.replies.is_head_blocked:
                 self.drop_pending()  # as Redis does: the client has probably disconnected
             elif self.is_serving and not self._has_more_requests:
                 self.closing = Closing.AFTER_REPLY
         elif not self._has_more_requests and (self.is_serving or self.blocked is not None):
-            # While suspended, a long request may be in preparation, without a pending reply yet.
+            # A connection that is suspended but not blocked must wait: a long request may still be
+            # being checked in the background, without a pending reply yet.
             self.closing = Closing.AFTER_REPLY
         return self.close_after_reply and not self.pending
 
     def _send_ready(self) -> None:
-        """Send the ready replies at the head of the queue in one write."""
+        """Send the ready replies at the head of the queue in one write.
+
+        A large reply is sent one chunk per turn, and is `partly_sent` meanwhile. If large buffers
+        were reported to the owner (`_accounted_bytes`), the report is updated when the queue is
+        empty.
+        """
         replies = self.replies
         if replies.partly_sent is not None:
             self._update_memory_use()
@@ -470,7 +512,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self._owner.timers.call_in(0, self.resume)
 
     def _can_accept_requests(self) -> bool:
-        """Return whether the connection is neither suspended, closing nor backlogged."""
+        """Return whether the connection is neither suspended, closing nor backlogged.
+
+        It must also have CPU allowance left in this turn; `is_step_full` means that it has none.
+        """
         if not self.is_serving or self.is_step_full or self.closing is Closing.AFTER_REPLY:
             return False
         return (
@@ -479,7 +524,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         )
 
     def _apply_backpressure(self) -> None:
-        """Pause or resume reading from the client, or disconnect it at the hard output limit."""
+        """Pause or resume reading from the client, or disconnect it at the hard output limit.
+
+        A client with large buffers (`_accounted_bytes` is not 0) is also disconnected if the node
+        needs their memory.
+        """
         receives_pushes = self.subscriptions or self.is_monitoring
         unsent_bytes_max = (
             UNREAD_MESSAGES_BYTES_MAX if receives_pushes else self._limits.output_hard_bytes

@@ -24,7 +24,11 @@ _WORK_PER_PATTERN: Final = 2_000  # for matching it against a few hundred names
 
 
 def pattern_work(command: Command, request: Request) -> int:
-    """Estimate the units of work for the patterns of one of the `PATTERN_COMMANDS`."""
+    """Estimate the CPU cost, in abstract work units, of a request's glob patterns.
+
+    `command` is PSUBSCRIBE, CONFIG (GET), PUBSUB (CHANNELS or SHARDCHANNELS), or COMMAND, whose
+    pattern is the fifth word of `COMMAND LIST FILTERBY PATTERN pattern`.
+    """
     subcommand = request[1].upper() if len(request) > 1 else b""
     if command.name == "psubscribe":
         patterns = request[1:]
@@ -51,7 +55,12 @@ class CommandDispatcher:
     def execute_immediate(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Reply:
-        """Execute a command that needs neither the log nor the state machine; return its reply."""
+        """Execute a command that needs neither the log nor the state machine; return its reply.
+
+        While the node is booting (it has no `cluster_view`), connection commands without Redis's
+        `loading` flag are rejected. READONLY also notifies the read path that a client will read
+        local, possibly stale data.
+        """
         must_wait_for_boot = self._admission.cluster_view is None and "loading" not in command.flags
         if must_wait_for_boot and command.kind is Kind.CONNECTION:
             return errors.LOADING
@@ -60,7 +69,11 @@ class CommandDispatcher:
         return self.immediate_handlers[command.name](connection, request)
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
-        """Check and dispatch requests in order, until the connection suspends or closes."""
+        """Check and dispatch requests in order, until the connection suspends or closes.
+
+        Glob patterns count against the connection's CPU allowance for this event loop iteration.
+        Once that is spent (`is_step_full`), the remaining requests are deferred.
+        """
         remaining = iter(requests)
         for request in remaining:
             command = command_for(request)

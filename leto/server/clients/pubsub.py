@@ -77,6 +77,11 @@ class PubSub:
     """
 
     def __init__(self, charge_work: Callable[[int], None] = lambda _work: None) -> None:
+        """Start without subscriptions, and register the (un)subscribe handlers.
+
+        `charge_work` is called with the estimated CPU cost of each pattern match, so that the
+        caller can yield to other clients.
+        """
         self._charge_work = charge_work
         self.subscribers: dict[SubscriptionKind, dict[bytes, dict[ClientConnection, None]]] = {
             kind: {} for kind in SubscriptionKind
@@ -102,7 +107,13 @@ class PubSub:
         )
 
     def publish(self, channel: bytes, message: bytes, is_sharded: bool) -> int:  # noqa: FBT001 - `Publish`
-        """Deliver a message to this node's matching subscribers, and return their number."""
+        """Deliver a message to this node's matching subscribers, and return their number.
+
+        `is_sharded` is true for SPUBLISH, which patterns never match. The estimated CPU cost of
+        matching is reported through `_charge_work`; `_cost_per_byte` is that of all patterns for
+        one byte of the channel name. If matching would stall the node, the subscribers of the slow
+        patterns are disconnected first.
+        """
         kind = SubscriptionKind.SHARD if is_sharded else SubscriptionKind.CHANNEL
         message_type = kind.value.encode() + b"message"
         receiver_count = _push_to_subscribers(
@@ -131,7 +142,11 @@ class PubSub:
         )
 
     def _close_slow_patterns(self, channel: bytes) -> None:
-        """Close the subscribers of patterns that must search the channel, if that is too slow."""
+        """Disconnect the subscribers of slow patterns if matching would stall the node.
+
+        A pattern is slow if its literal prefix matches `channel` and it must then scan that name,
+        at an estimated CPU cost of `cost_per_byte`.
+        """
         costs = {
             pattern: glob.cost_per_byte
             for pattern, glob in self._compiled_patterns.items()

@@ -137,7 +137,10 @@ class ReplyQueue:
         self.add(mode)
 
     def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
-        """Put reads back into `unbatched_reads` in request order, for the next write's batch."""
+        """Put reads back into `unbatched_reads` in request order, for the next write's batch.
+
+        Reads that have already executed (`is_result_fixed`) are left out.
+        """
         unbatched = {*reads, *self.unbatched_reads}
         self.unbatched_reads.clear()
         for item in self.items:
@@ -164,6 +167,10 @@ class ReplyQueue:
 
         Reads are executed as they reach the head. This stops at the first unresolved reply, or
         after one chunk of a large reply. `blocked` is the client's blocking command, if it has one.
+
+        If only some requests of a pipelined read fitted into the output buffer, the others (its
+        *remainder*) go back to the head of the queue, at index 0. `_filter` implements CLIENT
+        REPLY.
         """
         if self._sent_in_turn != self._turn.number:
             self._just_sent_bytes = 0
@@ -207,8 +214,9 @@ class ReplyQueue:
         """Try to resolve the reply at the head of the queue, and return whether it is resolved.
 
         A ready read executes as far as the output buffer has capacity; `ready_bytes` are about to
-        be added to that buffer. A blocking or deferred command is notified that it has reached the
-        head.
+        be added to that buffer. Its requests that do not fit (the *remainder*) are queued right
+        behind it, at index 1, once its own result is known (`is_result_fixed`). A blocking or
+        deferred command is notified that it has reached the head.
         """
         if not isinstance(head, PendingRead) or not head.is_ready:
             if blocked is not None and head is blocked:
@@ -232,9 +240,10 @@ class ReplyQueue:
         return False
 
     def _replace_by_remainder(self, read: PendingRead, position: int) -> None:
-        """Remove an executed read from `unbatched_reads`, and queue the requests it has split off.
+        """Remove an executed read from `unbatched_reads`, and queue its remainder.
 
-        `position` is their place in `items`.
+        The *remainder* is a new read with the requests whose replies did not fit into the output
+        buffer. It is inserted into `items` at the index `position`.
         """
         unbatched_reads = self.unbatched_reads
         if unbatched_reads and unbatched_reads[0] is read:
@@ -277,6 +286,10 @@ class ReplyQueue:
 
 
 def _is_unresolved(item: PendingReply | bytes) -> bool:
-    """Return whether an item of the reply queue is a placeholder whose result is still open."""
+    """Return whether an item of the reply queue is a placeholder whose result is still open.
+
+    A read that has executed (`is_result_fixed`) counts as resolved, even while its reply is still
+    being encoded.
+    """
     has_no_reply = isinstance(item, PendingReply) and item.encoded_reply is None
     return has_no_reply and not (isinstance(item, PendingRead) and item.is_result_fixed)

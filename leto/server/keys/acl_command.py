@@ -75,7 +75,11 @@ class AclCommands:
         self.handlers: Final[dict[str, CommandHandler]] = {"acl": self._serve_acl}
 
     def bootstrap_default_password(self) -> None:
-        """Write `-requirepass` into a new cluster's log, retrying until any user has changed."""
+        """Write `-requirepass` into a new cluster's log, retrying until any user has changed.
+
+        Unlike SETUSER, the `BOOTSTRAP_USER` change takes effect only if no user has been changed
+        yet.
+        """
         password_hash = self._access_control.bootstrap_password
         if password_hash and self._access_control.are_users_unchanged:
             rules = b"resetpass", b"#" + password_hash
@@ -94,7 +98,11 @@ class AclCommands:
             turn.log_warning("clients of other machines need no password", remedy=remedy)
 
     def _serve_acl(self, connection: ClientConnection, request: Request) -> None:
-        """Serve ACL: replicate SETUSER and DELUSER, and reply to the other subcommands locally."""
+        """Serve ACL: replicate SETUSER and DELUSER, and reply to the other subcommands locally.
+
+        SETUSER's rules are first made safe for the log: passwords are hashed, and the rules are
+        adapted so that nodes of older releases can apply them.
+        """
         match request[1].upper(), request[2:]:
             case b"SETUSER", (_, *rules) if _count_rules(rules) > RULES_MAX:
                 connection.reply(_TOO_MANY_RULES)
@@ -115,7 +123,12 @@ class AclCommands:
         self._set_user(connection, DEFAULT_USER, hash_passwords_in_rules([b"resetpass", rule]))
 
     def _set_user(self, connection: ClientConnection, name: bytes, rules: Request) -> None:
-        """Validate a user's new rules against this node's copy of the user, and replicate them."""
+        """Validate a user's new rules against this node's copy of the user, and replicate them.
+
+        The change is rejected if the name or a rule is invalid, if a key or channel pattern is too
+        long, or if the user would grow beyond `RULES_MAX` rules. `bytes(user)` is the user's rules
+        as text.
+        """
         user = self._access_control.users.get(name, User())
         updated_user = check_name(name) or user.with_rules(rules)
         if isinstance(updated_user, ErrorReply):
@@ -136,9 +149,10 @@ class AclCommands:
     def _submit_change(
         self, connection: ClientConnection, change: Request, level: int = CONTROL_COMMANDS_LEVEL
     ) -> None:
-        """Replicate a change of users, which needs the given command `level`.
+        """Replicate a change of users through the log.
 
-        The client's later requests wait for the reply, so that the new rules apply to them.
+        `level` is the command level (the version of the log's features) that the change needs. The
+        client's later requests wait for the reply, so that the new rules apply to them.
         """
 
         def resume(reply: Reply) -> Reply:

@@ -127,7 +127,10 @@ class RequestAdmission:
     ) -> bool:
         """Return whether `admit` would accept all these requests unchanged.
 
-        They must have the same command and length, and come from a connection on the fast path.
+        The caller guarantees that they have the same command and length, and that the connection
+        has no guard, transaction or subscription. Three checks remain: whether a script needs its
+        user's name, whether the log's command level may be too low, and whether the keys belong to
+        this shard.
         """
         if command.name in SCRIPT_COMMANDS and self._script_needs_user(connection):
             return False
@@ -142,7 +145,12 @@ class RequestAdmission:
     def admit(self, connection: ClientConnection, request: Request) -> tuple[Verdict, Request]:
         """Look up a request's command, and run the checks on it.
 
-        Return the verdict with the request, which may have been wrapped in an envelope.
+        Return the verdict (the command, an error, or a detour) with the request, which may have
+        been wrapped in an envelope.
+
+        Nodes of older releases send their clients' writes as `FORWARDED ticket command ...`. The
+        inner command is checked, and the *ticket*, a unique id that prevents a retry from executing
+        twice, is attached to it.
         """
         command = command_for(request)
         if isinstance(command, ErrorReply) or command.name != "forwarded":
@@ -214,7 +222,11 @@ class RequestAdmission:
     def _check_level(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> ErrorReply | Detour | None:
-        """Reject a request that needs a higher command level than the log can have."""
+        """Reject a request that needs a higher command level than the log can have.
+
+        `COMMAND_LEVEL` is the highest level of this release. Before a rejection or a CONFIG SET, a
+        read barrier is requested if possible, because this node's view of the level may be stale.
+        """
         if self._machine.command_level >= COMMAND_LEVEL:
             return None
         upgrade = self._log.upgrade
@@ -252,7 +264,11 @@ class RequestAdmission:
     def _with_user(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Request:
-        """Wrap a request with its user's name if it may use a SESSION, which has an owner."""
+        """Prefix a SESSION request, or a script that may call SESSION, with its user's name.
+
+        SESSION is Leto's command for client sessions. The state machine needs the name because each
+        session belongs to the user who created it.
+        """
         if command.name in SCRIPT_COMMANDS and self._script_needs_user(connection):
             return (AS_USER, connection.identity.name, *request)
         if command.name == "session":
@@ -262,7 +278,9 @@ class RequestAdmission:
     def _script_needs_user(self, connection: ClientConnection) -> bool:
         """Return whether a script must carry its user's name, because it may call SESSION.
 
-        A connection's guard, if it has one, has already wrapped every script.
+        From `SESSION_OWNERS_LEVEL` on, a session belongs to the user who created it; a request
+        without a name runs as the default user. A connection's guard, if it has one, has already
+        added the name to every script.
         """
         return (
             connection.guard is None
@@ -310,7 +328,11 @@ def _check_argument_count(command: Command, request: Request) -> ErrorReply | No
 
 
 def _may_need_higher_level(command: Command, request: Request) -> bool:
-    """Return whether the command, or one of its options, may be newer than command level 1."""
+    """Return whether the command, or one of its options, may be newer than command level 1.
+
+    This is a quick, conservative test: a request no longer than `SET key value` has no newer
+    option.
+    """
     return command.level > 1 or len(request) > _BASIC_SET_ARGS
 
 

@@ -185,7 +185,11 @@ class BlockedClients:
     _fairness_debts: dict[tuple[int, bytes], int] = attrs.field(factory=dict, init=False)
 
     def block(self, connection: ClientConnection, request: Request) -> None:
-        """Block a client on the keys of a blocking command; attempt at once if it may succeed."""
+        """Block a client on the keys of a blocking command; attempt at once if it may succeed.
+
+        The timeout starts only when all earlier requests of the client have their replies.
+        `stop_expecting` keeps the next write batch from waiting for this client.
+        """
         parsed = self._machine.parse_blocking(connection.db_index, request)
         if isinstance(parsed, ErrorReply):
             connection.reply(parsed)
@@ -230,7 +234,9 @@ class BlockedClients:
     def on_remote_empty_pop(self, request: Request) -> None:
         """Count another node's failed pop on each of its keys, so that this node lets it win later.
 
-        Each unit of this *fairness debt* delays one of this node's own attempts on the key.
+        Each unit of this *fairness debt* delays one of this node's own attempts on the key. Only
+        keys that this node has popped from have a counter, so the other arguments of `request` are
+        ignored. The request may start with a `DATABASE` prefix and its index.
         """
         if self._fairness_debts:
             db_index = int(request[1]) if request[0] == DATABASE else 0
@@ -243,7 +249,8 @@ class BlockedClients:
         """Handle a client's timeout: reply null, unless an element is available after all.
 
         Another node may have acknowledged a push that this node has not applied yet, so the keys
-        are checked after a read barrier.
+        are checked after a read barrier. `fallback_reply` is what the client gets if that finds
+        nothing. The timer is set again, in case the barrier or the last attempt never finishes.
         """
         if blocked.is_attempt_pending or blocked.fallback_reply is not None:
             blocked.unblock(NULL_ARRAY)
@@ -360,7 +367,8 @@ class BlockedClients:
     def _start_attempt(self, blocked: BlockedClient, keys: Request) -> None:
         """Propose the non-blocking form of the client's command on the given keys.
 
-        The keys' expiry times are saved, in case the pop has to be undone.
+        The keys' expiry times are saved, in case the pop has to be undone. The attempt's
+        `transform` callback receives its reply.
         """
         blocked.is_attempt_pending, blocked.attempted_keys = True, keys
         expiries = [(key, self._machine.key_expires_at_ms(blocked.db_index, key)) for key in keys]
@@ -436,7 +444,11 @@ class BlockedClients:
                 self._offer_key(blocked.db_index, key)
 
     def retry_attempt(self, blocked: BlockedClient) -> None:
-        """Retry after a rejected attempt: offer its keys again, to this client or the next one."""
+        """Retry after a rejected attempt: offer its keys again, to this client or the next one.
+
+        `fallback_reply` is the reply for an attempt that finds nothing; it is null once the
+        client's timeout has expired.
+        """
         if (
             blocked.fallback_reply is NULL_ARRAY
         ):  # the client has timed out, but an element may be available
@@ -483,12 +495,20 @@ class BlockedClients:
         self._batches.submit([log_request], on_reply, can_time_out=False)
 
     def _record_pop(self, db_index: int, key: bytes) -> None:
-        """Record a local pop, and start counting other nodes' empty attempts on the key."""
+        """Record a local pop, and start counting other nodes' empty attempts on the key.
+
+        That count is the key's *fairness debt*: how many of its own attempts this node will delay,
+        so that the clients of other nodes can win too.
+        """
         if len(self._fairness_debts) >= _FAIRNESS_KEYS_MAX:
             self._fairness_debts.clear()
         self._fairness_debts[db_index, key] = 0
 
     def _propose(self, attempt: PopAttempt) -> None:
-        """Add an attempt to the next batch for the log."""
+        """Add an attempt to the next batch for the log.
+
+        A potentially expensive command `needs_trial`: the leader checks its cost before it enters
+        the log. `may_grow=False` admits the attempt even when the disk is full.
+        """
         attempt.needs_trial = needs_trial(self._machine.meter, attempt.requests[0])
         self._batches.add(attempt, encode_requests(attempt.requests), may_grow=False)

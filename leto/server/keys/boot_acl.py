@@ -105,13 +105,19 @@ class BootAcl:
         self._access_control.start_admitting_clients()
 
     def switch_if_caught_up(self) -> None:
-        """Switch from the provisional to the state machine's users if the node has caught up."""
+        """Switch from the provisional to the state machine's users if the node has caught up.
+
+        The poll timer runs exactly as long as the provisional users are in force.
+        """
         if self._poll_timer.deadline is not None and self._is_caught_up:
             self._poll_timer.set(None)
             self._access_control.use_users(self._users)
 
     def _on_poll_timer(self) -> None:
-        """Try to switch to the state machine's users; after the switch, recheck all connections."""
+        """Try to switch to the state machine's users; after the switch, recheck all connections.
+
+        A successful switch cancels the poll timer. The change has no log timestamp, hence the None.
+        """
         self._poll_timer.set_in(_POLL_INTERVAL_US)
         self.switch_if_caught_up()
         if self._poll_timer.deadline is None:
@@ -119,7 +125,11 @@ class BootAcl:
 
 
 def _user_changes_in(data: bytes) -> Iterator[Request]:
-    """Yield the user changes in a log entry's data, in the form that `Users.change` accepts."""
+    """Yield the user changes in a log entry's data, in the form that `Users.change` accepts.
+
+    An entry holds batches of encoded requests. A user change is an internal command, so it counts
+    only if it had an *envelope*, the prefix that only the server can add.
+    """
     for _incarnation, _batch_id, start, end, _partial_count in batch_spans(data):
         for request in decode_requests(data, start, end):
             command = unwrap_envelope(request)

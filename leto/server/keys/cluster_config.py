@@ -88,8 +88,10 @@ class ClusterConfig:
     def _serve_config_set(self, connection: ClientConnection, args: Request) -> None:
         """Serve CONFIG SET: replicate cluster-wide settings, and apply the others locally.
 
-        `requirepass` is split off and becomes an ACL change, whose result is then the reply. Tuning
-        parameters that cannot be replicated now are applied only locally.
+        `requirepass` is split off and becomes an ACL change, whose result is then the reply. If the
+        log cannot be written now, a change that must survive a restart is rejected, and any other
+        is applied only locally. `force_forward` makes a follower forward the write even if it
+        normally redirects clients.
         """
         pairs = list(zip(args[::2], args[1::2], strict=False))
         passwords = [value for name, value in pairs if name.lower() == _REQUIREPASS]
@@ -124,7 +126,11 @@ class ClusterConfig:
             connection.reply(apply_on_success(OK))
 
     def _check_can_replicate(self) -> ErrorReply | None:
-        """Return the error if a settings change cannot be written to the log now, or else None."""
+        """Return the error if a settings change cannot be written to the log now, or else None.
+
+        A follower always forwards such a change to the leader (`force_forward`). The log's command
+        level, the version of its features, must be at least `SETTINGS_LEVEL`.
+        """
         rejection = self._admission.check_write(force_forward=True)
         if rejection is None and self._upgrade.effective_level < SETTINGS_LEVEL:
             return self._upgrade.upgrade_needed_error("config set")

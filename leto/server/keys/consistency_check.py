@@ -146,7 +146,11 @@ class ConsistencyCheck:
         """Start a check, or join the running one, and pass its result to `on_reply`.
 
         If the check takes more than a few seconds, `on_reply` gets a "still running" status
-        instead. The check's log entry names the nodes that must repair themselves.
+        instead. The check's log entry names the nodes that must repair themselves, because they
+        have differed repeatedly.
+
+        The start is postponed until this node can write as the leader (`log_clock.is_leading`), and
+        until the log's feature level has reached `SCRIPT_EFFECTS_LEVEL`, which introduced checks.
         """
         if not self._log.log_clock.is_leading:
             self._start_timer.set_in(_SHORT_DELAY_US)
@@ -255,7 +259,11 @@ class ConsistencyCheck:
                 self._on_result(CheckResult.decode(message.data))
 
     def _send_key_digests(self, sender: NodeId, request: CheckMessage) -> None:
-        """Send the leader the digest of each key in the requested partition of the keyspace."""
+        """Send the leader the digest of each key in the requested partition of the keyspace.
+
+        `request.index` is the partition. `_frozen_state` is a pair of a check id and its state; a
+        request for any other check is ignored.
+        """
         if self._frozen_state is not None and self._frozen_state[0] == request.check_id:
             encoded_digests = encode_reply(
                 tuple(self._frozen_state[1].key_digests(request.index)), RESP3
@@ -268,7 +276,8 @@ class ConsistencyCheck:
         """Send the requested chunk of the frozen state to a node that is repairing itself.
 
         Chunks must be requested in order; a node that misses one restarts at index 0. An empty
-        chunk marks the end.
+        chunk marks the end. `_frozen_state` is a pair of a check id and its state, and
+        `_outgoing_chunks` is a pair of the next chunk's index and an iterator over the chunks.
         """
         if self._frozen_state is None or self._frozen_state[0] != request.check_id:
             return
@@ -381,7 +390,11 @@ class ConsistencyCheck:
             self._links.send(peer_id, CheckMessage(Subject.KEYS_REQUEST, check.check_id, partition))
 
     def _on_key_digests(self, sender: NodeId, message: CheckMessage) -> None:
-        """Finish the check with the keys whose digests differ between a peer and this node."""
+        """Finish the check with the keys whose digests differ between a peer and this node.
+
+        `message.index` is the partition of the keyspace that was requested. `frozen[1]` is this
+        node's own frozen state. Keys are reported as `database:key`.
+        """
         check, frozen = self._round, self._frozen_state
         if check is None or check.keys_request != (sender, message.index) or frozen is None:
             return

@@ -63,7 +63,12 @@ class KeyValueFrontend(AdminFrontend):
         process_usage: Callable[[], ProcessUsage] | None,
         clock: Callable[[], Micros] | None,
     ) -> None:
-        """Create the frontend's parts, and register their command handlers and hooks."""
+        """Create the frontend's parts, and register their command handlers and hooks.
+
+        `machine` is the key-value state machine. `process_usage` returns the CPU and memory use of
+        the process, and `clock` the exact time within a turn, for latency statistics; both are
+        optional.
+        """
         turn, timers, limits = host.turn, host.timers, host.settings.limits
         self._host = host
         self._log = log
@@ -164,7 +169,11 @@ class KeyValueFrontend(AdminFrontend):
         status.on_stats_reset = reset_stats
 
     def _on_config_change(self) -> None:
-        """Propagate the runtime configuration to the parts that depend on it, after CONFIG SET."""
+        """Propagate the runtime configuration to the parts that depend on it, after CONFIG SET.
+
+        If `notify-keyspace-events` has changed, the applier gets a new target: the object to which
+        it applies log entries, and which publishes those events.
+        """
         events = self.status.runtime_config.keyspace_events
         if events != self._keyspace_events:
             self._keyspace_events = events
@@ -191,7 +200,11 @@ class KeyValueFrontend(AdminFrontend):
         self._log.admission.on_stall()
 
     def on_disk_measured(self) -> None:
-        """Update the memory limit, along with the other periodic checks."""
+        """Update the memory limit, along with the other periodic checks.
+
+        The limit determines how large a single reply or temporary value may be, which is passed on
+        to the state machine and to the parts that build replies.
+        """
         self._memory_limit.update()
         bytes_max = self._machine.read_bytes_max = self._memory_limit.temporary_bytes_max
         self._log.reads.reply_bytes_max = self._log.applier.reply_bytes_max = bytes_max
@@ -229,7 +242,11 @@ class KeyValueFrontend(AdminFrontend):
         self._is_freeing = False
 
     def on_restored(self) -> None:
-        """Update blocked clients, client-side caches and the boot ACL after a snapshot restore."""
+        """Update blocked clients, client-side caches and the boot ACL after a snapshot restore.
+
+        The *boot ACL* holds the provisional users that apply after a restart. No client has made
+        these changes, so the invalidations have no writer (None).
+        """
         self._blocked_clients.serve_ready_keys()
         self._tracking.send_invalidations(None)
         if self._boot_acl is not None:

@@ -131,7 +131,9 @@ class Interceptors:
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Pass requests to the router, applying pauses and feeding MONITOR and SLOWLOG.
 
-        While any of these is active, the requests are passed one at a time.
+        While any of these is active, the requests are passed one at a time; otherwise
+        `_is_bypassed` is true. SLOWLOG omits rejected requests, which are recognised by a rise in
+        the router's `rejected_calls` counter.
         """
         self.router.statistics.request_count += len(requests)
         if self._is_bypassed:
@@ -163,7 +165,11 @@ class Interceptors:
                 return
 
     def refresh_hooks(self) -> None:
-        """Update the bypass flag and the state machine's hooks to match the active features."""
+        """Update `_is_bypassed` and the state machine's hooks to match the active features.
+
+        `_is_bypassed` sends requests straight to the router while there is no pause, MONITOR or
+        SLOWLOG. The hooks report a script's commands to MONITOR, and a transaction's to SLOWLOG.
+        """
         self._machine.set_script_call_hook(self._monitor_script_call if self._monitors else None)
         is_paused = self._paused_until or self._split_paused_until
         self._is_bypassed = not (is_paused or self._monitors or self.slowlog.is_enabled)
@@ -182,7 +188,11 @@ class Interceptors:
         connection.suspend_requests()
 
     def _is_paused_for(self, connection: ClientConnection, request: Request) -> bool:
-        """Return whether a split pause or a CLIENT PAUSE applies to this request."""
+        """Return whether a pause applies to this request.
+
+        While this node moves to a new shard, the commands that use keys or depend on the shard are
+        paused. CLIENT PAUSE applies to writes, and also to all other commands if `_pauses_reads`.
+        """
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return False

@@ -33,7 +33,11 @@ class KeyspaceStats(CommandStats):
         self._background = background
 
     def count_keyspace_hits(self, requests: list[Request]) -> None:
-        """Count a hit or a miss for each key of these read requests."""
+        """Count a hit or a miss for each key of these read requests.
+
+        Scripts that carry a user envelope (`AS_USER`) are skipped. A read of very many keys is
+        counted in the background.
+        """
         for request in requests:
             db_index = int(request[1]) if request[0] == DATABASE else 0
             inner_request = unwrap_envelope(request)

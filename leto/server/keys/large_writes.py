@@ -49,7 +49,10 @@ class LargeWrites:
         self._deadlines = log.deadlines
 
     def add(self, connection: ClientConnection, write: PendingWrite, *, may_grow: bool) -> None:
-        """Encode a write with very many arguments in the background, and then submit it."""
+        """Encode a write with very many arguments in the background, and then submit it.
+
+        `may_grow` says whether the write may add data, so that it needs free memory and disk space.
+        """
         self._register_and_suspend(connection, write)
         self._background.add(self._submit_and_resume(connection, write, may_grow=may_grow))
 
@@ -75,8 +78,9 @@ class LargeWrites:
     def reserve_or_require_size_check(self, requests: Sequence[Request]) -> bool:
         """Return whether these requests' RESTORE dumps need a size check; if not, reserve memory.
 
-        They need one if their worst-case unpacked size, plus that of all dumps in flight, exceeds
-        the limit. Otherwise that size is reserved in the batch that is being collected.
+        They need one if their worst-case unpacked size, plus the memory reserved for writes in
+        flight (`unpacked_bytes_max`), exceeds the limit. Otherwise that size is reserved in the
+        batch that is being collected.
         """
         dumps = [dump for request in requests if (dump := restore_payload_of(request)) is not None]
         if not dumps:
@@ -90,7 +94,10 @@ class LargeWrites:
         return False
 
     def may_outgrow_memory(self, requests: Sequence[Request]) -> bool:
-        """Return whether a transaction's commands, at their worst, add more data than fits."""
+        """Return whether a transaction's commands, at their worst, add more data than fits.
+
+        The estimate assumes that each command creates a key, and each argument becomes an element.
+        """
         growth_bytes = sum(
             [_NEW_KEY_BYTES_MAX + _ARGUMENT_BYTES_MAX * len(request) for request in requests]
         )
@@ -98,7 +105,11 @@ class LargeWrites:
         return growth_bytes > self._machine.memory_headroom().growth_bytes
 
     def _reserve_elements(self, request: Request, body_bytes: int) -> ErrorReply | None:
-        """Reserve memory for a large write's elements in the next batch, or return an error."""
+        """Reserve memory for a large write's elements in the next batch, or return an error.
+
+        `body_bytes` is the size of the encoded request, and each argument is assumed to become one
+        element. `unpacked_bytes_max` is the memory that writes in flight have reserved so far.
+        """
         growth_bytes = body_bytes + _ARGUMENT_BYTES_MIN * len(request)
         bytes_left = self._machine.memory_headroom().growth_bytes - self._batches.unpacked_bytes_max
         if growth_bytes > bytes_left:
@@ -115,7 +126,10 @@ class LargeWrites:
     def _submit_and_resume(
         self, connection: ClientConnection, write: PendingWrite, *, may_grow: bool
     ) -> Steps[None]:
-        """Encode and submit a write incrementally, and then resume the client's requests."""
+        """Encode and submit a write incrementally, and then resume the client's requests.
+
+        `may_grow` says whether the write may add data, so that it needs free memory and disk space.
+        """
         yield from self._encode_and_submit(write, may_grow=may_grow)
         connection.resume_requests()
 
@@ -141,7 +155,11 @@ class LargeWrites:
             write.reject(rejection)
 
     def _encode_and_submit(self, write: PendingWrite, *, may_grow: bool) -> Steps[None]:
-        """Encode a write incrementally, and add it to the next batch if it is still admissible."""
+        """Encode a write incrementally, and add it to the next batch if it is still admissible.
+
+        If it may add data (`may_grow`) and has very many arguments, memory is reserved for it
+        first. A write that already has a reply, because it has timed out, is dropped.
+        """
         (request,) = write.requests
         body = yield from encode_request_in_steps(request)
         rejection = self._admission.check_write()  # the node's state may have changed

@@ -59,7 +59,12 @@ class LeaderProxy:
     # --- on the follower with the full disk ---
 
     def can_proxy(self, connection: ClientConnection) -> bool:
-        """Return whether this client's requests can be proxied to the leader now."""
+        """Return whether this client's requests can be proxied to the leader now.
+
+        Clients with CLIENT TRACKING are never proxied, because they would miss invalidations. The
+        leader's release must support proxying, which came with the feature that
+        `supports_withdrawal` tests for.
+        """
         cluster_view = self._admission.cluster_view
         if cluster_view is None or connection.tracking is not None:
             return False
@@ -74,7 +79,12 @@ class LeaderProxy:
         )
 
     def submit(self, connection: ClientConnection, request: Request, *, is_write: bool) -> None:
-        """Proxy a request to the leader once the client's earlier requests have their replies."""
+        """Proxy a request to the leader once the client's earlier requests have their replies.
+
+        The request carries a fingerprint of this node's ACL users, so that the leader can reject it
+        if they are stale. `is_ahead_of_node` records that the client may see newer data than this
+        node has, so that it must no longer read locally.
+        """
         kind = _WRITE if is_write else _READ
         proxied_request = (
             PROXIED_REQUEST,
@@ -101,7 +111,10 @@ class LeaderProxy:
         self._deadlines.add_pending(pending)
 
     def _resume(self, connection: ClientConnection, pending: DeferredReply, reply: Reply) -> Reply:
-        """Resume the connection if `pending` was its last proxied request; return `reply`."""
+        """Resume the connection if `pending` was its last proxied request; return `reply`.
+
+        Each proxied request is a `DeferredReply` in the connection's reply queue.
+        """
         if not any(
             isinstance(other, DeferredReply) and other is not pending and other.is_unresolved()
             for other in reversed(connection.pending)
@@ -114,7 +127,12 @@ class LeaderProxy:
     # --- on the leader ---
 
     def serve(self, request: Request, on_reply: ReplyCallback) -> None:
-        """Execute a read or write that a follower has proxied, and pass the reply to `on_reply`."""
+        """Execute a read or write that a follower has proxied, and pass the reply to `on_reply`.
+
+        `request` is a marker, READ or WRITE, the fingerprint of the follower's ACL users, and then
+        the client's request. The follower has checked the permissions, so its users must equal the
+        leader's.
+        """
         kind, users_fingerprint, *args = request[1:]
         admission, client_request = self._admission, tuple(args)
         is_write = kind == _WRITE
@@ -138,7 +156,8 @@ class LeaderProxy:
                 reader, [client_request], self._turn.now, is_local=False
             )
             pending.transform = partial(report_reply, on_reply)
-            reader.unbatched_reads.append(pending)  # or it would count as part of a write batch
+            # A read that is not in this list would count as attached to a write batch.
+            reader.unbatched_reads.append(pending)
             self._reads.add(pending)
         self._deadlines.add_pending(pending)
 

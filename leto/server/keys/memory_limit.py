@@ -73,7 +73,8 @@ class MemoryLimit:
     def wants_snapshot(self, log_bytes: int) -> bool:
         """Decide whether to take a snapshot to free the log's memory, and record the time if so.
 
-        The result is True at most once in ten seconds.
+        The result is True if the process uses most of its memory limit (`_used_share`) and the log
+        is large enough to matter, but at most once in ten seconds.
         """
         now = self._turn.now
         is_due = now - self._snapshot_requested_at >= _SNAPSHOT_INTERVAL_US
@@ -113,10 +114,13 @@ class MemoryLimit:
     # --- internals ---
 
     def _derive_limits(self, resident_bytes: int, process_max_bytes: int) -> None:
-        """Derive the limits for scripts and clients, and an automatic `maxmemory`.
+        """Derive the limits for scripts, replies and clients, and an automatic `maxmemory`.
 
-        That `maxmemory` is the size of the data plus half of the usable memory that remains.
-        The memory in use is the resident size, capped by an estimate that excludes freed values.
+        That `maxmemory` is the size of the data plus half of the usable memory that remains. The
+        memory in use is the resident size, capped by an estimate that excludes freed values. Each
+        `_SHARE` constant is a fraction of `process_max_bytes`, the memory limit of the process.
+        `temporary_bytes_max` limits a single reply or temporary value, and `_sandbox` runs the Lua
+        scripts.
         """
         status = self._status
         data_bytes = status.machine.memory_bytes
@@ -124,7 +128,7 @@ class MemoryLimit:
         clients = status.clients.memory
         counted_bytes = data_bytes + log_bytes + clients.total_bytes + self._sandbox.memory_bytes
         used_bytes = min(resident_bytes, _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes))
-        # Copies share memory with their originals, but only until the next restart.
+        # Copied values share memory with their originals, but only until the next restart.
         used_bytes = max(used_bytes, _BASELINE_BYTES_MIN + data_bytes)
         temporary_bytes = (int(_TEMPORARY_SHARE_MAX * process_max_bytes) - used_bytes) // 2
         self.temporary_bytes_max = max(temporary_bytes, _TEMPORARY_BYTES_MIN)

@@ -62,7 +62,12 @@ class _RunBuilder:
         self._needs_preparation = False
 
     def add(self, command: Command, request: Request) -> None:
-        """Append a read or a write, after submitting the current run if the request differs."""
+        """Append a read or a write, after submitting the current run if the request differs.
+
+        The requests of a run must agree in three things: whether they read or write, whether they
+        may add data, and whether they need *preparation*. That is an execution on the leader before
+        the write is proposed, to run a script or to check that the write fits in memory.
+        """
         kind = self._submitter.kind_of(self._connection, command, request)
         is_write = kind is Kind.WRITE
         grows = is_write and may_grow(request)
@@ -111,7 +116,9 @@ class Router(CommandDispatcher):
         """Serve pipelined requests in order.
 
         On the fast path, all requests have the same command and need no individual checks, so they
-        are submitted as one run. Otherwise `_serve_each` checks them one by one.
+        are submitted as one run; scripts count as reads if all of them are read-only. Otherwise
+        `_serve_each` checks them one by one. Afterwards `has_passed_barrier` returns to its
+        default, in which an ACL denial is final.
         """
         command = _common_command(requests) if connection.can_use_fast_path else None
         if command is None or not self._checks.can_skip_checks(connection, command, requests):
@@ -129,7 +136,12 @@ class Router(CommandDispatcher):
         """Check requests one by one, collecting consecutive reads or writes into runs.
 
         A request that cannot join a run first submits the current one, to keep the order. If a
-        request suspends the connection, the remaining ones are deferred.
+        request suspends the connection, or the connection has spent its CPU allowance for this
+        event loop iteration (`is_step_full`), the remaining ones are deferred.
+
+        The checks yield a command, an error, or a `Detour`: the request is proxied to another
+        shard, or is served again after a read barrier has refreshed the ACL. `barrier_request` is
+        the request that has waited for that barrier, so a denial of it is final.
         """
         run = _RunBuilder(self._submitter, connection)
         # A request that is proxied to the leader suspends the later ones.
@@ -196,7 +208,11 @@ class Router(CommandDispatcher):
     def _record_call(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> None:
-        """Count an admitted request under its command or subcommand, and charge its patterns."""
+        """Count an admitted request under its command or subcommand, for INFO.
+
+        If it has glob patterns, their estimated CPU cost is added to the connection's total, so
+        that the connection yields to other clients in time.
+        """
         if command.name in PATTERN_COMMANDS:
             connection.charge_work(pattern_work(command, request))
         if command.subcommands:
@@ -254,7 +270,9 @@ def _can_join_run(command: Command, request: Request) -> bool:
 def _common_command(requests: list[Request]) -> Command | None:
     """Return the command shared by all requests if they can take the fast path, or else None.
 
-    The requests must have the same name and length, and be simple state machine commands.
+    The requests must have the same name and length, and be simple state machine commands: not
+    blocking, not very long, without subcommands, and without an option that turns a read into a
+    write (`writes_with`).
     """
     first_request = requests[0]
     if len(requests) > 1 and (

@@ -105,7 +105,11 @@ class SlowLog:
             self._record(timed, 0)
 
     def on_transaction_progress(self, transaction: bytes, command_index: int) -> None:
-        """Time the commands of a transaction; see `KeyValueMachine.on_transaction_progress`."""
+        """Start timing the command at `command_index`, which a transaction is about to execute.
+
+        The state machine calls this. `transaction` is the transaction's encoded commands, which
+        identify its timer. Transactions of other nodes' clients have no timer.
+        """
         timer = self._transactions.get(transaction) if self._transactions else None
         if timer is not None:
             timer.start_command(
@@ -169,7 +173,10 @@ def _was_rejected_or_queued(args: list[bytes], reply: PendingReply | bytes | Non
 
 
 def _encoded_transaction_of(pending: PendingReply) -> bytes:
-    """Return the encoded commands of the transaction in a pending reply, or empty bytes."""
+    """Return the encoded commands of the transaction in a pending reply, or empty bytes.
+
+    After a prefix of up to two words, such a request is `TRANSACTION watched_keys commands`.
+    """
     for request in pending.requests:
         if TRANSACTION in request[:3]:
             return request[request.index(TRANSACTION) + 2]

@@ -124,15 +124,17 @@ class Submitter:
         is_tracked: bool = False,
         inner_requests: Sequence[Request] = (),
     ) -> None:
-        """Submit a control command that the server has built from a client's command, such as EXEC.
+        """Submit an internal log command that the server has built from a client's, such as EXEC.
+
+        A transaction that may need much memory gets `needs_trial`: the leader first executes it on
+        a copy of the state, to check that it fits.
 
         Args:
             connection: The client that gets the reply.
-            request: The request for the log.
+            request: The request for the log. Its name follows an envelope of two words.
             transform: Converts the result, or a rejection, into the client's reply.
-            level: The command level that all nodes need for this write.
-            force_forward: Forward the write to the leader regardless of `-writes`; see
-                `AdmissionControl.check_write`.
+            level: The command level (the version of the log's features) that this write needs.
+            force_forward: Forward the write to the leader even if this node normally redirects.
             is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
             inner_requests: The commands of a transaction.
         """
@@ -180,14 +182,19 @@ class Submitter:
     def may_need_preparation(self, command: Command) -> bool:
         """Return whether the leader may have to execute this write before it proposes it.
 
-        It does so to run a script, or to check that a write fits in memory.
+        It does so to run a script, or to check that a write fits in memory. Once the data has very
+        large strings, which are stored in pages, that includes every write that returns a string.
         """
         return command.may_need_preparation or (
             self._meter.has_paged_strings and returns_string(command)
         )
 
     def submit_internal_write(self, request: Request) -> None:
-        """Propose a write on the node's own behalf, or drop it if writes are not accepted now."""
+        """Propose a write on the node's own behalf, or drop it if writes are not accepted now.
+
+        It is also dropped if some node's release is too old for internal log commands
+        (`CONTROL_COMMANDS_LEVEL`); "acl" only names the command in the unused error.
+        """
         if (
             self._admission.check_write() is None
             and self._upgrade.require(CONTROL_COMMANDS_LEVEL, "acl") is None
@@ -195,9 +202,15 @@ class Submitter:
             self._batches.submit([request], may_grow=True)
 
     def submit_run(self, connection: ClientConnection, kind: Kind, run: list[Request]) -> None:
-        """Submit a run of reads or writes in the client's database."""
+        """Submit a run of reads or writes in the client's database.
+
+        For a database other than 0, each request gets an envelope. Writes with an envelope are
+        rejected unless all nodes support them (`CONTROL_COMMANDS_LEVEL`).
+        """
         if connection.tracking is not None and len(run) > 1 and any(map(has_script, run)):
-            for request in run:  # one at a time: see `ClientTracking.track_reads`
+            # Submit scripts one at a time, so that CLIENT TRACKING knows which of them have read
+            # keys.
+            for request in run:
                 self.submit_run(connection, kind, [request])
             return
         if connection.db_index:
@@ -216,7 +229,11 @@ class Submitter:
             self._route_reads(connection, run)
 
     def _check_write(self, connection: ClientConnection) -> ErrorReply | None:
-        """Return the error or redirect if this client cannot write here now, or else None."""
+        """Return the error or redirect if this client cannot write here now, or else None.
+
+        A follower redirects Redis Cluster clients and other nodes (`ClientMode.NODE`) to the
+        leader, even if it forwards the writes of other clients.
+        """
         client_mode = connection.client_mode
         if client_mode in _REDIRECTABLE_MODES and self._admission.is_not_leader:
             redirect = self._admission.redirect_to_leader()
@@ -230,7 +247,8 @@ class Submitter:
         """Submit a run of writes to the log, or proxy or reject them.
 
         If this follower's disk is full, writes that add no data are proxied to the leader. If
-        memory or disk space is short, only such writes are submitted.
+        memory or disk space is short, only such writes are submitted. `deny_growth` marks a script,
+        so that those of its commands that could add data fail with the given error.
         """
         rejection = self._check_write(connection)
         if rejection is errors.LOCAL_DISK_FULL and self._leader_proxy.can_proxy(connection):
@@ -259,11 +277,18 @@ class Submitter:
                 )
 
     def needs_size_check(self, request: Request) -> bool:
-        """Return whether a request has a dump that may be too large, and needs `submit_restore`."""
+        """Return whether a request has a dump that may be too large, and needs `submit_restore`.
+
+        If it has a smaller dump, memory for its worst case is reserved as a side effect.
+        """
         return self._large_writes.reserve_or_require_size_check([request])
 
     def submit_restore(self, connection: ClientConnection, request: Request) -> None:
-        """Submit a RESTORE whose dump may be too large; its unpacked size is checked first."""
+        """Submit a RESTORE whose dump may be too large; its unpacked size is checked first.
+
+        A database other than 0 needs an envelope, which all nodes must support
+        (`CONTROL_COMMANDS_LEVEL`).
+        """
         rejection = self._check_write(connection) or self._admission.check_space()
         if rejection is None and connection.db_index:
             rejection = self._upgrade.require(CONTROL_COMMANDS_LEVEL, "select")
@@ -328,7 +353,8 @@ class Submitter:
     ) -> None:
         """Encode a run of writes and submit it; split it up if it exceeds the size limit.
 
-        A request with very many arguments is encoded in the background.
+        A request with very many arguments is always alone in its run, and is encoded in the
+        background. `may_grow` says whether the writes may add data.
         """
         # Runs were split by the length of the command without its envelope, so test the same
         # length.
@@ -386,19 +412,30 @@ class Submitter:
             self._blocked_clients.block(connection, request)
 
     def _reads_locally_for(self, connection: ClientConnection) -> bool:
-        """Return whether this client's reads skip the read barrier, and so may be stale."""
+        """Return whether this client's reads skip the read barrier, and so may be stale.
+
+        That holds for all clients with `-reads local`, and for a client that has sent READONLY,
+        unless the leader has served it newer data than this node has (`is_ahead_of_node`).
+        """
         return self._reads_locally or (connection.reads_locally and not connection.is_ahead_of_node)
 
     def _add_write(
         self, connection: ClientConnection, write: PendingWrite, body: Body, *, may_grow: bool
     ) -> None:
-        """Queue a write's pending reply, add its `body` to a batch, and start its deadline."""
+        """Queue a write's pending reply, add its `body` to a batch, and start its deadline.
+
+        `body` is the encoded requests, and `may_grow` says whether they may add data.
+        """
         connection.add_pending(write)
         self._batches.add(write, body, may_grow=may_grow)
         self._deadlines.add_pending(write)
 
     def _add_read(self, connection: ClientConnection, read: PendingRead) -> None:
-        """Queue a read, request a read barrier unless it is local, and start its deadline."""
+        """Queue a read, request a read barrier unless it is local, and start its deadline.
+
+        The read is listed in `unbatched_reads`, so that the client's next write cannot overtake it.
+        A local read, which may be stale, only notifies the peers that this node has such readers.
+        """
         connection.add_pending(read)
         connection.unbatched_reads.append(read)
         if read.is_local:

@@ -84,7 +84,8 @@ class ClientTracking:
         """Record the keys that a client's requests have just read, to invalidate them on a change.
 
         The state machine reports only whether any script has read keys. So the router submits each
-        script separately, and the scripts of one transaction are tracked all or none.
+        script separately, and the scripts of one transaction are tracked all or none. If memory is
+        short, up to twice the added bytes are evicted, so that the table shrinks.
         """
         state = connection.tracking
         if state is None:
@@ -105,7 +106,10 @@ class ClientTracking:
         self._evict_for_memory(connection.memory.pool, 2 * added_bytes)
 
     def _evict_for_memory(self, memory: ClientMemory, bytes_max: int) -> None:
-        """Invalidate the oldest tracked keys while memory is short, up to about `bytes_max`."""
+        """Invalidate the oldest tracked keys while memory is short, up to about `bytes_max`.
+
+        No client has written these keys, so the invalidations have no writer (None).
+        """
         target_bytes = memory.state_bytes - bytes_max
         while (
             self._clients_by_key
@@ -187,7 +191,10 @@ class ClientTracking:
 
 
 def _commands_in(requests: Sequence[Request]) -> Iterator[Request]:
-    """Yield the commands without their envelopes, including those inside transactions."""
+    """Yield the commands without their envelopes, including those inside transactions.
+
+    A transaction is the single request `TRANSACTION watched_keys encoded_commands`.
+    """
     for request in requests:
         command = unwrap_envelope(request)
         if command[0] == TRANSACTION:

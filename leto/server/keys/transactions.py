@@ -152,7 +152,11 @@ class Transactions:
             connection.reset_transaction()
 
     def _serve_watch(self, connection: ClientConnection, request: Request) -> None:
-        """Serve WATCH: read and store the tokens of the keys that are not watched yet."""
+        """Serve WATCH: read and store the tokens of the keys that are not watched yet.
+
+        The tokens come from an internal read of the state machine, and the client's later requests
+        wait for them. Keys of another shard are redirected, or watched there through the proxy.
+        """
         if connection.transaction is not None:
             connection.reply(_WATCH_INSIDE_MULTI)
             return
@@ -211,7 +215,12 @@ class Transactions:
         watched: WatchTokens,
         ticket: bytes | None,
     ) -> ExecPlan | ErrorReply:
-        """Decide how to execute a transaction, or return the error that discards it."""
+        """Decide how to execute a transaction, or return the error that discards it.
+
+        It is discarded if a queued command was rejected, if its glob patterns would take too much
+        CPU time, or if it may add data while memory or disk is full. In that state, `deny_growth`
+        also keeps its scripts from adding data.
+        """
         if ticket is not None and (ticket_error := check_ticket(self._admission, ticket)):
             return ticket_error
         if queue.is_aborted:
@@ -258,7 +267,12 @@ class Transactions:
         return True
 
     def _encode_and_submit(self, connection: ClientConnection, plan: ExecPlan) -> None:
-        """Encode a transaction, in the background if it is large, and submit it."""
+        """Encode a transaction, in the background if it is large, and submit it.
+
+        `has_local_replies` means that some commands, such as SELECT, run on this node afterwards,
+        and `transform` merges their replies into the result. `is_tracked` says whether CLIENT
+        TRACKING must record the keys that are read.
+        """
         is_large = plan.is_large
         transform: ReplyTransform = unchanged
         if is_large or plan.has_local_replies:  # later requests must wait for the reply
@@ -288,7 +302,12 @@ class Transactions:
         *,
         is_tracked: bool,
     ) -> None:
-        """Submit an encoded transaction: as a write if anything in it writes, else as a read."""
+        """Submit an encoded transaction: as a write if anything in it writes, else as a read.
+
+        `arguments` are the encoded watched keys and the encoded commands. `transform` converts the
+        result into the client's reply, and `is_tracked` says whether CLIENT TRACKING must record
+        the keys that are read.
+        """
         ticket = () if plan.ticket is None else (plan.ticket,)
         request = control_command(TRANSACTION, *arguments, *ticket)
         if plan.writes_keys or plan.config_commands:
@@ -312,7 +331,7 @@ class Transactions:
 
 
 def _total_pattern_work(commands: Sequence[tuple[Command, Request]]) -> int:
-    """Estimate the work for the patterns of the commands that the node serves itself."""
+    """Estimate the CPU cost of the glob patterns in commands such as CONFIG GET, in work units."""
     work = 0
     for command, request in commands:
         if command.name in PATTERN_COMMANDS:

@@ -39,8 +39,11 @@ class ProgramMachine:
         """Do nothing: a program's state machine does not use the log index."""
 
     def prepare(self, _stamp_ms: int, _bytes_max: int) -> NoReturn:
-        """Fail, because only scripts need preparation and a program has none."""
-        raise AssertionError("nothing is prepared here")
+        """Fail, because a program's commands never need preparation.
+
+        *Preparation* is the execution of a Lua script on the leader before it is proposed.
+        """
+        raise AssertionError("a program has no scripts to prepare")
 
     def begin_read(self, request: Request, _unix_ms: int) -> NoReturn:
         """Fail, because a program reads its object directly and not through requests."""

@@ -49,7 +49,12 @@ class ObjectMachine(ProgramMachine):
         self.stamp_ms = max(self.stamp_ms, stamp_ms)
 
     def begin(self, request: Request, stamp_ms: int) -> Reply:
-        """Apply a command of the program or of the consistency check, and return its reply."""
+        """Apply a command of the program or of the consistency check, and return its reply.
+
+        COMPARE and DIFFER are Leto's own commands, with which the nodes compare checksums of their
+        results. Applying one shows that all nodes have `COMPARE_LEVEL`. Any other request is a
+        command of the program, whose result or exception is added to the checksum.
+        """
         self.advance_time(stamp_ms)
         if request[0] in (COMPARE, DIFFER) and len(request) > 1:
             self.result_checksum.apply(request)

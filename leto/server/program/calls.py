@@ -104,8 +104,9 @@ class CallSubmitter:
         self._log_access.schedule(submit)
 
     def settle(self, name: str, on_result: ResultCallback) -> None:
-        """Fetch the result of the call whose idempotency key is `name`; cancel it if it has not
-        run.
+        """Fetch the result of the call with the idempotency key `name`, or cancel that call.
+
+        A call that has not run yet is cancelled, so that it can never run later.
         """
         self._log_access.schedule(
             lambda: self._submit_named((SETTLE, name.encode(*_TEXT_CODEC)), on_result)
@@ -116,7 +117,9 @@ class CallSubmitter:
     def announce_version(self, on_result: ResultCallback) -> None:
         """Write the current program version to the log again, to trigger a level upgrade.
 
-        The leader inserts the newest command level before this request.
+        The *command level* is the version of Leto's log format. The leader raises it before the
+        next write once all nodes support that, and this request is a write that changes nothing
+        else.
         """
         request: Request = (VERSION, b"%d" % self._machine.version)
         self._log_access.schedule(
@@ -126,8 +129,8 @@ class CallSubmitter:
     def _ensure_version(self, call: Call, on_result: ResultCallback) -> bool:
         """Return whether all nodes support the call; if not, pass a rejection to `on_result`.
 
-        If all nodes run a newer program version than the log records, write that version to the
-        log.
+        `call.since` is the program version that introduced the call. If all nodes run a newer
+        program version than the log records, write that version to the log.
         """
         self._initialize_if_new()
         machine, own_version = self._machine, self._machine.commands.version
@@ -156,7 +159,10 @@ class CallSubmitter:
         return False
 
     def _initialize_if_new(self) -> None:
-        """Submit the initial values of the machine's fields if the log has none yet."""
+        """Submit the initial values of the program object's fields if the log has none yet.
+
+        The logged program version is 0 until those values have been applied.
+        """
 
         def on_reply(reply: Reply) -> None:
             self._initialization_error = (
@@ -185,7 +191,11 @@ class CallSubmitter:
             self._submit_call(self._session_id, pending)
 
     def _on_session_opened(self, reply: Reply) -> None:
-        """Handle the reply to OPEN: start sending, retry if unknown, or fail the queued calls."""
+        """Handle the reply to OPEN, the request that creates a session.
+
+        On success, the reply holds the new session's id, and the queued calls are sent. If the
+        outcome is unknown, `_send_queued` tries again. Any other error fails the queued calls.
+        """
         self._is_opening = False
         if isinstance(reply, ErrorReply):
             failure = error_from_reply(reply)
@@ -212,7 +222,12 @@ class CallSubmitter:
     def _on_call_reply(
         self, session_id: int, pending: PendingCall, reply: Reply | NotDone, *, may_have_run: bool
     ) -> None:
-        """Complete a call, or requeue it if it did not run because its session had expired."""
+        """Complete a call, or requeue it if it did not run because its session had expired.
+
+        `NotDone` is a failure; any other reply holds the session table's verdict. `may_have_run` is
+        true if an earlier attempt had an unknown outcome, which makes a retry in a new session
+        unsafe.
+        """
         if isinstance(reply, NotDone):
             self._finish_call(session_id, pending, reply)
             return
@@ -262,7 +277,9 @@ class CallSubmitter:
         """Submit a request, and resubmit it while its outcome is unknown.
 
         Sessions and idempotency keys make this safe. `may_have_run` is true if the outcome of an
-        earlier attempt is unknown.
+        earlier attempt is unknown. The reply `NOT_INITIALIZED` means that the log lacks the initial
+        state of the program's object; that state is then submitted, and the request repeated,
+        unless the state itself was refused.
         """
 
         def on_reply(reply: Reply) -> None:

@@ -112,7 +112,8 @@ class ResultChecksum:
     def add_error(self, error: Exception) -> None:
         """Add a command's exception to the checksum, and delay reads until it has been compared.
 
-        Only its type is used, because its message may contain a local file path.
+        Only its type is used, because its message may contain a local file path. The comparison
+        takes two checks: one ends this checksum, and the next one publishes it.
         """
         self.add(type(error).__name__.encode())
         self._checks_until_verified = _CHECKS_TO_VERIFY
@@ -125,7 +126,11 @@ class ResultChecksum:
             callback()
 
     def reset(self) -> None:
-        """Forget all checksums after a snapshot restore, since the earlier results are unknown."""
+        """Forget all checksums after a snapshot restore, since the earlier results are unknown.
+
+        The running checksum is marked incomplete, so that it is never compared. Reads that were
+        waiting for a comparison are released.
+        """
         self.count = self._last_count = self._current_checksum = 0
         self._last_check_name = b""
         self._is_complete, self._previous_checksum = False, None
@@ -163,7 +168,19 @@ class ResultChecksum:
     def _apply_compare(
         self, name: bytes, previous_check_name: bytes, leader_sum: bytes, quorum: bytes = b""
     ) -> None:
-        """Compare the leader's previous checksum with this node's, then start a new checksum."""
+        """Apply a check: compare the leader's previous checksum with ours, and start a new one.
+
+        Each check ends the running checksum, and the following check publishes it. The comparison
+        is skipped unless both nodes have a complete checksum that ended at the same check. It is
+        also skipped if a majority has already outvoted the leader process that wrote this check.
+
+        Args:
+            name: The unique name of this check.
+            previous_check_name: The check that ended the leader's checksum.
+            leader_sum: That checksum in decimal; empty if the leader has no complete one.
+            quorum: The votes needed to outvote the leader. If it is empty, there is no vote, and a
+                mismatch raises at once.
+        """
         own_sum = self._previous_checksum
         if quorum:
             self.uses_voting = True
@@ -187,7 +204,9 @@ class ResultChecksum:
     def _count_vote(self, name: bytes, voter: bytes, voter_sum: bytes, quorum: bytes) -> None:
         """Count a vote against the leader's checksum, and resolve the check if it has a quorum.
 
-        Raise `OutcomesDiffer` if the quorum's checksum also differs from this node's.
+        `voter_sum` is the voter's own checksum for the check `name`. Once `quorum` voters agree on
+        one, the leader is wrong, and later checks of that leader process (its *incarnation*) are
+        ignored. Raise `OutcomesDiffer` if the quorum's checksum also differs from this node's.
         """
         votes = self._votes.get(name, {})
         votes[voter] = voter_sum
@@ -261,7 +280,10 @@ class ChecksumExchange:
             self._check_timer.set_in(CHECK_INTERVAL_US)
 
     def on_command_proposed(self) -> None:
-        """Add a check to the batch of a new command, unless a check is already scheduled."""
+        """Add a check to the batch of a new command, unless a check is already scheduled.
+
+        After an idle period, this lets the check share the command's log entry.
+        """
         if self._check_timer.deadline is None and self._may_propose_check:
             self._last_check = self._batches.submit([self._new_check_command()])
 

@@ -115,6 +115,9 @@ class Program:
     def read(self, policy: ReadPolicy, on_readable: Callable[[Readable | NotDone], None]) -> None:
         """Request a read barrier: wait until the state machine is recent enough for a read.
 
+        If the nodes compare checksums of their results, the read also waits while a comparison that
+        could show this node to be wrong is outstanding.
+
         Args:
             policy: How the Raft core confirms that the state is current.
             on_readable: Called with `Readable` at the moment when the read is safe, or with a
@@ -195,7 +198,9 @@ class Program:
     ) -> None:
         """Add a request to the open batch, or reject it if it is too large or cannot be admitted.
 
-        Timeouts count from `received_at`.
+        `body` is the encoded request. Timeouts count from `received_at`. The pending write calls
+        its `transform` with the reply, which is how `on_reply` gets it. The checksum exchange,
+        which compares results between nodes, may add its own command to the same batch.
         """
         pending = PendingWrite(InternalRequester(), [request], received_at)
         pending.transform = on_reply

@@ -128,10 +128,10 @@ class ReplicatedMachine(ProgramMachine):
         self._sessions.advance_time(self.stamp_ms)
 
     def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-        """Apply a request and notify the observers.
+        """Apply a request, notify the observers, and return the reply.
 
-        Every `REQUESTS_PER_STEP` requests, the reply is delayed by one step, so that the node can
-        do other work.
+        Every `REQUESTS_PER_STEP` requests, the reply is wrapped in an `Incremental` generator that
+        yields once, so that the event loop can do other work.
         """
         reply = self._apply(request, stamp_ms)
         for observer in self.observers:
@@ -143,12 +143,18 @@ class ReplicatedMachine(ProgramMachine):
         return Incremental(_yield_then_return(reply))
 
     def _apply(self, request: Request, stamp_ms: int) -> Reply:
-        """Execute one request of the log by its command name, and return the reply."""
+        """Execute one request of the log by its command name, and return the reply.
+
+        OPEN creates a session. COMPARE and DIFFER compare result checksums between nodes. VERSION
+        records the program version of all nodes; calls are rejected before the first one. `DATABASE
+        0 LEVEL n` raises the command level, which selects how the object's values are encoded, so
+        the object is converted.
+        """
         self.advance_time(stamp_ms)
         self._context.now_ms = self.stamp_ms
         command_name, *args = request
         if self._context.level != self.command_level and command_name != DATABASE:
-            # An earlier release started this log.
+            # The object is still in the encoding of another level than the log's.
             convert_to_level(self.machine, self.command_level)
         match command_name:
             case b"CALL" | b"NAMED" | b"SETTLE" if self._context.version == 0:
@@ -233,7 +239,12 @@ class ReplicatedMachine(ProgramMachine):
     # --- snapshots -----------------------------------------------------------------------
 
     def snapshot(self, chunk_bytes: int) -> Iterator[bytes]:
-        """Freeze the state now, and return an iterator that lazily encodes it in chunks."""
+        """Freeze the state now, and return an iterator that lazily encodes it in chunks.
+
+        A snapshot is a format byte, which identifies the command level, and then typed *frames*:
+        the program version, the sessions, the result for each idempotency key, and the object's
+        fields. The oldest level stores results as text.
+        """
         version = self._context.version
         stores_text = self._context.level == LEGACY_LEVEL
 
@@ -269,7 +280,9 @@ class ReplicatedMachine(ProgramMachine):
     def restore_chunk(self, chunk: bytes) -> None:
         """Consume the next chunk of a snapshot, and restore each frame that is now complete.
 
-        The first chunk starts with the format byte. Frames may span chunks.
+        The first chunk starts with the format byte, which identifies the command level, and sets up
+        the readers. A *frame* is a record with a header of its kind and size, and may span chunks:
+        `_partial_frame` collects its chunks until `_missing_bytes` more have arrived.
         """
         if self._reader is None:
             level = SNAPSHOT_FORMATS.get(chunk[:1])
@@ -303,7 +316,7 @@ class ReplicatedMachine(ProgramMachine):
         V is the program version, S holds sessions, N is the result for an idempotency key, and F is
         a field of the program's object.
         """
-        assert self._reader is not None, "it has begun"
+        assert self._reader is not None, "the first chunk has created the reader"
         match kind:
             case b"V":
                 self._check_version(int(content))

@@ -66,7 +66,7 @@ class RollbackApplier:
         if self._undo is not None:
             self._undo()
             return
-        assert self._checkpoint is not None, "there was one before the command"
+        assert self._checkpoint is not None, "`apply` takes a checkpoint before the command"
         self._machine.restore(self._checkpoint)
         for command in self._commands_since_checkpoint:
             self._machine.apply(command)

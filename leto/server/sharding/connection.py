@@ -65,6 +65,10 @@ class ShardConnection(Endpoint):
     def __init__(
         self, host: Host, address: str, shard_id: int, setup_requests: Sequence[Request] = ()
     ) -> None:
+        """Start connecting to `address`, and fail unless the handshake completes in time.
+
+        The handshake begins with `RAFT GROUP id`, which verifies that the node serves `shard_id`.
+        """
         self.address = address
         self.is_ready = False
         self.is_closed = False
@@ -77,7 +81,7 @@ class ShardConnection(Endpoint):
         self._timer = Timer(host.timers, lambda: self.fail("no answer in time"))
         self._timer.set_in(_HANDSHAKE_TIMEOUT_US)
         self._dial_id = host.connection_table.dial(
-            address, self._on_connected, lambda fact: self.fail(fact.reason)
+            address, self._on_connected, lambda dial_failure: self.fail(dial_failure.reason)
         )
 
     @property

@@ -129,9 +129,10 @@ class RemoteShard:
         )
 
     def _on_response(self, node: ShardNode, report: GossipReport | str) -> None:
-        """Handle a report or an error text: update the presumed leader, and schedule a round.
+        """Handle `node`'s report or an error text: update the presumed leader, and gossip again.
 
-        Until the leader itself responds, rounds are repeated with exponential backoff.
+        Until the leader itself responds, requests are repeated with exponential backoff. Once it
+        does, the queued Pub/Sub messages are relayed to it.
         """
         if not self._is_request_pending:
             return
@@ -157,9 +158,10 @@ class RemoteShard:
             self._gossip.merge_rows(report.rows)  # last, because the merge may close this object
 
     def _flush_relay_queue(self) -> None:
-        """Send the queued messages if the shard's leader is connected; otherwise look for it.
+        """Send the queued Pub/Sub messages if the shard's leader is connected, or else look for it.
 
-        Messages older than `_MESSAGE_TTL_US` are dropped.
+        Messages older than `_MESSAGE_TTL_US` are dropped. The backoff delay `_retry_us` is at its
+        minimum only if the leader itself answered last. Setting the timer starts a gossip request.
         """
         connection, now = self._connection, self._host.turn.now
         if self._retry_us > _FIRST_RETRY_US:
@@ -215,7 +217,11 @@ class ShardGossip:
         return () if self.shard_map is None else self.shard_map.rows
 
     def serves_shard(self, shard_id: int) -> bool:
-        """Return whether both this node and its state machine belong to the given shard."""
+        """Return whether both this node and its state machine belong to the given shard.
+
+        A shard's id is the cluster id of its Raft group. A *blank* node has not joined any group
+        yet, and `_former_shard_id` is the shard that this node is leaving in a split.
+        """
         cluster_view, stored_map = self._cluster_view, self._machine.shard_map
         if cluster_view is None or cluster_view.own_membership.is_blank:
             return False
@@ -223,7 +229,11 @@ class ShardGossip:
         return is_own_shard and (stored_map is None or stored_map.own_shard_id == shard_id)
 
     def merge_rows(self, rows: tuple[Shard, ...]) -> None:
-        """Merge rows that were received by gossip, and refresh the shard map if any is new."""
+        """Merge rows that were received by gossip, and refresh the shard map if any is new.
+
+        The temporary `ShardMap` only picks the newest row for each shard, so its own id is a dummy
+        0.
+        """
         merged_rows = ShardMap((*self._gossiped_rows, *rows), 0).rows
         if merged_rows != self._gossiped_rows:
             self._gossiped_rows = merged_rows
@@ -232,12 +242,13 @@ class ShardGossip:
     def refresh(self) -> None:
         """Rebuild the shard map from the state machine's rows and the gossiped rows.
 
-        Start gossip with shards that have appeared, and stop it with those that are gone.
+        Start gossip with shards that have appeared, and stop it with those that are gone. The
+        node's identity records the known shard ids, so that their nodes are not mistaken for a
+        foreign cluster. `has_unapplied_split` stands in for these ids after a restart, until any
+        row is known.
         """
         cluster_view, stored_map = self._cluster_view, self._machine.shard_map
-        assert cluster_view is not None, (
-            "the node applies entries and hears others only after its boot"
-        )
+        assert cluster_view is not None, "entries and gossip arrive only after the node has booted"
         own_id = cluster_view.identity.cluster_id
         rows = (*(() if stored_map is None else stored_map.rows), *self._gossiped_rows)
         shard_map = self.shard_map = (
@@ -268,7 +279,10 @@ class ShardGossip:
         self._former_shard_id = self._cluster_view.identity.cluster_id if self._cluster_view else 0
 
     def build_report(self) -> GossipReport:
-        """Build this node's report about its shard, as the response to another shard's gossip."""
+        """Build this node's report about its shard, as the response to another shard's gossip.
+
+        The `digests` cover the users, functions and settings, which should be equal in all shards.
+        """
         cluster_view = self._cluster_view
         assert cluster_view is not None, "only a node that serves a shard reports"
         identity, members = cluster_view.identity, cluster_view.raft.configuration.members

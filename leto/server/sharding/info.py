@@ -48,7 +48,13 @@ class ShardInfo:
     # --- INFO ----------------------------------------------------------------------------
 
     def info_fields(self, section: str) -> InfoFields:
-        """Yield the sharding fields for the INFO section with the given title."""
+        """Yield the sharding fields for the INFO section with the given title.
+
+        For compatibility, the field names say "group" for shard and "division" for split.
+        `swept_percent` is the progress of deleting the keys that the last split has moved away,
+        counted in hash table buckets. The `crossslot_` fields count commands whose keys span
+        several slots.
+        """
         shard_map = self._gossip.shard_map
         if section == "Raft" and shard_map is not None:
             other_shard_ids = [
@@ -140,7 +146,10 @@ class ShardInfo:
                 yield from self._shard_warnings(shard, format_slot_range(shard_map.slots_of(shard)))
 
     def _describe_stalled_split(self, names: list[str]) -> str:
-        """Return the warning text for a split that waits for the named nodes, with a remedy."""
+        """Return the warning text for a split that waits for the named nodes, with a remedy.
+
+        `pending_split_slot` is None once the new shard is known to be running.
+        """
         name_list = " and ".join(names)
         problem = (
             f"the split waits for {name_list}, and the log grows until then: start {name_list}."

@@ -86,8 +86,9 @@ class ShardManager:
     def on_boot(self, member: LocalMember, entries: Sequence[Entry]) -> None:
         """Finish the setup once the node has booted; `entries` is the log that it has restored.
 
-        A configuration whose voters are the previous one's splitting members shows that this node
-        has moved to a new shard, so the split entry has yet to be replayed.
+        `has_unapplied_split` records that this node has already moved to a new shard, but has yet
+        to replay the log entry of that split. The log shows this by a configuration whose voters
+        are the previous configuration's splitting members.
         """
         configurations = [
             entry.payload for entry in entries if isinstance(entry.payload, Configuration)
@@ -111,7 +112,11 @@ class ShardManager:
     # --- events of the state machine and the configuration ---
 
     def _on_shard_change_applied(self, args: Request) -> None:
-        """React to an applied sharding command; `args` is empty after a snapshot restore."""
+        """React to an applied sharding command; `args` is empty after a snapshot restore.
+
+        A SPLIT, whose `args[2]` is the new shard's first slot, may move this node to that shard.
+        The *sweep* is the series of commands that deletes the keys which a shard no longer owns.
+        """
         member, shard_map = self._member, self._machine.shard_map
         assert member is not None, "the node applies entries only after its boot"
         if args and args[0] == changes.SPLIT and shard_map is not None:
@@ -181,7 +186,11 @@ class ShardManager:
     # --- commands from other shards ---
 
     def wrap_raft_handler(self, serve_raft: CommandHandler) -> CommandHandler:
-        """Wrap the RAFT handler so that it also serves GROUP, TELL and RELAY."""
+        """Wrap the RAFT handler so that it also serves the subcommands that other shards send.
+
+        `GROUP id` verifies that this node serves that shard, and makes the connection get MOVED
+        instead of being proxied. TELL gossips the shard map, and RELAY delivers a Pub/Sub message.
+        """
 
         def serve(connection: ClientConnection, request: Request) -> None:
             subcommand, args = request[1].upper(), request[2:]
@@ -208,7 +217,10 @@ class ShardManager:
         )
 
     def _serve_gossip(self, connection: ClientConnection, args: Request) -> None:
-        """Serve RAFT TELL: merge the sender's rows, and reply with this node's report."""
+        """Serve `RAFT TELL shard_id [rows]`: merge the gossiped rows, and reply with a report.
+
+        A request for `ANY_SHARD` comes from an operator's RAFT MEET, and only fetches the report.
+        """
         if not self._serves_shard(args[0]):
             connection.reply(_WRONG_SHARD)
             return
@@ -272,7 +284,11 @@ class ShardManager:
     # --- commands from operators, on the leader ---
 
     def _execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
-        """Execute RAFT WEIGH, MEET or SPLIT on the leader, and pass the reply to `on_reply`."""
+        """Execute RAFT WEIGH, MEET or SPLIT on the leader, and pass the reply to `on_reply`.
+
+        WEIGH finds the slot that halves the data. MEET adds a shard that was restored from a backup
+        to a cluster. DIVIDE is the former name of SPLIT.
+        """
         splitter, subcommand, args = self._splitter, request[1].upper(), request[2:]
         assert splitter is not None, "the node has booted"
         first_slot = parse_integer(args[0]) if args else None

@@ -95,8 +95,9 @@ def _build_proxy_request(
 ) -> _ProxyRequest:
     """Convert a request in its log form back into the commands that a client would send.
 
-    A transaction becomes MULTI, its commands and EXEC. `is_wanted` returns whether the reply is
-    still needed.
+    In log form, a transaction is `TRANSACTION watched_keys commands`, where each watched key is
+    `(database, key, token)` and the token represents the value that WATCH saw. It becomes MULTI,
+    its commands and EXEC. `is_wanted` returns whether the reply is still needed.
     """
     inner_request, first_request = unwrap_envelope(request), request
     watch_tokens: list[bytes] = []
@@ -136,7 +137,10 @@ def _encode_unreachable_error(request: _ProxyRequest, node: ShardNode, reason: s
 
 
 def _encode_unknown_owner_error(request: _ProxyRequest, user: bytes) -> bytes:
-    """Encode the error for a SESSION command of a user who does not exist in the other shard."""
+    """Encode the error for a SESSION command of a user who does not exist in the other shard.
+
+    SESSION is Leto's command for client sessions, each of which belongs to a user.
+    """
     text = (
         f"NOPERM user {quote_arg(user)} does not exist in the shard of slot {request.slot}, and"
         " cannot own a session there: send ACL SETUSER to that shard"
@@ -190,7 +194,12 @@ class _ProxySession:
         return b"at another group, %d" % self._watch_count
 
     def _send_or_check_first_request(self) -> None:
-        """Send the first queued request to its shard's leader, or check on the one in flight."""
+        """Send the first queued request to its shard's leader, or check on the one in flight.
+
+        Requests whose replies are no longer wanted are dropped. A SESSION command is redirected if
+        the other shard cannot be told its user, who must own the session. A transaction's
+        `watch_tokens` must all come from the latest WATCH on the connection that will run it.
+        """
         if self._in_flight is not None:
             self._check_in_flight(*self._in_flight)
             return
@@ -257,7 +266,13 @@ class _ProxySession:
         return connection
 
     def _user_to_send(self, shard_id: int, request: _ProxyRequest) -> bytes | None:
-        """Return the user as whom the other shard should run a request; None for its default."""
+        """Return the user as whom the other shard should run a request; None for its default.
+
+        A client with ACL restrictions (a `guard`) is always named. An unrestricted user is named
+        only if there is a cluster secret, which naming requires, and if the other shard has not
+        already rejected the name (`_unknown_users`). A SESSION command tries the name again,
+        because its user owns the session.
+        """
         client = self._client
         if client is None:
             return None
@@ -271,7 +286,11 @@ class _ProxySession:
         return None if self._unknown_users.get(shard_id) == name else name
 
     def _on_unknown_user(self, shard_id: int, name: bytes) -> None:
-        """Repeat the first request without its unrestricted user, unless a session needs it."""
+        """Handle the other shard's rejection of an unrestricted user that does not exist there.
+
+        The first queued request is repeated as the default user. A SESSION command fails instead,
+        because its session would get the wrong owner.
+        """
         request = self._queue[0]
         self._unknown_users[shard_id] = name
         if self._proxy.needs_session_owner(request.commands):
@@ -284,7 +303,9 @@ class _ProxySession:
     ) -> list[Request]:
         """Return the commands to send, after an UNWATCH if there may be stale watches.
 
-        For a WATCH, also record the connection on which the keys are watched.
+        Several commands are a transaction. For a client's first WATCH, or one on a new connection,
+        also record that connection and increment `_watch_count`, which invalidates the earlier
+        watches.
         """
         commands, client = request.commands, self._client
         if commands[0][0] == WATCH and client is not None:
@@ -305,7 +326,8 @@ class _ProxySession:
         """Fail the connection if its request is overdue, or its node seems no longer to lead.
 
         Otherwise schedule the next check. So a blocked client keeps waiting as long as the node
-        responds to gossip and remains the leader.
+        responds to gossip and remains the leader. `last_failure` is the node and time of the last
+        failed gossip request. `_check_count` counts only the checks after the handshake.
         """
         self._check_count += connection.is_ready
         self._other_leader_count = (
@@ -340,7 +362,13 @@ class _ProxySession:
     def _on_response(
         self, remote: RemoteShard, node: ShardNode, replies: list[bytes] | ConnectionFailure
     ) -> None:
-        """Handle the response to the request in flight: deliver it, or retry if that is safe."""
+        """Handle the response to the request in flight: deliver it, or retry if that is safe.
+
+        MOVED, CLUSTERDOWN and similar errors prove that nothing was executed, so another node is
+        tried. The exception is the error for a script whose leader was lost, which goes to the
+        client. After NOSCRIPT, an EVALSHA is repeated as EVAL. `_check_count` is the number of
+        periodic checks since the request was sent.
+        """
         request, self._in_flight = self._queue[0], None
         if request.is_blocking and self._check_count:
             # The client was blocked on that node for seconds, so the time for retries starts only
@@ -371,7 +399,11 @@ class _ProxySession:
             self._finish(replies[-1])
 
     def _on_failure(self, remote: RemoteShard, node: ShardNode, failure: ConnectionFailure) -> None:
-        """Handle a failed connection: retry the request in flight if that is safe."""
+        """Handle a failed connection: retry the request in flight if that is safe.
+
+        If the handshake failed because the other shard does not know an unrestricted user (one
+        without an ACL `guard`), the request is repeated without that user.
+        """
         request, client, shard_id = self._queue[0], self._client, remote.shard.shard_id
         if (
             failure == _UNKNOWN_USER
@@ -406,7 +438,10 @@ class _ProxySession:
             remote.on_node_failure(node)
 
     def _record_watched_keys(self, request: _ProxyRequest) -> None:
-        """Mark the keys of a successful proxied WATCH as watched on the client's connection."""
+        """Mark the keys of a successful proxied WATCH as watched on the client's connection.
+
+        The other shard tracks the keys' values, so they get only a placeholder token here.
+        """
         assert self._client is not None, "only clients watch keys"
         for key in request.commands[0][1:]:
             self._client.watched_keys[request.db_index, key] = self._watch_token
@@ -512,7 +547,11 @@ class ShardProxy:
         )
 
     def needs_session_owner(self, commands: Sequence[Request]) -> bool:
-        """Return whether these commands use a session that belongs to their user."""
+        """Return whether these commands use a session that belongs to their user.
+
+        These are the sessions of Leto's SESSION command, not proxy sessions. They have owners once
+        the log's feature level has reached `SESSION_OWNERS_LEVEL`.
+        """
         return self._machine.command_level >= SESSION_OWNERS_LEVEL and any(
             command[0].upper() == b"SESSION" for command in commands
         )
@@ -520,7 +559,11 @@ class ShardProxy:
     def would_lose_session_owner(
         self, client: ClientConnection, commands: Sequence[Request]
     ) -> bool:
-        """Return whether these commands need a user that cannot be named without a secret."""
+        """Return whether proxying these commands would give a SESSION the wrong owner.
+
+        A session of Leto's SESSION command belongs to its user. Without a cluster secret, the proxy
+        cannot name the user to the other shard, which would run the commands as its default user.
+        """
         return (
             client.identity.name != DEFAULT_USER
             and not self.host.cluster_secret.is_set
@@ -541,7 +584,10 @@ class ShardProxy:
         """Proxy the requests that were in flight during a split, and so got MOVED when applied.
 
         `replies` are the local results of `pending.requests`. Return whether any request was
-        proxied; if so, `pending` is resolved when all proxied replies have arrived.
+        proxied; if so, `pending` is resolved when all proxied replies have arrived. Until then it
+        is listed in `_rerouted`, and empty bytes mark the missing replies. A reply that needs
+        post-processing (a `transform`) is never proxied. `fix_result` keeps a read from being
+        executed again here.
         """
         # Gossip may be ahead of the log.
         shard_map = self.gossip.shard_map or self._machine.shard_map

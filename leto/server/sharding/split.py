@@ -159,7 +159,7 @@ class ShardSplitter:
         own_shard = (
             Shard(first_slot=0, shard_id=own_id) if known_map is None else known_map.own_shard
         )
-        assert own_shard is not None, "that case has returned"
+        assert own_shard is not None, "a map without this shard was returned above"
         nodes = self._current_nodes(own_shard)
         if nodes != own_shard.nodes:
             own_shard = attrs.evolve(own_shard, nodes=nodes, revision=own_shard.revision + 1)
@@ -225,7 +225,10 @@ class ShardSplitter:
         )
 
     def _check_can_split(self) -> ErrorReply | None:
-        """Return the error if this shard cannot start a split now, or else None."""
+        """Return the error if this shard cannot start a split now, or else None.
+
+        `swept_bucket_count` is the progress of the sweep, and None if no sweep is running.
+        """
         if (
             self._request
             or self._is_membership_change_pending
@@ -295,7 +298,12 @@ class ShardSplitter:
         return None
 
     def cancel(self, on_reply: ReplyCallback) -> None:
-        """Serve RAFT SPLIT CANCEL: take the slots back from a new shard that is entirely lost."""
+        """Serve RAFT SPLIT CANCEL: take the slots back from a new shard that is entirely lost.
+
+        This is refused unless a split is pending, its new shard has never had a quorum, and none of
+        its nodes is alive. The new shard's row is replaced by a newer one with the id `NO_SHARD`,
+        which returns its slots to this shard.
+        """
         shard_map, split_slot = self.shard_map, self._machine.stored_shard_map.pending_split_slot
         row = None if split_slot is None else shard_map.row_at(split_slot)
         if row is None or self._has_new_shard_started or self._pending_writes:
@@ -335,8 +343,8 @@ class ShardSplitter:
     def _has_new_shard_started(self) -> bool:
         """True unless a split is pending whose new shard has never been seen with a quorum.
 
-        No leader removes an initial node before that, so a removed node is also evidence of a
-        quorum.
+        The evidence of a quorum is that one of the new shard's initial nodes has confirmed its
+        move, or is no longer a splitting member here: no leader removes such a node any earlier.
         """
         split_slot, splitting_ids = (
             self._machine.stored_shard_map.pending_split_slot,
@@ -349,7 +357,11 @@ class ShardSplitter:
         )
 
     def _shard_bootstrapped_by(self, node_id: NodeId) -> Shard | None:
-        """Return the row of the shard that split from this one with this initial node."""
+        """Return the row of the newer shard of which this node is an initial node, or None.
+
+        The *initial nodes* of a shard are those that left this one to form it. A shard that has
+        split from this one always starts at a higher slot.
+        """
         own_id = self._member.identity.cluster_id
         rows = [
             row
@@ -502,7 +514,9 @@ class ShardSplitter:
     def _propose_update_or_sweep(self) -> None:
         """Propose the current shard map if the stored one is outdated, or else the next sweep step.
 
-        A sweep step covers as many buckets as hold about `_KEYS_PER_SWEEP` keys.
+        The sweep goes through the buckets of the keyspace's hash table in order. `swept_count` is
+        the number that are done, or None if no sweep is running. Each step is one log entry, and
+        covers as many buckets as hold about `_KEYS_PER_SWEEP` keys.
         """
         if self._gossip.shard_map is None:
             return
