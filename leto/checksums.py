@@ -41,10 +41,13 @@ def crc32_of_parts(parts: Iterable[Part], checksum: int = 0) -> int:
 
 
 def join_parts(parts: list[Part]) -> bytes:
-    """Concatenate parts. This is fastest if none of them is `Checksummed`, as is usual."""
+    """Concatenate byte strings, some of which may be wrapped in `Checksummed`.
+
+    The plain join is tried first, because usually none is wrapped.
+    """
     try:
         return b"".join(cast("list[bytes]", parts))
-    except TypeError:  # a driver has supplied the checksum of a short command
+    except TypeError:  # a `Checksummed` part is not bytes, so unwrap the parts first
         return b"".join(raw_parts(parts))
 
 

@@ -86,9 +86,11 @@ PARTIAL_BATCHES_LEVEL: Final = 6
 
 
 def level_of_version(version: str) -> int:
-    """Return the level from which nodes know the commands that a version introduced.
+    """Return the command level that is needed for the commands that `version` introduced.
 
-    `version` is a version of Redis, or for Leto's own commands one of Leto, which starts with 0.
+    A version of Redis up to 7.2 needs level 1, and a later one `REDIS_8_LEVEL`. A version that
+    starts with 0 is Leto's own: 0.1 and 0.2 need level 1, 0.3 added shards, and any later one needs
+    the highest level.
     """
     major, minor = map(int, version.split(".")[:2])
     if major:

@@ -76,6 +76,10 @@ class FixedSizeBuffer:
     __slots__ = ("_buffer", "_early_chunks", "_size_bytes", "missing_bytes")
 
     def __init__(self, size_bytes: int) -> None:
+        """Expect `size_bytes` in total.
+
+        Chunks wait in `_early_chunks` until `_buffer` is allocated.
+        """
         self.missing_bytes = size_bytes
         self._size_bytes = size_bytes
         self._early_chunks: list[bytes] = []
@@ -96,7 +100,11 @@ class FixedSizeBuffer:
         return data[missing_bytes:]
 
     def add(self, chunk: bytes) -> None:
-        """Append a chunk, which must not be larger than `missing_bytes`."""
+        """Append a chunk, which must not be larger than `missing_bytes`.
+
+        The first chunks are only collected. The full buffer is allocated once a fixed fraction of
+        the announced size has really arrived.
+        """
         self.missing_bytes -= len(chunk)
         if self._buffer is not None:
             self._buffer.write(chunk)
@@ -111,7 +119,7 @@ class FixedSizeBuffer:
 
     def getvalue(self) -> bytes:
         """Return the string, which must be complete."""
-        assert self._buffer is not None, "all of it has come"
+        assert self._buffer is not None, "the whole string must have arrived"
         return self._buffer.getvalue()
 
 

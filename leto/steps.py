@@ -95,7 +95,11 @@ def run_to_end(result: Result | Incremental[Result]) -> Result:
 
 
 def start_steps(steps: Steps[Result]) -> Result | Incremental[Result]:
-    """Run the first step; return the result if that was the last, or else an `Incremental`."""
+    """Run the generator `steps` up to its first pause.
+
+    Return its result if it finished without pausing. Otherwise return an `Incremental`, with which
+    the caller runs the rest later.
+    """
     try:
         next(steps)
     except StopIteration as end:
@@ -115,7 +119,11 @@ def sort_in_steps(elements: Iterable[Sortable]) -> Steps[list[Sortable]]:
 
 
 def sort_chunks(chunks: Iterable[list[Sortable]]) -> Steps[list[Sortable]]:
-    """Sort the elements of all chunks incrementally, by sorting runs and then merging them."""
+    """Sort the elements of all chunks, yielding after each chunk so that the event loop can run.
+
+    This is a merge sort of sorted runs. `untrack_gc` hides each long list from the garbage
+    collector, and `release` empties a run while it is merged.
+    """
     runs: list[list[Sortable]] = [untrack_gc([])]
     for chunk in chunks:
         runs[-1] += chunk

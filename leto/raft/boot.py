@@ -43,7 +43,10 @@ def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
 
 
 def _restore_log(restored: Restored) -> Log:
-    """Build the in-memory log, and check that it is consistent with the snapshot and the term."""
+    """Build the in-memory log from the stored entries, and check it against the snapshot and term.
+
+    `before_log` is the id of the last compacted entry, which the first stored entry must follow.
+    """
     snapshot = restored.snapshot
     log = Log(snapshot.before_log if snapshot is not None else BEFORE_LOG)
     previous_id = log.before_log

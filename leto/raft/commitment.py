@@ -19,7 +19,10 @@ from leto.raft.types import Index
 
 
 def advance_commit_index(state: State, leader: Leader) -> None:
-    """Advance the commit index to the last entry of this term that is durable on a quorum."""
+    """Advance the commit index to the last entry of this term that is durable on a quorum.
+
+    Also clear `leader.may_commit`, the flag that requests this check when a match index changes.
+    """
     leader.may_commit = False
     if state.commit_index == state.log.last.index:
         return
@@ -35,7 +38,11 @@ def advance_commit_index(state: State, leader: Leader) -> None:
 
 
 def apply_committed(state: State) -> None:
-    """Emit `Apply` for the next batch of committed entries, unless the state machine is busy."""
+    """Emit `Apply` for the next batch of committed entries, unless the state machine is busy.
+
+    It is busy while it applies an earlier batch (`applying_index` is that batch's last index, or
+    else 0), or while it must load a snapshot. `applied_bytes` counts towards the next snapshot.
+    """
     until = min(state.commit_index, state.write_queue.durable_index)
     if state.applying_index or state.snapshots.needs_restore or until <= state.last_applied:
         return
@@ -49,6 +56,8 @@ def apply_committed(state: State) -> None:
 
 def on_applied(state: State, index: Index) -> None:
     """Record that the pending `Apply` is complete, and answer the proposals up to `index`.
+
+    If the log's memory is limited, also drop old applied entries from memory; they stay on disk.
 
     Raises:
         EventOutOfOrder: `index` is not the last index of the pending `Apply`.

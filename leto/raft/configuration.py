@@ -203,7 +203,10 @@ class Configuration:
 
     @property
     def has_company(self) -> bool:
-        """True if there are several nodes, or if there were before a forced recovery."""
+        """True if this is, or was, a cluster of several nodes.
+
+        A configuration that an operator forced after a loss of quorum counts even with one node.
+        """
         return len(self.everyone) > 1 or self.is_forced
 
     @property
@@ -256,11 +259,11 @@ class Configuration:
         The changes must have been validated (see `leto.raft.membership`), and this configuration
         must not be joint.
         """
-        assert not self.is_joint, "§4.3: a joint configuration is left first"
+        assert not self.is_joint, "§4.3: a joint configuration must end before the next change"
         target = self
         for change in changes:
             target = target.with_change(change)
-        assert target.has_distinct_members, "§4.1: one member an id, a name, an address"
+        assert target.has_distinct_members, "§4.1: ids, names and addresses must be unique"
         if len(set(self.voters).symmetric_difference(target.voters)) <= 1:
             return target
         return attrs.evolve(target, outgoing=tuple(m for m in self.members if m.is_voter))
@@ -270,7 +273,11 @@ class Configuration:
         return attrs.evolve(self, outgoing=())
 
     def with_change(self, change: ConfigurationChange) -> "Configuration":
-        """Return a copy with one change applied, without checking that quorums overlap."""
+        """Return a copy with one change applied, without checking that quorums overlap.
+
+        Any change clears `is_forced`, which marks a configuration that an operator imposed after a
+        loss of quorum.
+        """
         match change:
             case AddMember(member=member):
                 return self._with_members((*self.members, member))
@@ -298,6 +305,7 @@ class Configuration:
         return self._with_members(update(m) if m.node_id == node_id else m for m in self.members)
 
     def _with_members(self, members: Iterable[Member]) -> "Configuration":
+        """Return a copy with these members, which no longer counts as forced by an operator."""
         return attrs.evolve(self, members=tuple(members), is_forced=False)
 
     def _voter_sets(self) -> Iterable[tuple[NodeId, ...]]:
@@ -343,7 +351,11 @@ class ConfigurationHistory:
 
     @property
     def lease_index(self) -> Index:
-        """The log index since which the lease duration has been at least what it is now."""
+        """The log index since which leases have never been shorter than they are now.
+
+        A follower whose log reaches this index honours the current lease duration even after a
+        restart.
+        """
         lease_us = self.effective.lease_us
         first_index = self.effective_index
         for index, configuration in reversed(self._history):
@@ -353,12 +365,9 @@ class ConfigurationHistory:
         return first_index
 
     def first_index_with_member(self, node_id: NodeId) -> Index:
-        """Return the index of the first configuration that includes the node.
+        """Return the log index of the first configuration in the history that includes the node.
 
-        If none does, return the index of the effective configuration. A member whose log reaches
-        this index knows that configuration, including its lease duration. A node that joined later
-        may know none before it, because the bootstrap configuration is not in the log.
-        O(configurations kept).
+        If none does, return the index of the latest configuration. O(configurations kept).
         """
         return next(
             (index for index, configuration in self._history if configuration.member(node_id)),

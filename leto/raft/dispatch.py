@@ -107,7 +107,11 @@ def _adopt_term(state: State, sender: NodeId, message: Message) -> bool:
 
 
 def _accept_leader(state: State, leader: NodeId, message: Message) -> bool:
-    """Follow the sender as leader of the current term; return False if the term has another."""
+    """Follow the sender as leader of the current term; return False if the term has another.
+
+    A message from the leader also ends a fast failover, the period of short election timeouts after
+    the leader's process was reported dead.
+    """
     role = state.role
     if type(role) is Follower and role.leader is not None:
         state.fast_failover_until = 0  # the leader is alive, even if it was reported dead

@@ -62,7 +62,13 @@ election timeout.
 
 
 def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -> None:
-    """On an election timeout, start a pre-vote, or postpone it if the node must wait."""
+    """On an election timeout, start a pre-vote, or postpone it if the node must wait.
+
+    A timeout in a forced recovery aborts the recovery instead. The node must wait if its disk has
+    hung, if it is not an eligible voter, if it has promised not to vote during the leader's lease
+    (`promised_until`), or if it has committed entries to apply first. An ineligible follower
+    records in `postponed_since` when it lost its leader, which a forced recovery later checks.
+    """
     if state.now < role.deadline:
         return
     if isinstance(role, Candidate) and role.recovery is not None:
@@ -110,7 +116,10 @@ def on_log_applied(state: State, role: Follower) -> None:
 
 
 def _has_deferred_campaign(role: Follower) -> bool:
-    """Return whether the node has deferred a campaign and has seen no leader since."""
+    """Return whether the node has let others campaign first, and has seen no leader since.
+
+    `deferred_since` is when it skipped a campaign in order to apply its committed entries first.
+    """
     since = role.deferred_since
     return since is not None and (role.leader_seen_at is None or role.leader_seen_at < since)
 
@@ -118,8 +127,10 @@ def _has_deferred_campaign(role: Follower) -> bool:
 def on_peer_gone(state: State, event: PeerGone) -> None:
     """React to the death of a peer's process without waiting for a timeout.
 
-    A leader goes back to probing the dead follower. A follower of the dead leader schedules an
-    early campaign, staggered by rank to avoid split votes.
+    A leader goes back to probing the dead follower. A follower of the dead leader forgets when it
+    saw that leader and when it last put off a campaign. It then schedules an early campaign, one
+    `FAILOVER_STEP_US` after the voter ranked before it, to avoid split votes. Until
+    `fast_failover_until`, failed campaigns are retried with short timeouts.
     """
     role, peer = state.role, event.node_id
     if isinstance(role, Leader):
@@ -136,14 +147,17 @@ def on_peer_gone(state: State, event: PeerGone) -> None:
 
 def start_pre_vote(state: State) -> None:
     """Become a pre-candidate, and send PreVote to the other voters (§9.6)."""
-    assert not is_bound_to_leader(state), "§4.2.3, §6.4.1: a bound voter disturbs no leader"
+    assert not is_bound_to_leader(state), (
+        "§4.2.3, §6.4.1: a live leader or a lease forbids a campaign"
+    )
     _send_pre_votes(state, become_pre_candidate(state, state.new_id()).pre_vote)
 
 
 def start_disk_space_pre_vote(state: State, role: Follower) -> None:
-    """Start a pre-vote while staying a follower, at the request of a leader with full disks.
+    """Start a pre-vote while staying a follower, because the leader wants to hand over.
 
-    Only voters with free disk space grant it. See `leto.raft.transfer`.
+    The leader requests this when full disks keep it from committing. Only voters with free disk
+    space grant the pre-vote. See `leto.raft.transfer`.
     """
     role.pre_vote = PreVoteRound(round=state.new_id(), grants={state.node_id})
     role.pre_vote_deadline = state.now + state.config.election_timeout_min_us
@@ -151,7 +165,11 @@ def start_disk_space_pre_vote(state: State, role: Follower) -> None:
 
 
 def _send_pre_votes(state: State, pre_vote: PreVoteRound, *, needs_space: bool = False) -> None:
-    """Send PreVote to the other voters; start the election at once if no other vote is needed."""
+    """Send PreVote to the other voters; start the election at once if no other vote is needed.
+
+    `needs_space` means that the leader wants to hand over because of full disks. Only voters with
+    free disk space then grant the pre-vote, and the election counts as a leadership transfer.
+    """
     request = PreVote(
         term=state.current_term,
         round=pre_vote.round,
@@ -165,7 +183,12 @@ def _send_pre_votes(state: State, pre_vote: PreVoteRound, *, needs_space: bool =
 
 
 def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
-    """Respond whether this node would vote for the sender; keep the term and the vote (§9.6)."""
+    """Respond whether this node would vote for the sender; keep the term and the vote (§9.6).
+
+    Normally the node refuses while a live leader or a lease promise binds it. `message.needs_space`
+    means that the leader itself wants to hand over because of full disks; the node then refuses
+    only if its own disk is full. In both cases the sender's term and log must be up to date.
+    """
     if message.last < state.log.last and not is_bound_to_leader(state):
         _record_lagging_candidate(state)
     granted = (
@@ -204,7 +227,10 @@ def _ahead_since(role: Follower) -> Micros | None:
 
 
 def on_pre_vote_response(state: State, sender: NodeId, message: PreVoteResponse) -> None:
-    """Count a granted pre-vote if it belongs to the current round."""
+    """Count a granted pre-vote if it belongs to the current round.
+
+    A follower runs a pre-vote only at its leader's request, so winning it is a leadership transfer.
+    """
     role = state.role
     pre_vote = role.pre_vote if isinstance(role, PreCandidate | Follower) else None
     if pre_vote is not None and message.round == pre_vote.round and message.vote_granted:
@@ -229,7 +255,7 @@ def _request_votes(
 ) -> None:
     """Send RequestVote to `voters` once the candidate's own vote is durable."""
     assert role.own_vote_seq == state.write_queue.latest_seq, (
-        "§3.8: what it advertises is durable with its vote"
+        "§3.8: the vote's write must be the last, so that it covers the advertised log"
     )
     request = RequestVote(term=state.current_term, last=state.log.last, is_transfer=is_transfer)
     state.trace(VoteAsked, request.last, is_transfer)
@@ -243,7 +269,8 @@ def on_request_vote(state: State, sender: NodeId, message: RequestVote) -> None:
     """Grant or deny a vote, and send the response.
 
     The vote is granted if this node has not voted for another candidate in this term, no lease
-    promise forbids it, and the candidate's log is at least as up to date.
+    promise (`promised_until`) forbids it, and the candidate's log is at least as up to date. Voting
+    also clears the times since which this node has been putting off a campaign of its own.
     """
     role = state.role
     voted_for = state.hard_state.voted_for
@@ -288,7 +315,10 @@ def on_own_vote_written(state: State, role: Candidate) -> None:
 
 
 def pre_vote_rejection_reason(state: State, message: PreVote) -> Reason:
-    """Return the first reason that applies to a rejected pre-vote, for tracing."""
+    """Return the first reason that applies to a rejected pre-vote, for tracing.
+
+    `message.needs_space` marks a pre-vote that only voters with free disk space may grant.
+    """
     if message.term < state.current_term:
         return Reason.TERM_OVER
     if message.needs_space:
@@ -362,11 +392,12 @@ def _may_campaign(state: State, role: Follower | PreCandidate | Candidate) -> bo
 
 
 def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> bool:
-    """Return whether a voter with priority 0 must campaign, as that priority may be uncommitted.
+    """Return whether a voter with priority 0, which should not lead, must campaign anyway.
 
-    A leader that sets its own priority to 0 and is deposed before the commit may be the only node
-    that can win. But a restarted node also does not know what is committed. So the node waits until
-    it has rejected a lagging candidate, and the others have had time to win.
+    That is possible only while the change to priority 0 may be uncommitted. The voter may then have
+    the longest log, and be the only node that can win. It campaigns once a full election timeout
+    has passed since it rejected a candidate with an older log (`_ahead_since`), and no leader has
+    appeared.
     """
     possible = state.configurations.possible(state.commit_index)
     members = [c.member(state.node_id) for c in possible if c.is_voter(state.node_id)]
@@ -403,9 +434,10 @@ def _count_votes(state: State, role: Candidate) -> None:
 
 
 def _abort_recovery(state: State, recovery: Recovery) -> None:
-    """Abandon a forced recovery and become a follower.
+    """Abandon a forced recovery (an operator's election among the survivors); become a follower.
 
-    Keep the time at which the leader was lost, so that the operator can retry immediately.
+    Keep in `postponed_since` the time at which the leader was lost. A recovery requires a long time
+    without a leader, so the operator can then retry immediately.
     """
     follower = become_follower(state, state.current_term, None)
     follower.postponed_since = recovery.leaderless_since

@@ -39,7 +39,11 @@ covered by `Readable.valid_until`.
 
 
 def begin_round(state: State, leader: Leader) -> None:
-    """Start a new heartbeat round, and record when its lease would end if leases are enabled."""
+    """Start a new heartbeat round, and record when its lease would end if leases are enabled.
+
+    The lease takes effect once a quorum has acknowledged the round. It is shortened by the fraction
+    `DRIFT_TOLERANCE`, in case the voters' clocks run faster than the leader's.
+    """
     leader.round += 1
     lease_us = state.configuration.lease_us
     if lease_us:
@@ -64,7 +68,11 @@ def shorten_leases(state: State, leader: Leader, lease_us: Micros) -> None:
 
 
 def lease_expiry(state: State, leader: Leader) -> Micros | None:
-    """Update the lease from acknowledgements; return its expiry, or None if it is unusable."""
+    """Update the lease from acknowledgements; return its expiry, or None if it is unusable.
+
+    It is unusable once it has expired, after a leadership transfer has sent TimeoutNow, and until
+    the no-op entry that starts the leader's term is committed.
+    """
     if leader.has_sent_timeout_now or state.commit_index < leader.noop_index:
         return None
     _renew_lease(state, leader)
@@ -72,13 +80,18 @@ def lease_expiry(state: State, leader: Leader) -> Micros | None:
     if state.now >= expires_at:
         return None
     assert expires_at <= state.now + state.configuration.lease_us, (
-        "§6.4.1: it was promised for less"
+        "§6.4.1: the lease must not outlast the voters' promises"
     )
     return expires_at
 
 
 def _renew_lease(state: State, leader: Leader) -> None:
-    """Extend the lease to cover the rounds that a quorum has acknowledged; drop expired rounds."""
+    """Extend the lease to cover the heartbeat rounds that a quorum has acknowledged.
+
+    By acknowledging a round, a follower promises not to vote for the lease duration.
+    `leader.leased_rounds` has a pair (round, lease expiry) for each round that still lacks a
+    quorum, oldest first. Acknowledged and expired rounds are removed from it.
+    """
     configurations = state.configurations
     promised_round = {state.node_id: leader.round}
     for node_id, progress in leader.progress.items():

@@ -99,7 +99,7 @@ class Log:
         The first entry is returned even if it exceeds the limit. The entries must be in memory.
         """
         released = self.released_index
-        assert index > released, f"{index} is not in memory: the entries up to {released} are not"
+        assert index > released, f"{index} is not in memory, which starts after {released}"
         stop = self._last_index_within(
             index, until=min(until, self.last.index), bytes_max=bytes_max
         )
@@ -139,10 +139,12 @@ class Log:
         )
 
     def release(self, index: Index, *, bytes_max: int) -> None:
-        """Release the entries up to `index` from memory, except for the newest `bytes_max` bytes.
+        """Drop the entries up to `index` from memory, except for the newest `bytes_max` bytes.
 
-        The entries must be durable. Releasing takes time linear in the length of the log, so it
-        happens only when the limit is exceeded by an eighth.
+        The entries must be durable. Dropping takes time linear in the length of the log, so it
+        happens only when the limit is exceeded by an eighth. `_cumulative_bytes` has the prefix
+        sums of the entry sizes, and `_term_starts` keeps the first id of each term of the dropped
+        entries.
         """
         if index <= self.released_index:
             return  # a snapshot replaced the log while the entries were being applied
@@ -183,7 +185,9 @@ class Log:
     def last_not_after(self, entry: EntryId) -> EntryId:
         """Return the last entry whose index and term are both at most those of `entry`.
 
-        Return `before_log` if there is none. Terms never decrease, so this is a binary search.
+        Return `before_log`, the last compacted entry, if there is none. Terms never decrease, so
+        this is a binary search: first in the entries in memory, and then in `_term_starts`, the
+        first id of each term among the entries that are only on disk.
         """
         count = min(max(entry.index - self.released_index, 0), len(self._entries))
         position = bisect_right(self._entries, entry.term, hi=count, key=_term_of)
@@ -208,7 +212,11 @@ class Log:
         return self.id_at(self.before_log.index + max(drop_count, length - entries_max))
 
     def _released_id(self, index: Index) -> EntryId:
-        """Return the id at `index`, which must be that of a released entry or of `before_log`."""
+        """Return the id at `index`, which must be that of `before_log` or of an entry only on disk.
+
+        The term is looked up in `_term_starts`, which has the first id of each term of those
+        entries.
+        """
         assert self.before_log.index <= index <= self.released_index, (
             f"no entry at {index}: {self.before_log}..{self.last}"
         )

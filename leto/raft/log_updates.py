@@ -36,20 +36,24 @@ def extend_log(state: State, entries: tuple[Entry, ...]) -> None:
 
 
 def truncate_log(state: State, index: Index) -> None:
-    """Remove the entries from `index` on, and roll back any configuration among them (§4.1)."""
+    """Remove the entries from `index` on, and roll back any configuration among them (§4.1).
+
+    If the removed entries were the only proof that this node was once admitted as a member, record
+    that in the hard state instead.
+    """
     assert not isinstance(state.role, Leader), "figure 3.2: a leader's log only grows"
     assert index > state.commit_index, f"figure 3.2: {index} is committed ({state.commit_index})"
     state.log.truncate_from(index)
     state.write_queue.record_truncation(index)
     state.trace(LogTruncated, index)
     old_config_index = state.configurations.effective_index
-    was_proved = old_config_index >= index and _is_admission_proved(state)
+    loses_proof_of_membership = old_config_index >= index and _is_admission_proved(state)
     state.configurations.truncate_from(index)
     new_config_index = state.configurations.effective_index
     assert new_config_index <= state.log.last.index, (
-        f"§4.1: a configuration of no entry, at {new_config_index}"
+        f"§4.1: the configuration is past the end of the log, at {new_config_index}"
     )
-    _persist_admission(state, was_admitted=was_proved)
+    _persist_admission(state, was_admitted=loses_proof_of_membership)
     if old_config_index >= index:
         state.trace(ConfigurationRolledBack, old_config_index, new_config_index)
 
@@ -57,7 +61,9 @@ def truncate_log(state: State, index: Index) -> None:
 def replace_log(state: State, snapshot: SnapshotMark) -> None:
     """Discard the whole log in favour of a leader's snapshot (figure 5.3).
 
-    This is for a log that ends before the snapshot's last entry, or conflicts with it.
+    This is for a log that ends before the snapshot's last entry, or conflicts with it. If the log
+    was the only proof that this node was once admitted as a member, record that in the hard state
+    instead.
     """
     assert not isinstance(state.role, Leader), "figure 3.2: a leader's log only grows"
     assert snapshot.last_included.index > state.commit_index, "a snapshot covers what it replaces"
@@ -69,7 +75,7 @@ def replace_log(state: State, snapshot: SnapshotMark) -> None:
     state.configurations.start_from(snapshot.last_included.index, snapshot.configuration)
     _persist_admission(state, was_admitted=was_admitted)
     assert state.configuration is snapshot.configuration, (
-        "§5.1: the snapshot's, for nothing follows it"
+        "§5.1: with an empty log, the snapshot's configuration must be in effect"
     )
 
 
@@ -85,7 +91,10 @@ def _persist_admission(state: State, *, was_admitted: bool) -> None:
 
 
 def _is_admission_proved(state: State) -> bool:
-    """Return whether the stored state alone proves that this node was once a member."""
+    """Return whether the stored state alone proves that this node was once a member.
+
+    The commit index is not stored, so the configurations are checked with a commit index of 0.
+    """
     is_in_log = state.configurations.has_admitted(state.node_id, 0)
     return is_in_log or state.hard_state.was_admitted
 
@@ -98,7 +107,11 @@ def _trace_configuration(state: State) -> None:
 
 
 def _update_progress_for_members(state: State) -> None:
-    """On a leader, start tracking newly added members, and mark removed members as leaving."""
+    """On a leader, start tracking newly added members, and mark removed members as leaving.
+
+    The two flags make the leader recompute its commit index and continue the membership change
+    after the current event.
+    """
     leader = state.role
     if not isinstance(leader, Leader):
         return

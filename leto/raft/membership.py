@@ -44,7 +44,7 @@ def on_change_requested(state: State, event: ChangeRequested) -> None:
         state.actions.append(Answer(event.request_id, Refused(refusal, state.leader)))
         return
     leader = state.role
-    assert isinstance(leader, Leader), "only a leader has no objection"
+    assert isinstance(leader, Leader), "only a leader passes the check above"
     entry_id = _propose_configuration(state, leader, state.configuration.changed(event.changes))
     if state.configuration.is_joint:
         leader.joint_request = event.request_id  # answered when C_new is committed
@@ -69,7 +69,8 @@ def promote_caught_up_members(state: State, leader: Leader, previous_heartbeat_a
     """Promote a joining member to voter if it has caught up (§4.2.1).
 
     This runs at every heartbeat, and each heartbeat interval is one catch-up round. A member has
-    caught up if it responded during the round, and stores all entries that existed at its start.
+    caught up if it responded during the round, and stores all entries up to `catch_up_to`, which is
+    where the leader's log ended when the round began.
     """
     for progress in leader.progress.values():
         member = state.configuration.member(progress.node_id)
@@ -128,8 +129,12 @@ def _has_departed(state: State, progress: Progress) -> bool:
 
 def _propose_configuration(state: State, leader: Leader, configuration: Configuration) -> EntryId:
     """Append a configuration entry to the leader's log, and return its id."""
-    assert state.commit_index >= leader.noop_index, "raft-dev 2015-07: commit in one's term first"
-    assert state.configurations.effective_index <= state.commit_index, "§4.1: one at a time"
+    assert state.commit_index >= leader.noop_index, (
+        "a leader must first commit an entry of its term"
+    )
+    assert state.configurations.effective_index <= state.commit_index, (
+        "§4.1: the previous configuration must be committed"
+    )
     shorten_leases(state, leader, configuration.lease_us)
     entry_id = EntryId(state.current_term, state.log.last.index + 1)
     extend_log(state, (Entry(entry_id, configuration),))
@@ -202,7 +207,8 @@ def _check_change(configuration: Configuration, change: ConfigurationChange) -> 
 def _may_take_role(configuration: Configuration, change: ChangeRole) -> bool:
     """Return whether the role change is allowed: a splitting member may only become a learner.
 
-    It must not get a vote, because it may drop entries that it has acknowledged.
+    A splitting member is about to leave for a new shard's cluster. It must not get a vote, because
+    it may drop entries that it has acknowledged.
     """
     return change.node_id not in configuration.splitting or change.role is MemberRole.LEARNER
 

@@ -103,16 +103,27 @@ class Node:
     def __init__(
         self, config: Config, restored: Restored, rng: Rng, *, traced: bool = False
     ) -> None:
+        """Build the node's state from what was on disk. Its timers start with the first event.
+
+        Args:
+            config: The timeouts and size limits.
+            restored: The state that was read from disk.
+            rng: The source of random election timeouts.
+            traced: Whether to return a `Trace` action for each protocol step.
+        """
         self._state = initial_state(config, restored, rng)
         self._state.is_traced = traced
-        self._traced_commit = self._state.commit_index
+        self._traced_commit = self._state.commit_index  # the last commit index that was traced
         self._has_started = False
-        self._restored_index = self._state.last_applied
-        self._applied_warning_at: Micros | None = None  # when to warn that `Applied` is missing
+        self._restored_index = self._state.last_applied  # the applied index at the start
+        # When to warn that the driver has not reported `Applied` for the first `Apply`.
+        self._applied_warning_at: Micros | None = None
         self._handler_of = self._build_handlers()
         self._needs_replication = True  # there may be something to send to followers
-        self._is_follow_up_deferred = False  # the follow-up for earlier events is still pending
+        # True in a batch of events, while committing, replicating and applying wait for its end.
+        self._is_follow_up_deferred = False
         self._announced_role = (RoleName.FOLLOWER, self._state.current_term, self._state.leader)
+        # The global `HOOK` lets a simulator watch every node. In production there is no observer.
         self._observer = HOOK.observe(self.status, config, restored)
 
     @property
@@ -200,7 +211,11 @@ class Node:
         return actions if write is None else [write, *actions]
 
     def _start(self, event: Event, now: Micros) -> None:
-        """Set the clock, the election timer and the lease promise when the first event arrives."""
+        """Set the clock and the election timer when the first event arrives.
+
+        Also withhold this node's vote for one lease duration (`promised_until`), because it may
+        have promised that to a leader before the restart.
+        """
         if isinstance(event, CompletionEvent):
             raise EventOutOfOrder(f"nothing has been ordered yet: {event}")
         state, role = self._state, self._state.role
@@ -266,7 +281,11 @@ class Node:
         snapshots.take_snapshot_if_needed(self._state)
 
     def _on_disk_space_changed(self, event: DiskSpaceChanged) -> None:
-        """Record whether the disk is full; if it is not, cancel a planned leadership transfer."""
+        """Record whether the disk is full; if it is not, cancel a planned leadership transfer.
+
+        `event.has_room` means that there is free space for any command. `event.has_reserve` means
+        that a full disk still has spare space for commands that delete data.
+        """
         state = self._state
         state.has_disk_reserve = event.has_reserve
         if event.has_room:
@@ -277,7 +296,11 @@ class Node:
             state.disk_full_since = state.now
 
     def _on_timer(self, _: TimerFired) -> None:
-        """Check the timeouts of reads, and then the election or heartbeat timer."""
+        """Check the timeouts of reads, and then the election or heartbeat timer.
+
+        While the first `Apply` since the start is unanswered, also check whether to warn the
+        driver.
+        """
         state = self._state
         if state.applying_index and state.last_applied == self._restored_index:
             self._warn_if_applied_missing()
@@ -326,9 +349,10 @@ class Node:
     # --- follow-up --------------------------------------------------------------------
 
     def _run_follow_up(self, role_before: Role) -> None:
-        """Commit, replicate, apply and compact as far as the last events have made possible.
+        """Do the work that follows every event: commit, replicate, apply and compact.
 
-        `role_before` is the role before those events.
+        Each is done as far as the last events have made possible. `role_before` is the node's role
+        before those events.
         """
         state = self._state
         if type(state.role) is Candidate:
@@ -365,7 +389,12 @@ class Node:
         self._announce_role()
 
     def _run_leader_follow_up(self, leader: Leader) -> None:
-        """Commit entries, confirm reads, replicate, and continue transfers and changes."""
+        """Do a leader's work after an event: commit entries, confirm reads, and replicate.
+
+        Also continue any leadership transfer or membership change. `leader.may_commit` is set if a
+        match index has advanced, and `leader.confirmation` is the batch of reads whose heartbeat
+        round is in progress.
+        """
         state, commit_index = self._state, self._state.commit_index
         if leader.may_commit:
             commitment.advance_commit_index(state, leader)

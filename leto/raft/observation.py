@@ -22,6 +22,7 @@ class Hook:
     """The holder of the function that gives each new node its observer."""
 
     def __init__(self) -> None:
+        """Start without a `factory`. A simulator sets one, which each new node then calls."""
         self.factory: ObserverFactory | None = None
 
     def observe(self, status: Status, config: Config, restored: Restored) -> Observer | None:

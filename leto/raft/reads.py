@@ -100,9 +100,9 @@ def on_read_index_response(state: State, _: NodeId, message: ReadIndexResponse) 
 def confirm_reads(state: State, leader: Leader) -> None:
     """Start a heartbeat round to confirm the waiting reads, unless one is in progress.
 
-    If `commit_delay_us` is set, the round first goes only to the followers that were fastest to
-    confirm an earlier one. If they do not complete it within that delay, all followers get a
-    heartbeat.
+    `leader.confirmation` is the round in progress, with its reads. If `commit_delay_us` is set, the
+    round first goes only to the followers that were fastest to confirm an earlier one. If they do
+    not complete it by `broadcast_deadline`, all followers get a heartbeat.
     """
     confirmation = leader.confirmation
     if confirmation is not None:
@@ -136,9 +136,11 @@ def confirm_reads(state: State, leader: Leader) -> None:
 
 
 def finish_confirmed_reads(state: State, leader: Leader) -> None:
-    """Complete the current batch of reads if a quorum has acknowledged its round.
+    """Complete the current batch of reads if a quorum has acknowledged its heartbeat round.
 
-    Followers are sent the read index, and local reads start to wait until it is applied.
+    Followers are sent the read index, and local reads start to wait until it is applied. If the
+    round went to all followers (`broadcast_deadline` is None), remember which ones responded first,
+    so that later rounds can go to them alone.
     """
     confirmation = leader.confirmation
     if confirmation is None or confirmed_round(state, leader) < confirmation.round:
@@ -248,7 +250,10 @@ def next_deadline(state: State) -> Micros:
 
 
 def on_reads_timer(state: State) -> None:
-    """Resend an unanswered ReadIndex request, and reject the reads that have timed out."""
+    """Resend an unanswered ReadIndex request, and reject the reads that have timed out.
+
+    `reads.read_id` identifies the follower's request in flight, and is 0 if there is none.
+    """
     _expire_stalled_reads(state)
     reads = state.follower_reads
     if reads.read_id == 0 or state.now < reads.retry_at:
@@ -293,8 +298,8 @@ def _request_read_index(state: State) -> None:
 def _send_read_index(state: State) -> None:
     """Send or resend the current ReadIndex request, and schedule the next retry."""
     reads = state.follower_reads
-    assert isinstance(state.role, Follower), "only a follower asks"
-    assert state.role.leader is not None, "it asks its leader"
+    assert isinstance(state.role, Follower), "only a follower requests a read index"
+    assert state.role.leader is not None, "the request needs a known leader"
     reads.retry_at = state.now + state.config.heartbeat_interval_us
     state.send(state.role.leader, ReadIndex(term=state.current_term, read_id=reads.read_id))
 

@@ -39,7 +39,12 @@ _LAG_THRESHOLD_ENTRIES: Final = 1_000  # few enough to apply during a leadership
 
 
 def on_commands_proposed(state: State, event: CommandsProposed) -> None:
-    """Append the proposed commands to the leader's log, or reject all of them."""
+    """Append the proposed commands to the leader's log, or reject all of them.
+
+    `event.term` is the only term in which they may be appended, or 0 for any. `event.may_grow` says
+    whether they may add data, which full disks forbid. `event.awaited_by` lists the followers that
+    forwarded them; these are notified as soon as the commands are committed.
+    """
     refusal, term = _check_proposal(state, may_grow=event.may_grow), state.hard_state.current_term
     if event.term not in {0, term}:
         refusal = Refusal.NOT_LEADER
@@ -56,7 +61,7 @@ def on_commands_proposed(state: State, event: CommandsProposed) -> None:
     if entries:
         extend_log(state, tuple(entries))
     if event.awaited_by:
-        assert isinstance(state.role, Leader), "it had no objection"
+        assert isinstance(state.role, Leader), "only a leader accepts proposals"
         for node_id in event.awaited_by:
             if node_id in state.role.progress:
                 state.role.progress[node_id].awaited_commit_index = state.log.last.index
@@ -129,10 +134,11 @@ def _uncommitted_bytes(state: State) -> int:
 
 
 def replicate(state: State, leader: Leader) -> None:
-    """Send each follower the entries that its window allows, and any new commit index.
+    """Send each follower the entries that its in-flight window allows, and any new commit index.
 
-    A follower that waits for a commit gets the commit index immediately. Other idle followers get
-    it after `commit_delay_us`, unless new entries carry it first.
+    A follower whose clients wait for an entry (`awaited_commit_index`) gets the commit index
+    immediately. Other idle followers get it at `commit_notify_deadline`, which is `commit_delay_us`
+    later, unless new entries carry it first.
     """
     last_index, commit_index, notify_at = (
         state.log.last.index,
@@ -169,7 +175,12 @@ def replicate(state: State, leader: Leader) -> None:
 
 
 def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
-    """Send one follower what it needs next: a snapshot, a probe or pipelined entries."""
+    """Send one follower what it needs next: a snapshot, a probe or pipelined entries.
+
+    Entries up to `before_log` are compacted, so they need a snapshot. Those up to `released_index`
+    must first be read from disk. A follower with a full disk is probed only with Raft's own entries
+    (no-ops and configurations), or with commands that free space.
+    """
     if progress.mode is _SNAPSHOT:
         return
     if progress.next_index <= state.log.before_log.index:
@@ -318,7 +329,11 @@ def _send_entries(
 def _send_append(
     state: State, leader: Leader, progress: Progress, prev: EntryId, entries: tuple[Entry, ...]
 ) -> None:
-    """Send an AppendEntries, reusing the previous message object if it would be identical."""
+    """Send an AppendEntries, reusing the previous message object if it would be identical.
+
+    `frees_space` says that the entries only delete data, so that a follower with a full disk may
+    still store them.
+    """
     message, lease_us = leader.last_append, state.configurations.effective.lease_us
     frees_space = (
         leader.is_freeing_space and bool(entries) and _refresh_is_freeing_space(state, leader)
@@ -447,11 +462,13 @@ def abandon_joint_request(state: State, leader: Leader) -> None:
 def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> None:
     """Check that the log matches the leader's, append the new entries, and respond (§3.5).
 
-    Also reset the election timer, renew the lease promise and advance the commit index. New entries
-    are acknowledged later, by `acknowledge_written`, when they are durable.
+    Also reset the election timer, renew the promise not to vote during the leader's lease, and
+    advance the commit index. With a full disk, new commands are dropped, unless they free space and
+    the disk's reserve can hold them. New entries are acknowledged later, by `acknowledge_written`,
+    when they are durable.
     """
     role = state.role
-    assert isinstance(role, Follower), "AppendEntries makes a follower of every node"
+    assert isinstance(role, Follower), "dispatch has made this node a follower"
     entries, prev, now = message.entries, message.prev, state.now
     if prev.term > message.term or (entries and not _is_well_formed(message)):
         return
@@ -558,7 +575,8 @@ def _contradicts_committed(state: State, entries: tuple[Entry, ...]) -> bool:
 def _without_new_commands(state: State, message: AppendEntries) -> tuple[Entry, ...]:
     """Return the message's entries up to the first new command, which a full disk cannot store.
 
-    Entries that are already stored need no space, and Raft's own entries use the reserve.
+    Entries that are compacted or already stored need no space. No-ops and configurations may use
+    the disk space that is reserved for them.
     """
     before_log = state.log.before_log.index
     return tuple(

@@ -33,7 +33,11 @@ from leto.raft.types import EntryId, NodeId, Term
 
 
 def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower:
-    """Become a follower of `leader` (None if unknown) in `term`. A new term clears the vote."""
+    """Become a follower of `leader` (None if unknown) in `term`. A new term clears the vote.
+
+    A known leader also ends a fast failover, the period of short election timeouts after the
+    previous leader's process died.
+    """
     assert term >= state.current_term, f"§3.3: term went back: {term} < {state.current_term}"
     if term > state.current_term:
         _set_hard_state(state, attrs.evolve(state.hard_state, current_term=term, voted_for=None))
@@ -46,7 +50,10 @@ def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower
 
 
 def become_pre_candidate(state: State, pre_vote_round: int) -> PreCandidate:
-    """Become a pre-candidate, without changing the term or the vote (§9.6)."""
+    """Become a pre-candidate, without changing the term or the vote (§9.6).
+
+    `role.since` is when the node lost its leader, so it is carried over from the previous role.
+    """
     configurations = state.configurations.since(state.commit_index)
     assert any(c.is_voter(state.node_id) for c in configurations), "only a voter campaigns"
     previous_role = state.role
@@ -83,7 +90,7 @@ def become_candidate(state: State, recovery: Recovery | None = None) -> Candidat
 def become_leader(state: State) -> Leader:
     """Become the leader of the current term, and initialize the progress of every follower."""
     assert isinstance(state.role, Candidate), "§3.4: only a candidate is elected"
-    assert state.hard_state.voted_for == state.node_id, "§3.4: it voted for itself"
+    assert state.hard_state.voted_for == state.node_id, "§3.4: a candidate votes for itself"
     next_index = state.log.last.index + 1
     role = Leader(
         noop_index=next_index,

@@ -25,9 +25,14 @@ from leto.raft.types import NodeId
 
 
 def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) -> None:
-    """Store a snapshot chunk and request the next, or install the snapshot if it is complete."""
+    """Store a snapshot chunk and request the next, or install the snapshot if it is complete.
+
+    The chunk is ignored while another snapshot's metadata is being written (`recording`). It is
+    also ignored by a member that is about to split off into a new cluster, if the snapshot is from
+    after its departure: that member needs the log entry that orders the split.
+    """
     role = state.role
-    assert isinstance(role, Follower), "InstallSnapshot makes a follower of every node"
+    assert isinstance(role, Follower), "dispatch has made this node a follower"
     snapshot_state = state.snapshots
     # A follower keeps no trailing entries. Normalizing `before_log` also makes the metadata equal
     # for equal content, so a new leader can resume another leader's transfer.
@@ -95,7 +100,7 @@ def _install(state: State, sender: NodeId, transfer_id: int) -> None:
     """Replace the log with the fully received snapshot, or start over if its checksum is wrong."""
     snapshot_state = state.snapshots
     receiving, snapshot_state.receiving = snapshot_state.receiving, None
-    assert receiving is not None, "what is installed was received"
+    assert receiving is not None, "a snapshot must have been received"
     if receiving.checksum != receiving.snapshot.checksum:  # invariant 1: restart the transfer
         state.trace(SnapshotSpoiled, sender, receiving.snapshot.last_included)
         state.send_after(

@@ -79,8 +79,14 @@ def _is_busy(state: State) -> bool:
 
 
 def _take_snapshot(state: State) -> None:
-    """Emit `TakeSnapshot` at the applied index, or reject the requests if that would be unsafe."""
-    assert not state.applying_index, "§5.1: between two indexes the state machine is as of none"
+    """Emit `TakeSnapshot` at the applied index, or reject the requests if that would be unsafe.
+
+    It is unsafe without a known configuration, after this node's removal, and while some members
+    are splitting off into a new cluster.
+    """
+    assert not state.applying_index, (
+        "§5.1: no snapshot may be taken while entries are being applied"
+    )
     last_included = state.log.id_at(state.last_applied)
     configuration = state.configurations.as_of(state.last_applied)
     if not configuration.members:
@@ -143,9 +149,9 @@ def record_snapshot(
 
     For a snapshot from a leader, `received_from` and `transfer` identify what to acknowledge.
     """
-    assert state.snapshots.recording is None, "one snapshot is named at a time"
+    assert state.snapshots.recording is None, "another snapshot's metadata is being written"
     assert state.log.contains(snapshot.last_included), (
-        "§5.1: the log goes on where the snapshot ends"
+        "§5.1: the log must contain the snapshot's last entry"
     )
     state.write_queue.record_snapshot(snapshot)
     state.snapshots.recording = SnapshotRecordWrite(
@@ -190,7 +196,7 @@ def acknowledge_installed(
 
 def _complete_requests(state: State) -> None:
     """Answer all waiting snapshot requests with the current snapshot."""
-    assert state.snapshot is not None, "one counts"
+    assert state.snapshot is not None, "there must be a current snapshot"
     done = SnapshotDone(state.snapshot.last_included)
     snapshot_state = state.snapshots
     request_ids, snapshot_state.requested_by = snapshot_state.requested_by, []
@@ -212,7 +218,7 @@ def compact_when_unused(state: State) -> None:
     This runs after each event while `needs_compaction` is set.
     """
     snapshot_state = state.snapshots
-    assert state.snapshot is not None, "what is compacted is in a snapshot"
+    assert state.snapshot is not None, "compaction needs a current snapshot"
     if snapshot_state.taking is not None or snapshot_state.recording is not None:
         return  # `Compact` would also delete the new snapshot, which is not current yet
     current_snapshot_id = state.snapshot.last_included
@@ -238,6 +244,7 @@ def _snapshots_in_use(state: State) -> list[EntryId]:
 
 
 def _snapshots_being_sent(state: State) -> list[EntryId]:
+    """Return the `last_included` of each snapshot that this leader is sending to a follower."""
     if not isinstance(state.role, Leader):
         return []
     transfers = (progress.transfer for progress in state.role.progress.values())

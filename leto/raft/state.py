@@ -136,7 +136,11 @@ class State:
         return FAST_FAILOVER_TIMEOUT_MIN_US + int(self.rng.random() * spread)
 
     def new_id(self) -> int:
-        """Return an id that this node has never used before, even before a restart."""
+        """Return an id that this node has never used before, even before a restart.
+
+        The high bits are `incarnation`, which differs for each start; the low 32 bits are a
+        counter.
+        """
         self.ids_issued += 1
         return self.incarnation << 32 | self.ids_issued
 

@@ -297,7 +297,10 @@ class Status:
 
     @property
     def is_transferring_for_full_disk(self) -> bool:
-        """True if the leader has started a leadership transfer because full disks block commits."""
+        """True if the leader has started a leadership transfer because full disks block commits.
+
+        That is the only kind of transfer that no client has requested, so it has no request id.
+        """
         role = self._state.role
         transfer = role.leadership_transfer if isinstance(role, Leader) else None
         return transfer is not None and transfer.request_id is None
@@ -351,12 +354,12 @@ class Status:
     # Names from earlier releases.
     @property
     def has_disk_room(self) -> bool:
-        """An earlier name of `has_disk_space`."""
+        """True if the disk has space; a compatibility alias of `has_disk_space`."""
         return self.has_disk_space
 
     @property
     def heard_at(self) -> Micros | None:
-        """An earlier name of `leader_seen_at`."""
+        """When this follower last saw its leader; a compatibility alias of `leader_seen_at`."""
         return self.leader_seen_at
 
     @property
@@ -366,5 +369,5 @@ class Status:
 
     @property
     def standing(self) -> tuple[RoleName, Term, Index, Index]:
-        """An earlier name of `summary`."""
+        """The role, term, commit index and applied index; a compatibility alias of `summary`."""
         return self.summary

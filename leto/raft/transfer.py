@@ -88,7 +88,10 @@ def send_timeout_now_when_ready(state: State, leader: Leader) -> None:
 
 
 def abort_if_timed_out(state: State, leader: Leader) -> None:
-    """Abort a leadership transfer that has passed its deadline, and answer its request (§3.10)."""
+    """Abort a leadership transfer that has passed its deadline, and answer its request (§3.10).
+
+    Also delay the next automatic transfer, which full disks would trigger, by an election timeout.
+    """
     transfer = leader.leadership_transfer
     if transfer is not None and state.now >= transfer.deadline:
         leader.leadership_transfer = None
@@ -115,8 +118,9 @@ def on_leadership_ended(state: State, leader: Leader) -> None:
 def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
     """Start an election at the leader's request (§3.10).
 
-    If there are unapplied entries, apply them first. In a transfer for full disks, start with a
-    pre-vote.
+    If there are unapplied entries, the election waits until they are applied, but at most until
+    `takeover_deadline`. If the leader hands over because of full disks (`needs_space`), start with
+    a pre-vote among the nodes that have free space.
     """
     role = state.role
     if (
@@ -135,7 +139,10 @@ def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
 
 
 def on_log_applied(state: State, role: Follower) -> None:
-    """Start the election that TimeoutNow requested, if it waited for entries to be applied."""
+    """Start the election that TimeoutNow requested, if it waited for entries to be applied.
+
+    `takeover_deadline` is when that request expires, and is 0 if there was none.
+    """
     if state.now < role.takeover_deadline:
         start_election(state, is_transfer=True)
 
@@ -174,7 +181,10 @@ def _best_target(state: State, leader: Leader) -> NodeId | None:
 
 
 def _follower_has_space(state: State, leader: Leader, progress: Progress) -> bool:
-    """Return whether the follower has reported free disk space in this term, and recently."""
+    """Return whether the follower has reported free disk space in this term, and recently.
+
+    It has responded in this term if it stores the no-op entry with which the term began.
+    """
     is_responsive = state.now - progress.last_ack_at < state.config.election_timeout_min_us
     return is_responsive and progress.match_index >= leader.noop_index and not progress.is_disk_full
 

@@ -74,8 +74,8 @@ class WriteQueue:
     def record_truncation(self, index: Index) -> None:
         """Add a truncation at `index` to the next write, and lower the durable index."""
         write = self._ensure_next_write()
-        assert not self._appended, "one write truncates before it appends"
-        assert write.truncate_from is None, "one write truncates once"
+        assert not self._appended, "a write must truncate before it appends"
+        assert write.truncate_from is None, "a write can truncate only once"
         write.truncate_from = index
         self.durable_index = min(self.durable_index, index - 1)
         for outstanding in self._outstanding:

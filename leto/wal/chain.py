@@ -61,10 +61,12 @@ class SegmentChain:
     def enter_segment(
         self, segment: int, head: SegmentHead, sequence: int, existing_segments: Container[int]
     ) -> Damage | None:
-        """Continue with the segment that starts with `head`; return the damage if it does not fit.
+        """Continue with the segment whose first record is `head`; return any damage found.
 
-        `sequence` is the sequence number of the head's frame, and `existing_segments` has the
-        numbers of all segment files in the directory.
+        `head` is a checkpoint of the log's state, and says where the previous segment ended.
+        `sequence` is the sequence number of its frame, and `existing_segments` has the numbers of
+        all segment files in the directory. A valid head proves that any earlier bad frame was a
+        harmless torn tail, so those are forgotten.
         """
         previous_segment = head.previous.segment
         if self.segments and self.segments[-1].number == previous_segment:
@@ -85,9 +87,12 @@ class SegmentChain:
         return None
 
     def replay(self, position: Position, record: ClusterJoined | Write) -> Damage | None:
-        """Replay the record at `position`; return the damage if it is inconsistent with the log."""
-        assert self.head is not None, "a segment begins with a head"
-        assert self.image is not None, "a head begins an image"
+        """Replay the record at `position`; return the damage if it is inconsistent with the log.
+
+        `self.head` holds the cluster id, and `self.image` the log's state after the records so far.
+        """
+        assert self.head is not None, "a SegmentHead must have been read first"
+        assert self.image is not None, "the first SegmentHead creates the image"
         self.last_sequence += 1
         if record.cluster_id is not None:
             self.head = attrs.evolve(self.head, cluster_id=ClusterId(record.cluster_id))
@@ -101,7 +106,13 @@ class SegmentChain:
         return None if reason is None else Damage(position, reason)
 
     def close_segment(self, reader: SegmentReader) -> None:
-        """Record where a fully read segment ends, how far it proves syncs, and any bad frame."""
+        """Record where a fully read segment ends, and its first bad frame, if any.
+
+        `furthest_synced` is the highest position that any frame header reports as durable; a bad
+        frame before it is corruption. `damage` is the first place where parsing stopped. `torn` is
+        the first such place that held a broken frame, and not just the zeros that end a segment
+        (`is_blank`).
+        """
         if self.segments and self.segments[-1].number == reader.segment:
             self.end = reader.end
             self.entry_positions.close_segment(reader.end)
@@ -125,8 +136,12 @@ class SegmentChain:
         return None
 
     def _check_continuation(self, segment: int, head: SegmentHead, sequence: int) -> Damage | None:
-        """Return an error unless `head` matches the previous segment's end and state."""
-        assert self.image is not None, "a head begins an image"
+        """Return an error unless `head`, a segment's first record, continues the previous segment.
+
+        `head.previous` must be where that segment ended, and the checkpoint in `head` must equal
+        the replayed state (`self.image`).
+        """
+        assert self.image is not None, "the first SegmentHead creates the image"
         if head.previous > self.end:
             return self.damage or Damage(self.end, "the segment ends too early")
         is_contiguous = head.previous == self.end and sequence > self.last_sequence

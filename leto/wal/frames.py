@@ -136,9 +136,11 @@ class SegmentReader:
     def __init__(
         self, segment: int, decode: Callable[[bytes], Record] = decode_record, *, begin: int = 0
     ) -> None:
-        """Start at the frame at offset `begin`.
+        """Prepare to parse the segment with the number `segment`, from the frame at offset `begin`.
 
-        `decode` parses a record or raises `MalformedError`.
+        `decode` parses a record or raises `MalformedError`. After a bad frame, the reader only
+        scans for later frame headers, to learn how far the log was once durable
+        (`furthest_synced`).
         """
         self.segment = segment
         self._decode = decode
@@ -161,7 +163,11 @@ class SegmentReader:
         return Position(self.segment, self._good_end_offset)
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Consume the next bytes of the segment, and return the frames they complete. O(bytes)."""
+        """Consume the next bytes of the segment, and return the frames they complete. O(bytes).
+
+        After a bad frame, the bytes are only scanned for headers that say how far the log was
+        durable.
+        """
         self._buffer += data
         frames: list[Frame] = []
         consumed = 0

@@ -29,7 +29,11 @@ class LogImage:
 
     @classmethod
     def from_head(cls, head: SegmentHead) -> "LogImage":
-        """Create the state at the start of a segment, without the entries of earlier segments."""
+        """Create the state at a segment's start from `head`, the checkpoint in its first record.
+
+        The entries of earlier segments are absent, so `absent_until` starts at `last_index`.
+        `had_peers` records whether the cluster ever had several nodes (`has_company`).
+        """
         last_index, snapshot = head.last_index, head.snapshot
         had_peers = head.had_peers or (snapshot is not None and snapshot.configuration.has_company)
         return cls(head.hard_state, snapshot, last_index, last_index, had_peers)
@@ -58,7 +62,10 @@ class LogImage:
         return f"the entries from {first} to {self.absent_until} are missing"
 
     def _truncate(self, write: Write) -> str | None:
-        """Apply the write's truncation, if any; return an error message if it is out of range."""
+        """Apply the write's truncation, if any; return an error message if it is out of range.
+
+        `entries` starts after the index `absent_until`, because earlier segments were not replayed.
+        """
         index = write.truncate_from
         if index is None:
             return None
@@ -70,7 +77,10 @@ class LogImage:
         return None
 
     def _append(self, write: Write) -> str | None:
-        """Append the write's entries; return an error message if they are not contiguous."""
+        """Append the write's entries; return an error message if they are not contiguous.
+
+        Set `had_peers` if an entry is a configuration of several nodes (`has_company`).
+        """
         for entry in write.entries:
             if entry.id.index != self.last_index + 1:
                 return f"entry {entry.id} follows a log that ends at {self.last_index}"
@@ -81,7 +91,12 @@ class LogImage:
         return None
 
     def _apply_snapshot(self, write: Write) -> str | None:
-        """Compact to the write's snapshot, if any; return an error message if it does not fit."""
+        """Compact to the write's snapshot, if any; return an error message if it does not fit.
+
+        `before_log` is the last entry that a snapshot removes from the log. It must not move
+        backwards, and may lie past the log's end only if the log is empty. `had_peers` records
+        whether any configuration had several nodes (`has_company`).
+        """
         snapshot = write.snapshot
         if snapshot is None:
             return None
@@ -100,12 +115,18 @@ class LogImage:
         return None
 
     def _conflicts_with(self, entry_id: EntryId) -> bool:
-        """Return whether the image has an entry with the same index but a different term."""
+        """Return whether the replayed log has an entry with the same index but a different term.
+
+        `entries` starts after the index `absent_until`.
+        """
         position = entry_id.index - 1 - self.absent_until
         return 0 <= position < len(self.entries) and self.entries[position].id != entry_id
 
     def _forget_until(self, index: Index) -> None:
-        """Drop the entries up to `index`, which may be beyond the end of the log."""
+        """Drop the entries up to `index`, which may be beyond the end of the log.
+
+        `absent_until` is the index after which `entries` starts.
+        """
         if index > self.absent_until:
             del self.entries[: index - self.absent_until]
             self.absent_until = index

@@ -129,7 +129,10 @@ class WriteAheadLog:
         return self._head.had_peers
 
     def record_has_peers(self) -> None:
-        """Record that the cluster has other members. All later segment heads store this."""
+        """Record that the cluster has other members.
+
+        The first record of each later segment stores it.
+        """
         if not self._head.had_peers:
             self._head = attrs.evolve(self._head, had_peers=True)
 
@@ -140,7 +143,10 @@ class WriteAheadLog:
 
     @property
     def file_bytes(self) -> int:
-        """The size of the current segment, plus that of the full segments written by this run."""
+        """The size of the current segment, plus that of the full segments written by this run.
+
+        `recyclable_bytes` is the file size of a full segment, and is 0 for any other.
+        """
         return sum([segment.recyclable_bytes for segment in self._segments]) + self._end.offset
 
     def steps_for(self, write: Write) -> tuple[Step, ...]:
@@ -165,11 +171,11 @@ class WriteAheadLog:
         return steps
 
     def steps_for_compaction(self, compact: Compact, *, has_space: bool = True) -> tuple[Step, ...]:
-        """Return the steps, if any, that delete superseded segments and snapshots (invariant 5).
+        """Return the disk operations, if any, that delete compacted segments and older snapshots.
 
-        If `has_space` is True, one full segment is recycled as the next segment. If the disk is
-        full, nothing is recycled, and the current segment is deleted too if all of its entries are
-        compacted.
+        If the disk `has_space`, one full segment is recycled instead: its file is renamed to become
+        the next segment, which saves allocating one. If the disk is full, nothing is recycled, and
+        the current segment is deleted too if all of its entries are compacted.
         """
         self._entry_positions.forget_until(compact.before_log.index)
         steps = self.snapshots.delete_older_than(compact.last_included)
@@ -205,10 +211,11 @@ class WriteAheadLog:
         return self._entry_positions.step_for(request, self._end)
 
     def steps_before_snapshot(self) -> tuple[Step, ...]:
-        """Return the steps that start a new segment, so that a snapshot can free the current one.
+        """Return the disk operations that start a new segment, so a snapshot can free this one.
 
         This is for a full disk, where one entry after the snapshot would otherwise keep a whole
-        segment alive. Nothing is done if the segment is small.
+        segment alive. Nothing is done if the segment is small. Setting `recyclable_bytes` lets the
+        old segment's file be reused for a later segment.
         """
         if self._end.offset < _ROLL_MIN_BYTES:
             return ()
@@ -253,7 +260,10 @@ class WriteAheadLog:
         )
 
     def _append(self, record: Record) -> tuple[Step, ...]:
-        """Return the steps that append and sync a record, in a new segment if this one is full."""
+        """Return the disk operations that append and sync a record; start a new segment if full.
+
+        Setting `recyclable_bytes` lets the full segment's file be reused for a later segment.
+        """
         if self._end.offset >= self._segment_bytes:
             self._segments[-1].recyclable_bytes = self._file_bytes
             return self._roll_segment(record)
@@ -276,7 +286,7 @@ class WriteAheadLog:
         return writes
 
     def _roll_segment(self, *records: Record) -> tuple[Step, ...]:
-        """Return the steps that sync this segment (invariant 2) and start the next one."""
+        """Return the disk operations that sync this segment and start the next with `records`."""
         old_segment = self._end.segment
         return (SyncFile(segment_name(old_segment)), *self.begin_segment(old_segment + 1, *records))
 
@@ -361,7 +371,7 @@ def open_log(recovered: Recovered, *, segment_bytes: int = SEGMENT_BYTES) -> Ope
         The log, the node's restored state, and the steps to perform before the node starts.
     """
     head = recovered.head
-    assert head is not None, "an empty directory holds no node: create_log"
+    assert head is not None, "the directory has no log; use create_log"
     return _start_incarnation(
         attrs.evolve(head, incarnation=head.incarnation + 1), recovered, segment_bytes
     )

@@ -109,6 +109,13 @@ class Recovery:
         chunk_bytes: int,
         piece_bytes: int = LOG_READ_BYTES,
     ) -> None:
+        """Find the log's segment files among `files`, and prepare to read the first.
+
+        Args:
+            files: The name and the size in bytes of each file in the directory.
+            chunk_bytes: The size of the chunks in which snapshots are received.
+            piece_bytes: The size of each disk read.
+        """
         self._files: Final = dict(files)
         self._read_bytes = piece_bytes
         self._chunk_bytes = chunk_bytes
@@ -140,7 +147,10 @@ class Recovery:
         return () if self._chain.image is None else tuple(self._chain.image.entries)
 
     def feed(self, data: bytes) -> None:
-        """Consume the result of the last `step`.
+        """Consume the result of the disk read that `step` last returned.
+
+        A segment is finished at the end of its file, or at once if it starts with zeros and so was
+        never used.
 
         Args:
             data: The bytes that were read. Empty data means the end of the file.
@@ -210,7 +220,11 @@ class Recovery:
             self._open_next_segment()
 
     def _replay_frame(self, frame: Frame) -> Damage | None:
-        """Pass a frame to the segment chain; return the damage if it does not fit the log."""
+        """Replay a frame's record; return the damage if it does not fit the log.
+
+        A `SegmentHead`, the checkpoint of the log's state, must be the first record of each
+        segment.
+        """
         position = Position(self._reader.segment, frame.offset)
         is_head = isinstance(frame.record, SegmentHead)
         if is_head != (frame.offset == 0):
@@ -222,7 +236,11 @@ class Recovery:
         return self._chain.replay(position, frame.record)
 
     def _build_outcome(self) -> Recovered | Corrupt:
-        """Check the fully read log, and return the recovered state or the corruption."""
+        """Check the fully read log, and return the recovered state or the corruption.
+
+        `chain` holds the result of replaying the segments: `head` is the last segment's first
+        record, `image` the log's state, and `torn` an incomplete last write that is dropped.
+        """
         chain = self._chain
         damage = chain.check_complete() or self._check_lost_segment()
         if damage is not None:
@@ -258,7 +276,11 @@ class Recovery:
         return Damage(Position(newest - 1, 0), reason)
 
     def _final_head(self) -> SegmentHead | None:
-        """Return a head with the state at the end of the log, or None if there is no log."""
+        """Return a checkpoint of the state at the end of the log, or None if there is no log.
+
+        It is the last segment's first record, updated from `image`, the state after replaying all
+        records.
+        """
         head, image = self._chain.head, self._chain.image
         if head is None or image is None:
             return None

@@ -133,7 +133,11 @@ class SnapshotFiles:
     def after_recovery(
         cls, snapshot: SnapshotMark | None, part: SnapshotPart | None = None
     ) -> "SnapshotFiles":
-        """Create the state after startup, from the current and a partly received snapshot."""
+        """Create the state after startup.
+
+        `snapshot` is the current snapshot's metadata, and `part` describes a partly received
+        snapshot whose transfer can resume. No local snapshot is being written yet.
+        """
         finished = (
             {snapshot.last_included: snapshot}
             if snapshot is not None and has_file(snapshot)

@@ -98,7 +98,10 @@ def put_batch(batch: ForwardedBatch) -> Parts:
 
 
 def read_batch(reader: Reader) -> ForwardedBatch:
-    """Decode a `ForwardedBatch` from a frame body."""
+    """Decode a `ForwardedBatch` from a frame body.
+
+    Older nodes omit `until_ms`, the batch's deadline; 0 means that it has none.
+    """
     term, incarnation, batch_id, acl_fingerprint, flags = reader.unpack(_BATCH)
     return ForwardedBatch(
         term=validate_counter(term),

@@ -133,6 +133,11 @@ class FrameReader:
         body_bytes_max: int = FRAME_BYTES_MAX,
         long_at: Mapping[int, int] = _NO_LONG_STRING_OFFSETS,
     ) -> None:
+        """Start with an empty buffer.
+
+        `long_at` maps a frame type to the offset in its body at which a very large client value may
+        start. Such a value is collected separately, in `_long_frame`, to avoid copying it.
+        """
         self._body_bytes_max = body_bytes_max
         self._long_at = long_at
         self._long_frame: _LongFrame | None = None
@@ -142,6 +147,8 @@ class FrameReader:
 
     def feed(self, data: bytes) -> list[Frame]:
         """Consume bytes from the connection. O(bytes).
+
+        `_long_frame` is an incomplete frame with a very large value, which has a buffer of its own.
 
         Args:
             data: The next bytes of the stream, which may be split anywhere.
@@ -205,9 +212,10 @@ class FrameReader:
     def _start_long_frame(self, data: bytes | memoryview, offset: int, body_bytes: int) -> bool:
         """Start to receive the incomplete frame at `offset` into its own buffer, if it qualifies.
 
-        It does if it contains one very large client value. The `_LongFrame` collects that value
-        without further copies. Return whether it was started, in which case the rest of `data` has
-        been consumed.
+        A frame qualifies if it contains one very large client value. Its body then has a head,
+        whose last four bytes are the value's size, the value, and a tail. `_long_at` has the head's
+        size for each frame type. Return whether the frame qualified, in which case the rest of
+        `data` has been consumed.
         """
         _, frame_type, _, checksum = _HEADER.unpack_from(data, offset)
         start = offset + _HEADER_BYTES

@@ -158,7 +158,10 @@ def _check_node(ours: Hello, theirs: Hello, expected_node: NodeId | None) -> str
 
 
 def _check_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: bool) -> str | None:
-    """Return an error message if the peer's cluster is not acceptable, or else None."""
+    """Return an error message if the peer's cluster is not acceptable, or else None.
+
+    A peer without a cluster is accepted only if this node opened the connection (`we_dialled`).
+    """
     if expected == NO_CLUSTER:
         return "we belong to no cluster yet"
     if theirs.cluster_id == NO_CLUSTER:
@@ -169,7 +172,11 @@ def _check_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: bool) -> s
 
 
 def put_hello(hello: Hello) -> Parts:
-    """Encode a `Hello` as a frame body. This layout must stay the same across major versions."""
+    """Encode a `Hello` as a frame body. This layout must stay the same across major versions.
+
+    `blank` means that the sender has no configuration yet, `sought` is the node that it wants to
+    reach, and `announced` is the address that it advertises to clients.
+    """
     return [
         U16.pack(hello.major),
         U16.pack(hello.minor),
@@ -189,7 +196,11 @@ def put_hello(hello: Hello) -> Parts:
 
 
 def read_hello(reader: Reader) -> Hello:
-    """Decode a `Hello` from a frame body, with defaults for the fields that older versions omit."""
+    """Decode a `Hello` from a frame body, with defaults for the fields that older versions omit.
+
+    `blank` means that the sender has no configuration yet, `sought` is the node that it wants to
+    reach, and `announced` is the address that it advertises to clients.
+    """
     return Hello(
         major=reader.number(U16),
         minor=reader.number(U16),

@@ -347,7 +347,7 @@ def _make_codec(
     """Build the codec for a message class from the functions that encode and decode its body."""
 
     def encode_message(message: PeerMessage) -> Body:
-        assert isinstance(message, message_class), "the table finds a word's own form"
+        assert isinstance(message, message_class), "codecs are looked up by message class"
         return encode_frame(frame_type, put(message))
 
     return _MessageCodec(frame_type, message_class, encode_message, read)

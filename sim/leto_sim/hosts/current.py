@@ -36,7 +36,11 @@ def current_process() -> "Process | None":
 
 @contextmanager
 def outside() -> Generator[None]:
-    """Run the block with the real clock, files and threads. It must not wait in simulated time."""
+    """Run the block outside the simulation: with the real clock, files and threads.
+
+    The fake system calls then find no current thread, and call the real functions. The block must
+    not wait in simulated time.
+    """
     thread = current_thread()
     if thread is None:
         yield

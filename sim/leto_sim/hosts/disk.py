@@ -90,14 +90,19 @@ class Disk:
         self._root = self._inode_at(str(path))
         self._state_at_last_exit: dict[
             Inode, object
-        ] = {}  # each one's state when the last process ended
+        ] = {}  # the content of each inode when the last process ended
         self._syncs_done_at_us = 0  # when the last sync will be complete
         self._power_loss_count = 0
 
     # --- Operations of programs ---
 
     def check_write(self, file: int | str, end: int | None = None) -> None:
-        """Raise the error of a faulty disk for a write that ends at offset `end`, or appends."""
+        """Raise the error of an injected disk fault, if any, for a write to a descriptor or path.
+
+        `end` is the offset at which the write ends, or None for an append. A failing disk rejects
+        every write, and a full disk those that extend the file. Files on other disks are not
+        affected.
+        """
         if self.state is DiskState.HEALTHY:
             return
         with outside():
@@ -108,7 +113,12 @@ class Disk:
             raise _injected_error(errno.ENOSPC)
 
     def sync(self, file: int | str, extent: range | None = None) -> None:
-        """Make a file, a range of its bytes, or a directory durable. That takes simulated time."""
+        """Make a file, the byte range `extent` of it, or a directory durable, in simulated time.
+
+        The calling thread blocks until the sync is complete. `commit` then records the content as
+        durable, unless the power is lost first. `on_next_sync` is a one-time callback with which a
+        test injects a fault during the sync.
+        """
         thread = current_thread()
         if thread is None or thread.process.has_ended:
             raise Killed
@@ -148,6 +158,10 @@ class Disk:
         return commit
 
     def _finish_sync(self, inode: Inode, commit: Callable[[], None], power_losses: int) -> None:
+        """Complete a sync by calling `commit`, unless the power was lost while it was in progress.
+
+        `power_losses` is the number of power losses when the sync began.
+        """
         inode.syncs_in_progress -= 1
         if power_losses == self._power_loss_count:
             commit()
@@ -155,13 +169,20 @@ class Disk:
     # --- Operations of the host ---
 
     def sync_test_changes(self) -> None:
-        """Make durable what has changed since the last process ended, which was the test's work."""
+        """Mark as durable every file and directory that has changed since the last process ended.
+
+        No program was running in that time, so the test itself has made these changes.
+        """
         for inode in self._walk(self._root):
             if self._state_of(inode) != self._state_at_last_exit.get(inode):
                 self._prepare_sync(inode, None)()
 
     def copy_to_new_inodes(self) -> None:
-        """Copy every file to a new inode, because the process has ended."""
+        """Copy every file to a new inode, after the host's process has ended.
+
+        That detaches the dead process's locks, buffers and memory maps from the files. Also
+        remember the content, so that later changes by the test can be detected.
+        """
         self._rebuild(None)
         self._state_at_last_exit = {
             inode: self._state_of(inode) for inode in self._walk(self._root)
@@ -176,7 +197,7 @@ class Disk:
         return power_loss.losses
 
     def erase(self) -> None:
-        """Delete all files."""
+        """Delete all files. Counting this as a power loss cancels the syncs in progress."""
         self._power_loss_count += 1
         self._replace_tree([(Path(), self._root, b"")])
         self._sync_all()
@@ -187,16 +208,22 @@ class Disk:
         self._inodes.clear()
 
     def _sync_all(self) -> None:
+        """Mark everything as durable, by treating every file and directory as changed."""
         self._state_at_last_exit = {}
         self.sync_test_changes()
 
     def _state_of(self, inode: Inode) -> object:
+        """Return the current entries of a directory, or the current content of a file."""
         return self._list_directory(inode) if stat.S_ISDIR(inode.mode) else inode.read()
 
     # --- Copying the tree ---
 
     def _rebuild(self, power_loss: PowerLoss | None) -> None:
-        """Replace the tree by a copy of it, or of what `power_loss` leaves of it."""
+        """Replace the directory tree by a copy of it, or of the part that survives `power_loss`.
+
+        `inode.opener` is the source line that last opened the file for writing, for failure
+        reports.
+        """
         tree: list[tuple[Path, Inode, bytes]] = []  # each directory comes before its entries
         seen: set[Inode] = set()
         pending = [(Path(), self._root)]
@@ -238,7 +265,7 @@ class Disk:
     # --- Finding inodes ---
 
     def note_renamed(self, source: str, target: str) -> None:
-        """Keep the opener of a file when the file gets another name."""
+        """After a rename, move the record of which source line opened the file to its new path."""
         if source in self.openers:
             self.openers[target] = self.openers.pop(source)
 
@@ -264,6 +291,7 @@ class Disk:
         return {name: self._inode_at(name, descriptor) for name in names}
 
     def _inode_at(self, name: str, directory: int | None = None) -> Inode:
+        """Return the `Inode` for `name` in the directory with this descriptor; create if new."""
         status = os.stat(name, dir_fd=directory, follow_symlinks=False)
         if stat.S_ISLNK(status.st_mode):
             target = os.fsencode(os.readlink(name, dir_fd=directory))
@@ -276,7 +304,10 @@ class Disk:
         return inode
 
     def _release_deleted(self, inodes: Collection[Inode]) -> None:
-        """Close those of the inodes that have no name any more, and keep their last content."""
+        """Close the inodes of deleted files, and keep their last content in memory.
+
+        A power loss may undo the deletion, and then needs that content.
+        """
         for inode in inodes:
             if inode.descriptor is not None and not (status := os.fstat(inode.descriptor)).st_nlink:
                 inode.content = b"" if stat.S_ISDIR(inode.mode) else inode.read()

@@ -52,7 +52,7 @@ class Dispatcher:
         self._next_thread: SimulatedThread | None = None
         self._running_thread: SimulatedThread | None = None  # None while the watchdog has control
         self._active_process: Process | None = None
-        self._event_count = 0  # counts the events
+        self._event_count = 0  # lets the watchdog see whether the run makes progress
         self._watchdog_resume_lock = allocate_lock()
         self._watchdog_resume_lock.acquire()
 

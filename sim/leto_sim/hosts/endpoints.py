@@ -75,7 +75,11 @@ class SocketTable(Sockets):
             table.clear()
 
     def _on_network_event(self, event: world.Fact) -> None:
-        """Pass a network event to its socket, unless the process ended or a fault drops it."""
+        """Pass a network event to its socket, unless the process has ended or a fault drops it.
+
+        The network's observer sees each event first (`on_fact`), and decides whether it is
+        delivered. A dial is an outgoing connection attempt.
+        """
         process = self.process
         if process.has_ended or not self.network.observer.on_fact(process, event):
             return
@@ -90,7 +94,7 @@ class SocketTable(Sockets):
                 listener = self.network.bindings[
                     SOCK_STREAM, self.host, _parse_address(event.local)[1]
                 ]
-                assert isinstance(listener, StreamEndpoint), "it is bound as one"
+                assert isinstance(listener, StreamEndpoint), "only a TCP socket accepts connections"
                 listener.on_accepted(event)
             case world.ConnectionDialled():
                 self.dials.pop(event.dial).on_connected(event)
@@ -242,7 +246,7 @@ class StreamEndpoint(Endpoint):
 
     @classmethod
     def pair(cls, table: SocketTable) -> "tuple[StreamEndpoint, StreamEndpoint]":
-        """Return two endpoints that are connected to each other inside the process."""
+        """Return two endpoints connected inside the process; each is the other's `twin`."""
         first, second = cls(table), cls(table)
         first.twin, second.twin = second, first
         first.remote = second.remote = _UNBOUND
@@ -253,7 +257,11 @@ class StreamEndpoint(Endpoint):
         return bool(self._received or self.backlog or self._is_at_eof)
 
     def is_writable(self) -> bool:
-        """Return whether `send` would not block: no connect is pending, and no data is queued."""
+        """Return whether `send` would not block: no connect is pending, and no data is queued.
+
+        `table.dials` has the sockets that are still connecting. On a dead connection, `send` fails
+        at once.
+        """
         if self._connection_end is None:
             return self.descriptor not in self.table.dials
         return self._connection_end.is_gone or not self._connection_end.outgoing.unsent
@@ -269,12 +277,13 @@ class StreamEndpoint(Endpoint):
 
     @property
     def _listen_address(self) -> str:
+        """The address under which the network knows this listener; a suffix marks the loopback."""
         suffix = _LOOPBACK_SUFFIX if self.local[0] == LOOPBACK else ""
         return f"{self.table.host}{suffix}:{self.local[1]}"
 
     def on_accepted(self, event: world.ConnectionAccepted) -> None:
         """Queue a socket for an incoming connection, and wake the threads that wait in `accept`."""
-        assert self.backlog is not None, "it listens"
+        assert self.backlog is not None, "only a listening socket accepts connections"
         accepted = StreamEndpoint(self.table)
         accepted.on_connected(event)
         self.backlog.append(accepted)
@@ -290,7 +299,11 @@ class StreamEndpoint(Endpoint):
         self._dial_next()
 
     def _routes(self, name: str, port: int) -> Sequence[str]:
-        """Return the `host:port` addresses to try for a connection to host `name`."""
+        """Return the `host:port` addresses to try for a connection to host `name`.
+
+        A local name leads to the host's own listener: at the host's address if it listens on all
+        interfaces, and otherwise at the host's loopback interface, which a suffix marks.
+        """
         table = self.table
         if name not in LOCAL_NAMES:
             return [f"{host}:{resolved_port}" for host, resolved_port in table.resolve(name, port)]
@@ -331,7 +344,11 @@ class StreamEndpoint(Endpoint):
     # --- Transferring data ---
 
     def send(self, data: bytes) -> int:
-        """Send up to `BUFFER_BYTES` of `data`, and return the number of bytes taken."""
+        """Send up to `BUFFER_BYTES` of `data`, and return the number of bytes taken.
+
+        In a socket pair, the data goes directly to the other end (`twin`), and not over the
+        network.
+        """
         if not self._can_send:
             raise os_error(self.take_error() or (errno.EPIPE if self.remote else errno.ENOTCONN))
         connection_end, table, data = self._connection_end, self.table, data[:BUFFER_BYTES]
@@ -382,7 +399,11 @@ class StreamEndpoint(Endpoint):
         wake_all(self.waiters)
 
     def shut_down_writing(self) -> None:
-        """Send the end of the stream, after which the peer can still send."""
+        """Send the end of the stream, after which the peer can still send.
+
+        In a socket pair, the other end (`twin`) is notified directly. A simulated program is sent
+        the marker byte `_FIN`, which `half_closed` distinguishes from data.
+        """
         end, network = self._connection_end, self.table.network
         could_send, self._can_send = self._can_send, False
         if self.twin is not None:
@@ -402,7 +423,11 @@ class StreamEndpoint(Endpoint):
         self.shut_down_reading()
 
     def close(self) -> None:
-        """Close the socket and its connection; for a listener, also those not yet accepted."""
+        """Close the socket and its connection.
+
+        A listener also closes the connections that it has not accepted yet. In a socket pair, the
+        other end (`twin`) reaches EOF.
+        """
         super().close()
         streams = self.table.network.streams
         if self.backlog is not None:

@@ -149,7 +149,11 @@ class Host:
     # --- For random fault injection and `HostWorld` ---
 
     def _restart(self) -> None:
-        """Start a process for the program, unless it is running, was stopped, or has finished."""
+        """Start a process for the program, unless it is running, was stopped, or has finished.
+
+        Changes that the test has made to the files become durable first. The process imports its
+        own copy of the user's modules. `outside()` runs all this with the real system calls.
+        """
         if self._process is not None or self._program is None or not self._should_run:
             return
         with outside():
@@ -187,7 +191,12 @@ class Host:
     # --- Helpers ---
 
     def _on_exit(self, result: object, error: BaseException | None) -> None:
-        """Store the outcome of the program; restart it or fail the run if it has crashed."""
+        """Store the outcome of the program, and decide what follows its exit.
+
+        The program restarts after a delay if it has seen an injected disk error, or has crashed
+        with `restarts` set. It stays down after a clean exit or a requested stop. Any other exit
+        fails the run.
+        """
         process, self._process = self._process, None
         assert process is not None, "only a running process exits"
         self.result, self.error = result, error
@@ -198,7 +207,7 @@ class Host:
             kernel.scheduler.after(_RESTART_US, self._restart)
         elif error is None or (isinstance(error, SystemExit) and not self._should_run):
             self._should_run = False
-        elif isinstance(error, SystemExit):  # which would end pytest itself
+        elif isinstance(error, SystemExit):  # raising a `SystemExit` would end pytest itself
             failure = AssertionError(f"{self.name} exited with status {error.code}")
             failure.__cause__ = error
             kernel.dispatcher.fail(failure)

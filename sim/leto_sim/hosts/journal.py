@@ -53,7 +53,7 @@ class Journal(TrafficObserver):
         """Observe an event that a Raft node has handled."""
 
     def on_fact(self, process: "Process", fact: Fact) -> bool:
-        """Add the bytes of a network event to the digest. Return True, so that it is delivered."""
+        """Add the bytes of a network event (`fact`) to the digest; return True to deliver it."""
         if type(fact) is BytesReceived:
             # OpenSSL has a random generator of its own, so ciphertext differs between runs.
             connection_key, is_handshake = (

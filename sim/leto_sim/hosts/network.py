@@ -61,6 +61,12 @@ class Network:
         resolve: Resolver,
         observer: TrafficObserver,
     ) -> None:
+        """Start without bound ports, packet loss or duplication.
+
+        `streams` simulates TCP, `resolve` looks up host names, and `observer` sees all traffic.
+        `bindings` maps (socket type, host, port) to the bound socket. `half_closed` has the
+        connections' directions whose sender has shut down writing.
+        """
         self.streams, self.resolve, self.observer = streams, resolve, observer
         self.bindings: dict[tuple[int, str, int], Endpoint] = {}
         self.half_closed: set[Pipe] = set()

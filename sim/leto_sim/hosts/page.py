@@ -92,7 +92,13 @@ class RecordingJournal(Journal):
         self._add_arrival(self._datagrams[number])
 
     def render(self, error: BaseException, command: str) -> str:
-        """Return the HTML page of the failed run. `command` is the command that repeats it."""
+        """Return the HTML page of the failed run. `command` is the command that repeats it.
+
+        The keys are those that the page's script reads: `lanes` has each event's column,
+        `standings` the changes of the nodes' states, `cuts` the partitioned links over time, and
+        `witness` the evidence for the failure. An arrival is a pair (arrived, handled) of timeline
+        indexes, which are equal here.
+        """
         self._add_to_timeline("", "the test fails")
         names = [*(host.name for host in self._world.hosts), TEST]
         column = {name: position for position, name in enumerate(names)}
@@ -143,7 +149,10 @@ class RecordingJournal(Journal):
         }
 
     def _add_message(self, source_address: str, target_address: str, data: bytes) -> _Message:
-        """Record and return a sent message, and add its sending to the timeline."""
+        """Record and return a sent message, and add its sending to the timeline.
+
+        Its text is a preview of `data`: the `repr` without the enclosing `b'...'`.
+        """
         source, target = self._host_at(source_address), self._host_at(target_address)
         text = repr(data[:_PREVIEW_BYTES])[2:-1] + "…" * (len(data) > _PREVIEW_BYTES)
         self._messages.append(_Message(source, target, text, len(self._timeline), len(data)))

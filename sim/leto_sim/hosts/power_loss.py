@@ -44,7 +44,8 @@ class PowerLoss:
     def __init__(self, seed: int, spared: Collection[str]) -> None:
         """Draw the probability with which each unsynced change is lost.
 
-        `spared` paths lose nothing.
+        Losing nothing and losing everything are favoured. The `spared` paths lose nothing;
+        test-case shrinking uses them to find the losses that matter.
         """
         self.losses: list[Loss] = []
         self._seed, self._spared = seed, spared

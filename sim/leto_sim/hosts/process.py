@@ -66,7 +66,12 @@ class Process:
         disk: "Disk | None" = None,
         clock: Clock | None = None,
     ) -> None:
-        """Create the process and register it with the kernel. It has no thread until `start`."""
+        """Create the process and register it with the kernel. It has no thread until `start`.
+
+        `modules` is its private copy of the user's modules. `turn_us` is the least simulated time
+        between two runs of a thread, `_jitter` draws the random delays of wake-ups, and
+        `is_unwinding` is set during the clean-up after the run.
+        """
         self.kernel: Kernel = kernel
         self.name: str = name
         self.modules, self.disk = modules, disk
@@ -94,10 +99,10 @@ class Process:
 
     def start(self, main: Callable[[], object]) -> None:
         """Run `main` in the main thread. If it returns a coroutine, run that with asyncio."""
-        carrier = threading.Thread(
+        real_thread = threading.Thread(
             target=copy_context().run, args=(self._run_main, main), name="MainThread", daemon=False
         )
-        SimulatedThread(self, carrier)
+        SimulatedThread(self, real_thread)
 
     def _run_main(self, main: Callable[[], object]) -> None:
         """Call `main`, join the other threads, run the `atexit` handlers, and exit.
@@ -122,12 +127,19 @@ class Process:
         self.exit(result, error)
 
     def _join_threads(self) -> None:
-        """Wait for the threads that are neither daemons nor workers of an executor, like Python."""
+        """Wait for the threads that are neither daemons nor workers of an executor, like Python.
+
+        The test's process, which has no `modules` of its own, waits for none.
+        """
         workers = vars(concurrent.futures.thread)["_threads_queues"]
         for thread in self.threads if self.modules else ():
-            carrier = thread.real_thread
-            if thread is not self.threads[0] and not carrier.daemon and carrier not in workers:
-                carrier.join()
+            real_thread = thread.real_thread
+            if (
+                thread is not self.threads[0]
+                and not real_thread.daemon
+                and real_thread not in workers
+            ):
+                real_thread.join()
 
     def exit(self, result: object, error: BaseException | None) -> None:
         """End the process normally: close its sockets, and pass the outcome to `on_exit`.
@@ -173,14 +185,18 @@ class Process:
         raise error
 
     def swap_in(self) -> None:
-        """Put the process's modules, settings and working directory into effect."""
+        """Put the process's modules, settings and working directory into effect, before it runs.
+
+        An ended process gets the scratch directory, so that its clean-up cannot change the host's
+        files.
+        """
         if self.modules is not None:
             self.modules.__enter__()
         if self._directory is not None:
             os.chdir(self.kernel.scratch if self.has_ended else self._directory)
 
     def swap_out(self) -> None:
-        """Undo `swap_in`."""
+        """Save the process's working directory, and restore the test's directory and modules."""
         if self._directory is not None:
             if not self.has_ended:
                 self._directory = Path.cwd()

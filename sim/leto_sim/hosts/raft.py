@@ -78,7 +78,12 @@ class WatchedNode:
         self.pending_writes: deque[act.Write] = deque()  # not yet reported as written
 
     def on_started(self, restored: Restored) -> None:
-        """Compare what was restored with what the previous incarnation wrote, and register."""
+        """Check a starting node, and register it with the safety checkers of its Raft group.
+
+        `restored` is what the node read from disk. If the node has run before, it must match what
+        the `previous` run wrote. Otherwise it must not have a snapshot from before the simulation,
+        which the checkers cannot verify.
+        """
         group, previous = self._group, self._group.nodes.get(self.node_id)
         if previous is not None:
             if previous.process is not self.process and not previous.process.has_ended:
@@ -127,7 +132,11 @@ class WatchedNode:
                 self._checkers.on_send(self, action)
 
     def _check_machine_actions(self, actions: Sequence[act.Action]) -> None:
-        """Check the entries applied and the snapshots restored, and mirror log compaction."""
+        """Check the actions for the state machine: the entries applied and the snapshots restored.
+
+        A snapshot's content is not known here, so None stands for it. Also apply each compaction to
+        this object's models of the log.
+        """
         for action in actions:
             if type(action) is act.Apply:
                 self._checkers.safety.on_applied(self, action.entries)
@@ -211,6 +220,10 @@ class RaftChecks:
     """
 
     def __init__(self, journal: "Journal", group_of: GroupOf | None) -> None:
+        """Start without nodes.
+
+        `group_of` returns a new node's Raft group; None means a single group.
+        """
         self.start_count = self.event_count = 0
         self._journal, self._group_of = journal, group_of
         self._groups: dict[Hashable, _Group] = {}
@@ -231,7 +244,10 @@ class RaftChecks:
 
     @contextmanager
     def watching(self) -> Generator[None]:
-        """Check the nodes that programs create within the block."""
+        """Within the block, attach the safety checkers to each Raft node that a program creates.
+
+        Every new `Node` calls the global `HOOK.factory` to get the observer of its events.
+        """
         previous, HOOK.factory = HOOK.factory, self._watch
         try:
             yield
@@ -247,7 +263,11 @@ class RaftChecks:
                     group.checkers.on_disk_lost(node.node_id)
 
     def _watch(self, status: Status, config: Config, restored: Restored) -> Observer | None:
-        """Check a new node's start, and return the observer of its events."""
+        """Check a new node's start, and return the observer that checks each of its events.
+
+        Return None for a node outside a live simulated process. Each Raft group has its own
+        checkers.
+        """
         process = current_process()
         if process is None or process.has_ended:
             return None

@@ -72,7 +72,10 @@ class Shrinker:
             pass
 
     def _with_fewer_faults(self) -> Iterator[Selection]:
-        """Yield subsets of the faults: none, only the last, then all but a shrinking chunk."""
+        """Yield subsets of the injected faults to try, as in delta debugging.
+
+        These are no faults, only the last one, and then all but one chunk, for halving chunk sizes.
+        """
         numbers = sorted(self.best.world.storms.injected)
         for kept in ([], numbers[-1:]):
             if len(kept) < len(numbers):
@@ -84,7 +87,10 @@ class Shrinker:
             size //= 2
 
     def _with_fewer_losses(self) -> Iterator[Selection]:
-        """Yield variants of the best run in which power losses spare all damaged files, or one."""
+        """Yield variants of the smallest failing run in which power losses damage fewer files.
+
+        The first variant protects (spares) all damaged files, and each later one a single file.
+        """
         best, paths = self.best.world.selection, self.best.damaged_paths
         for spared in (paths, *([path] for path in paths)) if paths else ():
             yield attrs.evolve(best, spared=best.spared | frozenset(spared))

@@ -163,7 +163,7 @@ class Storms:
         return self._world.partition(sources, targets, one_way=True)
 
     def _lose_packets(self, host: Host, rng: Random) -> None:
-        """Make the whole network lossy, and reset the connections between two hosts."""
+        """Make the whole network lossy, and reset the connections of `host` to a random host."""
         self._world.lose_packets(rng.uniform(0, _LOSS_MAX), rng.uniform(0, _DUPLICATION_MAX))
         other = rng.choice(self._world.hosts)
         if other is not host:

@@ -48,8 +48,12 @@ def tear_down(kernel: "Kernel") -> None:
 
 
 def _unwind(process: "Process") -> None:
-    """Close the tasks of a process, then unwind its threads, then close its event loops."""
-    # Without a disk its files are the real ones, which a killed program must never touch again.
+    """Close the tasks of a process, then unwind its threads, then close its event loops.
+
+    A resumed thread raises `Killed`, which unwinds its stack. The tasks of a killed process without
+    a simulated disk are leaked instead of closed, so that their `finally` blocks never run.
+    """
+    # Such a process uses the real files, which a killed program must never touch again.
     leaks_tasks = process.is_killed and process.disk is None
     with _run_as(process):
         for loop in process.loops:

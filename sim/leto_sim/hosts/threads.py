@@ -26,8 +26,8 @@ class SimulatedThread:
     """A thread of a simulated process: a real thread that runs only when the scheduler resumes it.
 
     Attributes:
-        carrier: The real thread, which is also the object that the program sees.
-        gate: The lock on which the real thread blocks until the dispatcher resumes it.
+        real_thread: The real thread, which is also the object that the program sees.
+        resume_lock: The lock on which the real thread blocks until the dispatcher resumes it.
         joiners: The threads that wait for this one to end.
         has_timer: Whether its current wait has a timeout.
         last_ran_at: When it was last resumed.
@@ -52,7 +52,11 @@ class SimulatedThread:
         self.wake()
 
     def wake(self) -> None:
-        """End the thread's wait soon. The delay is random, so that threads overtake each other."""
+        """Schedule the thread to resume soon, unless that is already scheduled.
+
+        It resumes at least `turn_us` after its last run, so that simulated time passes even if it
+        polls. A random delay is added, so that threads overtake each other.
+        """
         if not self._is_wakeup_scheduled:
             self._is_wakeup_scheduled = True
             wake_at = max(self._scheduler.now, self.last_ran_at + self.process.turn_us)
@@ -85,7 +89,10 @@ class SimulatedThread:
         return True
 
     def sleep(self, seconds: float) -> None:
-        """Let other threads run until `seconds` of simulated time have passed. Zero only yields."""
+        """Let other threads run until `seconds` of simulated time have passed. Zero only yields.
+
+        The wait's condition `bool()` is always False, so only the timeout ends it.
+        """
         if seconds > 0:
             self.wait(bool, timeout_s=seconds)
         else:
@@ -108,7 +115,8 @@ class SimulatedThread:
     def _suspend(self, deadline_us: Micros | None) -> None:
         """Suspend the thread until `wake` is called, or until the simulated time `deadline_us`.
 
-        During the clean-up after the run, raise `Killed` instead, to unwind the thread.
+        It resumes no sooner than `turn_us` after its last run. During the clean-up after the run
+        (`is_unwinding`), raise `Killed` instead, to unwind the thread.
         """
         if not self.process.is_unwinding and not self.is_done:
             self.has_timer = deadline_us is not None
@@ -120,7 +128,8 @@ class SimulatedThread:
         if self.process.is_unwinding or self.is_done:
             self._kill_attempts += 1
             if self._kill_attempts > _KILL_ATTEMPTS_MAX and not self.is_done:
-                self._dispatcher.return_control(self)  # it swallows `Killed`, so block for ever
+                # The program keeps catching `Killed`, so give up, and block this thread forever.
+                self._dispatcher.return_control(self)
                 self.resume_lock.acquire()
             raise Killed
 

@@ -110,7 +110,11 @@ class CallTracker:
     )  # by program and call name
 
     def on_request_data(self, connection: ConnectionState, data: bytes) -> CallFault | None:
-        """Record data sent by a program; return the fault to inject before it arrives, if any."""
+        """Record data sent by a program; return the fault to inject before it arrives, if any.
+
+        `connection.pending` gets one item for each expected reply: its call, or None for a
+        handshake command such as HELLO, which is not tracked.
+        """
         connection.requests.feed(data)
         requests = connection.requests.take(_NO_REQUEST_LIMIT)
         commands = [
@@ -125,7 +129,9 @@ class CallTracker:
     def on_reply_data(self, connection: ConnectionState, data: bytes) -> Iterator[CallFault]:
         """Record data sent by a server, and yield the faults that are now due.
 
-        If the caller stops iterating at a `COMMITTED` fault, the call stays pending.
+        When a call's last reply arrives, a fault may be due before the program gets it
+        (`COMMITTED`) or afterwards (`REPLIED`). If the caller stops iterating at a `COMMITTED`
+        fault, the reply is lost, so the call stays pending.
         """
         connection.replies.feed(data)
         for reply in connection.replies.take():
@@ -155,7 +161,10 @@ class CallTracker:
         connection.pending.clear()
 
     def record_event(self, source: str, text: str) -> None:
-        """Record an event other than a call, such as a program or server starting or dying."""
+        """Record an event other than a call, such as a program or server starting or dying.
+
+        A new kind of event updates `last_activity_us`, by which the test detects idle programs.
+        """
         now = self._now()
         if not any((source, text) == event[1:] for event in self.events):
             self.last_activity_us = now  # repeats do not count: an idle program may fail in a loop
@@ -185,7 +194,11 @@ class CallTracker:
         return call
 
     def _finish_call(self, call: Call, failure: str = "") -> None:
-        """Record the end of a call. It counts as activity if it failed or its replies changed."""
+        """Record the end of a call; `failure` is the reason if it got no reply.
+
+        A failure or a changed reply updates `last_activity_us`, by which the test detects idle
+        programs.
+        """
         call.ended_us, call.failure = self._now(), failure
         key = call.program, call.name
         if failure or self._last_replies.get(key) != call.replies:

@@ -96,9 +96,11 @@ def search_for_failure(
 def _generate_trials(
     victims: Collection[Victim],
 ) -> Iterator[tuple[Trial, Callable[[Sequence[Call]], None]]]:
-    """Yield trials without end, each with a callback for the calls that were made in it.
+    """Yield test runs (trials) without end, each with a callback for the Redis calls made in it.
 
-    Each seed starts with a trial without faults, whose calls determine the seed's other trials.
+    Each seed starts with a trial without faults. Each of the seed's other trials kills one of the
+    `victims` at one phase of one of that trial's calls. After the first seed, a trial may get a
+    random second fault.
     """
     numbers = count()
     for seed in count():
@@ -109,7 +111,7 @@ def _generate_trials(
                 "no program has asked a server for anything, so there is nothing to strike at;"
                 " start programs with w.start(...), and let them use w.url"
             )
-        # Repetitions of a call are only tried with later seeds.
+        # `call.nth` counts repetitions of the same command. Each later seed tries one more of them.
         candidates = [
             CallFault(call.program, call.name, call.nth, phase, victim)
             for call in calls

@@ -54,7 +54,11 @@ class HostTest:
             self.request.node.add_report_section("call", "leto", str(totals))
 
     def _attempt(self, seed: int, selection: Selection, *, recorded: bool = False) -> Outcome:
-        """Run the test once with the selected faults. Only a recorded run shows its output."""
+        """Run the test once with the faults in `selection`, and return its world and any error.
+
+        A `recorded` run keeps a timeline for the HTML report, and shows the programs' output.
+        `pytest.fail` counts as an error, but a pytest timeout or Ctrl-C is raised.
+        """
         world = self.new_world(seed=seed, selection=selection, recorded=recorded)
         shows_output = recorded or self._option("--capture", "") == "no"
         try:
@@ -68,9 +72,14 @@ class HostTest:
         return Outcome(world, None)
 
     def _explain(self, failed: Outcome) -> BaseException:
-        """Shrink a failed run and record it; return its error with the report attached."""
+        """Shrink a failed run to the faults that it needs; return its error with a report attached.
+
+        The smallest run is repeated with recording, which checks that it is deterministic and gives
+        an HTML page. In the report, "again" labels the command that repeats the run, and "view" the
+        page. A storm is a period of random faults.
+        """
         seed, fault_count = failed.world.seed, len(failed.world.storms.injected)
-        assert failed.error is not None, "it has failed"
+        assert failed.error is not None, "a failed run has an error"
         if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
             failed.error.add_note(f"again       {self._command(failed.world)}")
             return failed.error

@@ -67,7 +67,7 @@ def _needs_separate_rows(call: Call, calls: CallTracker) -> bool:
 
     It does if it was slow, or if something happened to a server or to its program in between.
     """
-    assert call.ended_us is not None, "it has ended"
+    assert call.ended_us is not None, "the call must have ended"
     others = {other.program for other in calls.all} - {call.program}
     return call.ended_us - call.sent_us > _IMMEDIATE_US or any(
         call.sent_us <= time_us < call.ended_us and source not in others

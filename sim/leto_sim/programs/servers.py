@@ -93,8 +93,9 @@ class Servers(ClusterView):
         super().__init__(run.nemesis)
         while self.is_changing or not run.has_ready_leader:
             self.step()
-            assert self.now_us < _BOOTSTRAP_TIMEOUT_US, "in a calm world a cluster is founded soon"
-        self._first_kill: tuple[int, Micros] | None = None  # its event number and time
+            assert self.now_us < _BOOTSTRAP_TIMEOUT_US, "without faults, a leader is elected soon"
+        # The event number and time of the first kill, at which the HTML page opens.
+        self._first_kill: tuple[int, Micros] | None = None
         self._synced_files: dict[str, bytes] = {}  # a single server's files at its last sync
         self._sync_interval_us = KEEPS[keeps] if nodes == 1 else 0
         if self._sync_interval_us != 0:
@@ -128,7 +129,11 @@ class Servers(ClusterView):
         return host if machine is None else machine.name
 
     def kill(self, name: str) -> None:
-        """Kill the named server now, and restart it after a second."""
+        """Kill the named server now, and restart it after a second.
+
+        A single server that does not sync every write (an interval of 0) also loses its unsynced
+        data.
+        """
         machine = self._nemesis.machine(name)
         if machine.process is None:
             return

@@ -141,7 +141,10 @@ class Program:
 
     @property
     def failure(self) -> BaseException | None:
-        """The program's error, unless it is a network error or a fault has been injected."""
+        """The error with which the program ended, if that should fail the test; otherwise None.
+
+        Network errors are expected, and so is any error once a fault has been injected.
+        """
         is_excused = self._world.calls.injected_faults or _is_network_error(self.error)
         return None if is_excused else self.error
 
@@ -369,7 +372,11 @@ class World:
         return self.kernel.run(run_and_close_clients, self.on_failure)
 
     def _check_test_can_wake(self) -> None:
-        """Fail the run if the test has waited for an hour without a timeout; else check later."""
+        """Fail the run if the test is deadlocked; otherwise schedule the next check.
+
+        It is deadlocked if none of its threads has run for a simulated hour, and none waits with a
+        timeout.
+        """
         threads = [thread for thread in self.kernel.test.threads if not thread.is_done]
         idle_since = max(self.now_us if t.has_timer else t.last_ran_at for t in threads)
         if self.now_us >= idle_since + _HOUR_US:

@@ -121,7 +121,12 @@ def _wrap(runner: _Runner, main: Callable[..., object]) -> Callable[..., None]:
 def _client_test(
     nodes: int, seeds: int | None, victims: Sequence[Victim], keeps: str, server: str | None
 ) -> Callable[[Callable[..., object]], Callable[..., None]]:
-    """Return the decorator for a test of Redis client programs."""
+    """Validate the arguments of `test`, and return the decorator for a test of Redis clients.
+
+    `victims` are the kinds of process to kill, and `keeps` is how much data a single server keeps
+    in a crash. `server` is the URL of a real server to use instead of simulated ones; its only
+    fault is a broken connection.
+    """
     for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
         if value not in allowed:
             raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
@@ -208,7 +213,7 @@ def _annotate_error(
 ) -> BaseException:
     """Return the test's error with a report attached. `rerun` is the recorded repeat of the run."""
     failed = cast("_Attempt", failure.attempt)
-    assert failed.error is not None, "it is a failure"
+    assert failed.error is not None, "a failed run has an error"
     run_number, reported = failure.original.number, rerun or failed
     add_failure_note(
         failed.error, reported.world, f"run {run_number}: {failure.trial}", request, run_number

@@ -52,7 +52,10 @@ def install_fakes() -> Generator[None]:
 
 @contextmanager
 def seeded_random(seed: int) -> Generator[None]:
-    """Give the standard library's global state the same start in each run, and restore it after."""
+    """Seed `random`, and reset the counters of `uuid` and `tempfile`, so that runs are repeatable.
+
+    After the block, restore the state of `random` and the garbage collector's callbacks.
+    """
     state, gc_callbacks = random.getstate(), gc.callbacks[:]
     random.seed(seed)
     vars(uuid).update(_last_timestamp=None, _last_timestamp_v6=None, _last_timestamp_v7=None)

@@ -53,6 +53,7 @@ class FakeClass(Fake):
     """
 
     def __init__(self, real: Any, simulated: type) -> None:
+        """Wrap the class `real`, so that calling it in a program creates a `simulated`."""
         super().__init__(real, lambda _process: simulated())
         self._classes = real, simulated
 

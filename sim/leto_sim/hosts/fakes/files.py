@@ -88,8 +88,12 @@ def _allocate(process: "Process", descriptor: int, offset: int, size: int) -> No
 
 
 def _open(process: "Process", *arguments: Any, **options: Any) -> int:
-    """Open a file, and remember to close it after the run if it is on the host's disk."""
-    descriptor: int = _REAL[0](*arguments, **options)  # not `call_real`, which the audit ignores
+    """Implement `os.open`; remember a file on the host's disk, to close it after the run.
+
+    `_REAL[0]` is the real `os.open`. It is called directly, because `call_real` would hide the call
+    from the audit hook that checks the path.
+    """
+    descriptor: int = _REAL[0](*arguments, **options)
     status = os.fstat(descriptor)
     if status.st_dev == _disk(process).device:
         process.open_files[descriptor] = status.st_ino

@@ -101,7 +101,11 @@ class _SimulatedVfs:
 
     @contextmanager
     def as_default(self) -> Generator[None]:
-        """Make this the default VFS, and reseed SQLite's random generator, within the block."""
+        """Make this the default VFS, and reseed SQLite's random generator, within the block.
+
+        The 1 in `sqlite3_vfs_register` means "make it the default", and `sqlite3_randomness(0,
+        None)` makes SQLite take a new seed from the default VFS.
+        """
         self._library.sqlite3_vfs_register(ctypes.byref(self._vfs), 1)
         self._library.sqlite3_randomness(0, None)
         try:
@@ -154,10 +158,13 @@ class _SimulatedVfs:
         return code
 
     def _delete(self, _vfs: int, name: bytes, syncs_directory: int) -> int:
-        """Implement `xDelete`: delete the real file, and sync the directory if requested."""
+        """Implement `xDelete`: delete the real file, and sync the directory if requested.
+
+        The real `xDelete` gets 0, for no sync, because the simulated disk does the sync.
+        """
         process = current_process()
         if process is not None and process.disk is not None and process.has_ended:
-            return _IOERR  # the name now belongs to the next process
+            return _IOERR  # a dead process must not delete a file of its successor
         code: int = self._real.xDelete(ctypes.addressof(self._real), name, 0)
         return _sync_parent(os.fsdecode(name)) if code == _OK and syncs_directory & 1 else code
 

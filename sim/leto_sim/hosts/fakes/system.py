@@ -25,7 +25,10 @@ _UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, f
 def _seed_random(
     process: "Process", real: Function, rng: random.Random, a: object = None, version: int = 2
 ) -> None:
-    """Seed a generator, from the world's seed if it would use the operating system's randomness."""
+    """Implement `Random.seed(a, version)`, whose original is `real`.
+
+    Without a seed `a`, use the process's deterministic generator instead of the operating system's.
+    """
     real(rng, process.rng.getrandbits(64) if a is None else a, version)
 
 

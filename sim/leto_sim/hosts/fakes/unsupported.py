@@ -76,8 +76,11 @@ def _audit_file(process: "Process", event: str, arguments: Sequence[Any]) -> Non
 
     Fail the run if the operation cannot be simulated, or changes a file outside the host's
     directory. For failure reports, record the source line that opens each file for writing.
+
+    `_FILE_EVENTS` has the positions in `arguments` of each changed path and of its `dir_fd`. For
+    `open`, `arguments[2]` is the flags. Only a rename has two paths.
     """
-    assert process.disk is not None, "the caller has checked"
+    assert process.disk is not None, "only processes with a simulated disk are audited"
     if event == "open" and not arguments[2] & _WRITING_FLAGS:
         return
     if event == "open" and arguments[2] & _SYNCING_FLAGS:
@@ -100,7 +103,7 @@ def _audit_file(process: "Process", event: str, arguments: Sequence[Any]) -> Non
 
 def _check_path(process: "Process", path: Path, *, is_mkdir: bool) -> None:
     """Fail the run if a program changes `path` outside its disk and the temporary directory."""
-    assert process.disk is not None, "the caller has checked"
+    assert process.disk is not None, "only processes with a simulated disk are audited"
     allowed = (process.disk.path, process.kernel.scratch)
     is_device = path.parent == Path("/dev")
     is_harmless = is_device or "__pycache__" in path.parts or (is_mkdir and path.is_dir())
@@ -117,7 +120,11 @@ def _user_line() -> str:
 
 
 def _set_timer(process: "Process", timer: int, *_seconds: float) -> tuple[float, float]:
-    """Ignore a timer of processor time, which never expires: computing takes no simulated time."""
+    """Implement `signal.setitimer`. A real-time timer is not simulated, and fails the run.
+
+    A timer of processor time is ignored. It would never expire, because computing takes no
+    simulated time.
+    """
     if timer == signal.ITIMER_REAL:
         process.reject("signal.setitimer; use a timer, a thread or signal.signal")
     return 0.0, 0.0

@@ -39,7 +39,10 @@ _adopted_packages: Final[set[str]] = set()
 
 
 def is_user_module(name: str) -> bool:
-    """Return whether the loaded module `name` is the user's code, not an installed package."""
+    """Return whether the loaded module `name` is the user's code, not an installed package.
+
+    A package in `_adopted_packages` is installed, but is treated as the user's code.
+    """
     is_user = _user_module_cache.get(name)
     if is_user is None:
         module = sys.modules.get(name)
@@ -103,13 +106,16 @@ def unpack(value: Packed) -> Any:  # noqa: ANN401 - whatever was packed
 
 
 def pack_each(values: Sequence[object]) -> Packed:
-    """Pack several values for `unpack_each`. Any value that cannot be pickled is shared."""
+    """Pickle several values for `unpack_each`; one that cannot be pickled is passed by reference.
+
+    Each value is put into a closure cell, to reuse the fallback for unpicklable cell contents.
+    """
     cells = tuple(map(CellType, values))
     return pack((cells, tuple(map(_cell_content, cells))))
 
 
 def unpack_each(values: Packed) -> Sequence[Any]:
-    """Return new copies of the values that `pack_each` has packed."""
+    """Return new copies of the values that `pack_each` has pickled, each inside a closure cell."""
     cells, contents = unpack(values)
     _fill_cells(cells, contents)
     return [cell.cell_contents for cell in cells]

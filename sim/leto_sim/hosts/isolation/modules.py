@@ -42,7 +42,11 @@ class IsolatedModules:
     """A context manager that swaps in one program's own copies of the user's modules."""
 
     def __init__(self) -> None:
-        """Start without modules: the program imports its own copies within this context."""
+        """Start without modules: the program imports its own copies within this context.
+
+        The `_test_` fields hold the test's modules and process settings while the program's are in
+        effect. `_variables` are the program's variables whose changes are copied to the test.
+        """
         self._modules: Mapping[str, ModuleType] = {}
         self._test_modules: Mapping[str, ModuleType] = {}
         self._settings: Settings | None = None
@@ -62,7 +66,10 @@ class IsolatedModules:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Restore the test's modules and settings, and apply the program's changes to them."""
+        """Restore the test's modules and settings; copy the program's variable changes to them.
+
+        That lets the test inspect module variables that the program has modified.
+        """
         changes = [
             (mirror, change)
             for mirror in self._variables
@@ -79,7 +86,11 @@ class IsolatedModules:
                 originals[variable.name] = value  # so that it is not mistaken for a patch
 
     def call(self, program: Packed) -> Any:  # noqa: ANN401 - whatever the function returns
-        """Unpack a main function and its arguments, importing their modules, and call it."""
+        """Unpickle a main function and its arguments, importing their modules, and call it.
+
+        Unpickling lists each closure cell with its copy in `unpacked_cells`. These are watched, so
+        that the program's changes to closure variables are copied back to the test.
+        """
         unpacked_cells.clear()
         main, *arguments = unpack_each(program)
         for test_owner, program_owner in unpacked_cells:
@@ -97,9 +108,10 @@ class IsolatedModules:
             vars(module).clear()
 
     def adopt(self, package: str) -> bool:
-        """Isolate an installed package like the user's code.
+        """Treat an installed package like the user's code: each program imports its own copy.
 
         Return False if none of its modules can be imported again, because they are written in C.
+        Resetting `_LoadedModules.count` invalidates the cached list of the user's modules.
         """
         adopt(package)
         names = [name for name in sys.modules if name.partition(".")[0] == package]
@@ -159,7 +171,11 @@ def _install_modules(modules: Mapping[str, ModuleType]) -> None:
 
 
 def _remove_user_modules() -> Mapping[str, ModuleType]:
-    """Remove the user's modules from `sys.modules`, and return them."""
+    """Remove the user's modules from `sys.modules`, and return them.
+
+    The list cached in `_LoadedModules` is used if `sys.modules` still has the same length and last
+    item.
+    """
     user_modules = _LoadedModules.modules
     if (len(sys.modules), next(reversed(sys.modules.values()))) != (
         _LoadedModules.count,
@@ -207,7 +223,7 @@ class _Loader(Loader):
 
     def exec_module(self, module: ModuleType) -> None:
         """Execute the module with the original loader, then report the import."""
-        assert module.__spec__ is not None, "importlib has set it"
+        assert module.__spec__ is not None, "importlib sets __spec__ before it executes a module"
         module.__spec__.loader = module.__loader__ = self._loader
         # The module may wait while it loads, and another program then imports its own copy.
         vars(sys.modules["_frozen_importlib"])["_module_locks"].pop(module.__name__, None)
@@ -244,15 +260,26 @@ _original_variables: Final[dict[int, dict[str, object]]] = {}
 
 
 def record_original_variables() -> None:
-    """Record the user's variables, so that patches can be detected. Call before any test runs."""
+    """Save the attributes of the user's loaded modules, and of their classes and instances.
+
+    Call this before any test runs. A later difference from the saved values shows that a test has
+    monkeypatched an attribute, and that patch is then copied into the simulated programs.
+
+    `_paired_namespaces` lists the corresponding objects in two copies of a module. Here it gets the
+    same module twice, only to list the objects.
+    """
     for name, module in list(sys.modules.items()):
         if is_user_module(name):
-            for owner, _ in _paired_namespaces(module, module):
-                _original_variables[id(owner)] = dict(vars(owner))
+            for namespace, _ in _paired_namespaces(module, module):
+                _original_variables[id(namespace)] = dict(vars(namespace))
 
 
 def _patched_variables(test_owner: Owner) -> Iterator[tuple[str, object]]:
-    """Yield the name and value of each mock, and each patched function, class or constant."""
+    """Yield the name and value of each attribute that the test has monkeypatched.
+
+    `test_owner` is the test's copy of a module, class or instance. An attribute counts if it is a
+    mock, or is a function, class or constant that differs from its value before any test ran.
+    """
     originals = _original_variables.get(id(test_owner))
     for name, value in list(vars(test_owner).items()):
         if type(value).__module__ == _MOCK_MODULE:

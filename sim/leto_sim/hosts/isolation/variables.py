@@ -18,6 +18,11 @@ class MirroredVariable:
     """A variable whose changes in a program are also applied to the test's copy of it."""
 
     def __init__(self, test_owner: Owner, program_owner: Owner, name: str) -> None:
+        """Track the attribute `name`, starting from its current value in the program.
+
+        The two owners are the test's and the program's copy of the module, class, instance or
+        closure cell that has the attribute.
+        """
         self.test_owner = test_owner
         self._program_owner = program_owner
         self.name = name
@@ -35,7 +40,11 @@ class MirroredVariable:
             return Packed(b"", (before, self._before))
 
     def apply_to_test(self, change: Packed) -> object:
-        """Merge a change into the test's variable, and return the variable's new value."""
+        """Merge a change into the test's variable, and return the variable's new value.
+
+        `change` is the pair (old value, new value): pickled in `data`, or in `shared` if it cannot
+        be.
+        """
         before, after = unpack(change) if change.data else change.shared
         value = _merge_change(getattr(self.test_owner, self.name, after), before, after)
         setattr(self.test_owner, self.name, value)
