@@ -43,6 +43,7 @@ def accepts_old_fields(cls: ClassT) -> ClassT:
 
     @wraps(initialize)
     def initialize_with_old_names(self: object, *args: object, **kwargs: object) -> None:
+        """Call the original `__init__`, with old keyword names translated to the current ones."""
         # `attrs.evolve` passes a field's current value as well, which the old name overrides.
         old_last = sorted(kwargs, key=lambda key: new_names.get(key, key) != key)
         initialize(self, *args, **{new_names.get(key, key): kwargs[key] for key in old_last})

@@ -153,7 +153,11 @@ _CLUSTER: pytest.StashKey[SimulatedCluster] = pytest.StashKey()
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, Result[pytest.TestReport], None]:
-    """Add statistics to a passed test's report, or the shrunk run to a failed test's."""
+    """Add statistics to a passed test's report, or the shrunk run to a failed test's.
+
+    `simulated` holds the counts of runs, events and so on that `simulate` has accumulated during
+    the test. It is looked up in `sys.modules`, so that other tests do not import the simulator.
+    """
     with _hide_library_frames(call.excinfo):
         outcome = yield
     report = outcome.get_result()
@@ -175,7 +179,11 @@ def pytest_runtest_makereport(
 
 
 def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseException) -> None:
-    """Add a section to a failed test's report that shows the run and how to repeat it."""
+    """Add a section to a failed test's report that shows the run and how to repeat it.
+
+    This may shrink the failing scenario, which takes time. If Ctrl-C interrupts that, the section
+    shows what is known so far, and the session stops.
+    """
     if "leto_sim.world.result" not in sys.modules:
         return  # the test simulated nothing
     try:

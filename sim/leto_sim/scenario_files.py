@@ -76,7 +76,11 @@ class SystemSpec:
 
     @classmethod
     def from_system(cls, system: SystemUnderTest, rerun_command: str) -> "SystemSpec":
-        """Describe a system by import paths, and note the parts that have none."""
+        """Describe a system by import paths, and note the parts that have none.
+
+        `unnamed` lists the parts without which the scenario cannot run, and `left_out` the
+        invariants that have no import path. `again` stores `rerun_command`, which repeats the test.
+        """
         invariant_paths = [
             (invariant, _import_path_of(invariant.holds)) for invariant in system.invariants
         ]
@@ -102,7 +106,12 @@ class SystemSpec:
         )
 
     def check_reproducible(self, violates: str | None) -> None:
-        """Raise `SystemNotFound` if reproducing the violation needs a part with no import path."""
+        """Raise `SystemNotFound` if reproducing the violation needs a part with no import path.
+
+        `violates` is the violated property's name. `unnamed` describes the essential parts that
+        cannot be imported, and `left_out` names such invariants, which matter only if one of them
+        was violated.
+        """
         missing = self.unnamed
         if violates in self.left_out:
             missing = f"the invariant {violates!r}, a function without a name in a module"
@@ -394,7 +403,11 @@ def _parse_planned_fault(value: object, cls: type, path: str, errors: list[str])
 
 
 def _to_toml_value(value: object) -> Any:  # noqa: ANN401
-    """Convert a value to TOML data, omitting the fields that equal their defaults."""
+    """Convert a value to TOML data, omitting the fields that equal their defaults.
+
+    A planned fault, which has the fields `at_us` and `fault`, is flattened to one table with its
+    time, its class name and its own fields.
+    """
     if isinstance(value, tuple):
         return [_to_toml_value(item) for item in value]
     cls: type = type(value)

@@ -116,7 +116,11 @@ class Terminal:
         return on_reply
 
     def write(self, text: str, request: Request = (), received: bytes = b"") -> None:
-        """Print text in the terminal, with the raw bytes of the request and the reply."""
+        """Print text in the terminal, with the raw bytes of the request and the reply.
+
+        The page gets the typed command as `asked`, and the RESP bytes in both directions as `wire`.
+        `[2:-1]` strips the `b'...'` of their `repr`.
+        """
         request_text = b" ".join(request).decode("utf-8", "replace")
         wire = [
             repr(data)[2:-1] for data in (encode_request(request) if request else b"", received)
@@ -161,7 +165,10 @@ class Playground(SimulatedCluster):
             self._step()
 
     def replay(self, actions: Sequence[tuple[int, Action]]) -> Iterator[int]:
-        """Replay a session's actions, periodically yielding how many are done."""
+        """Replay a session's actions, periodically yielding how many are done.
+
+        Each action comes with the number of scheduler callbacks that had run before it.
+        """
         for done_count, (at_step, action) in enumerate(actions):
             while self.steps < at_step:
                 self._step()
@@ -189,6 +196,7 @@ class Playground(SimulatedCluster):
 
     @property
     def _action_handlers(self) -> Mapping[str, Callable[..., None]]:
+        """The function that performs each kind of action, by the name that the page sends."""
         return {
             "type": self._type,
             "kill": lambda name: self.crash(name, with_power=False),
@@ -226,7 +234,7 @@ class Playground(SimulatedCluster):
     @property
     def latest_event_text(self) -> str:
         """The description of the most recent event."""
-        assert self._recording is not None, "it was asked for"
+        assert self._recording is not None, "the playground is always recorded"
         return self._recording.moments[-1].text
 
     def state(self) -> str:
@@ -256,7 +264,7 @@ class Playground(SimulatedCluster):
 
         A new message is `[id, source, target, text]`, and a finished one `[id, has arrived]`.
         """
-        assert self._recording is not None, "it was asked for"
+        assert self._recording is not None, "the playground is always recorded"
         recording = self._recording
         for flight in recording.flights[self._flights_reported :]:
             message_id = next(self._message_ids)

@@ -51,7 +51,12 @@ class FailureReport:
         return render(result) + view
 
     def _describe_scenario(self, error: SimulationFailed, result: SimulatedResult) -> str:
-        """Save and shrink a failed scenario, write its page, and return the report's text."""
+        """Save and shrink a failed scenario, write its page, and return the report's text.
+
+        The scenario file is written first, and replaced with the shrunk one. `result.parts` is the
+        system under test. The `leto-sim` commands are left out if another process could not import
+        that system. The message of `error` is updated to describe the shrunk run.
+        """
         to_saved = partial(make_saved_scenario, rerun_command=self.rerun_command)
         violates = error.violation.property_name
         saved = to_saved(result.scenario, result.parts, violates=violates)
@@ -60,7 +65,7 @@ class FailureReport:
         limit = f"in {self.attempts_max} attempts at most; Ctrl-C ends that"
         self.print_now(f"{self.notice}\nIt is made small now, {limit}.")
         result = _find_earliest_violation(result)
-        assert result.violation is not None, "there is something to keep"
+        assert result.violation is not None, "only failed runs are reported"
         level = level_of(result.scenario).with_system(result.parts)
         deadline = time.monotonic() + self.shrink_s
         shrunk = shrink(
@@ -83,7 +88,7 @@ class FailureReport:
             replay = shrink_command = ""
         run = level.create_run(shrunk.scenario, traced=True)
         recording, smallest = run.record(), run.run()
-        assert smallest.violation is not None, "the same scenario leads to the same"
+        assert smallest.violation is not None, "a scenario always gives the same result"
         error.set_message(smallest.violation, f"event {smallest.violation.event} of the run below")
         page = self._write(render_page(build_document(recording, smallest, run, replay)), ".html")
         files = f"{_format_line('view', page)}\n{_format_line('scenario', file)}"
@@ -102,7 +107,11 @@ def _format_line(title: str, text: str) -> str:
 
 
 def _find_earliest_violation(result: SimulatedResult) -> SimulatedResult:
-    """Rerun with contents compared after each command, which may reveal an earlier violation."""
+    """Rerun with contents compared after each command, which may reveal an earlier violation.
+
+    Return the rerun's result if it fails, or else `result`. `result.parts` is the system under
+    test: the state machine, its workload and its invariants.
+    """
     system = attrs.evolve(result.parts, compares_every_content=True)
     rerun = level_of(result.scenario).with_system(system).create_run(result.scenario).run()
     has_violation = rerun.violation is not None

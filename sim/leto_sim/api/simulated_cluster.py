@@ -250,7 +250,7 @@ class SimulatedCluster(ClusterView):
         """
         self.run_until(lambda: self._run.has_ready_leader, within_us=within_us, what="an election")
         leader = self.leader
-        assert leader is not None, "that was waited for"
+        assert leader is not None, "the wait ends only when there is a leader"
         return leader
 
     def settle(self, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> None:
@@ -327,6 +327,7 @@ class SimulatedCluster(ClusterView):
         table = self._command_table
 
         def call(name: str, body: bytes) -> Attempt[object]:
+            """Propose the encoded call `body` of the command `name`, and decode its result."""
             sent = self.attempt(self.propose, body, to, within_us=within_us)
             if not sent.is_answered:
                 return Attempt(error=sent.error)

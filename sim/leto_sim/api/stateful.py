@@ -93,7 +93,11 @@ class ClusterStateMachine(RuleBasedStateMachine):
             self.pending.append(sent.result())
 
     def _draw_command(self, data: DataObject) -> bytes:
-        """Draw a command from `commands`, or by default one that suits the machine."""
+        """Draw a command from `commands`, or by default one that suits the machine.
+
+        `_REGISTER_WRITES` is the inherited value of `commands`, so it means that the subclass has
+        not set any.
+        """
         commands = self.commands
         assert commands is not None, "a precondition of the rules"
         if commands is _REGISTER_WRITES:

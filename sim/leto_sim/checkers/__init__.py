@@ -90,7 +90,11 @@ class Checkers:
     """
 
     def __init__(self, *, trusts_clocks: bool = True, config: Config | None = None) -> None:
-        """Create all checkers, and register which of them see each type of outgoing message."""
+        """Create all checkers, and register which of them see each type of outgoing message.
+
+        If `trusts_clocks` is false, clocks may drift beyond what leases tolerate, so lease reads
+        are allowed to be stale. `config` gives the Raft timeouts that some checks depend on.
+        """
         self.on_change: Callable[[], None] | None = None  # checks the user's invariants
         self.on_forced: Callable[[Configuration], None] | None = None  # called on a forced recovery
         self.now: Callable[[], Micros] = int  # virtual time; set by `attach_clock`
@@ -159,7 +163,10 @@ class Checkers:
         self.coverage.on_node_started(node)
 
     def fork_for_split(self, index: Index) -> "Checkers":
-        """Return checkers for a new shard that shares this shard's log up to `index`."""
+        """Return checkers for a new shard that shares this shard's log up to `index`.
+
+        The new checkers share this one's coverage counters and `on_change` callback.
+        """
         new = Checkers()
         new.coverage, new.on_change = self.coverage, self.on_change
         new.committed_log.inherit(self.committed_log, index)
@@ -181,7 +188,10 @@ class Checkers:
         self._elections.on_node_joins_shard(node, old._elections)
 
     def on_disk_joins_shard(self, node: ObservedNode, old: Self) -> None:
-        """Move a node's disk from `old` to this shard, as its first write here becomes durable."""
+        """Count a node's disk for this shard instead of its previous one, whose checkers are `old`.
+
+        Called when a split moves the node, as soon as its first write in this shard is durable.
+        """
         old._durable_states.pop(node.node_id, None)
         self._durable_states[node.node_id] = self._all_durable_states[node.node_id] = (
             node.durable_state
@@ -206,7 +216,12 @@ class Checkers:
         del self._durable_states[node_id]
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
-        """Check a storage write that the node has issued, before it changes `node.memory_log`."""
+        """Check a storage write that the node has issued, before it changes `node.memory_log`.
+
+        Check a new term or vote, a truncation, and any configuration entry that a leader or a
+        forced recovery appends. `has_rewritten` tells `check_state_change` that the log has
+        changed.
+        """
         if write.hard_state is not None:
             self._elections.on_write_issued(node, write.hard_state)
             self.leases.on_write_issued(node, write.hard_state)
@@ -276,7 +291,11 @@ class Checkers:
             listener(node, send)
 
     def _on_append_response(self, node: ObservedNode, send: Send) -> None:
-        """Record an outgoing AppendEntries response as a lease promise and a read confirmation."""
+        """Record an outgoing AppendEntries response for the checks of leases and of reads.
+
+        The response may promise not to vote during the leader's lease, and it confirms the leader
+        for the ReadIndex reads that were requested before it.
+        """
         if self.leases.has_seen_lease:
             self.leases.on_send(node, send)
         self.requests.on_append_response(node, send)
@@ -289,11 +308,15 @@ class Checkers:
     def before_event(
         self, node: "ObservedCore", event: MessageReceived | ConfigurationForced
     ) -> None:
-        """Record the node's state just before it handles a message or a forced recovery."""
+        """Record the node's state just before it handles a message or a forced recovery.
+
+        `after_event` compares against this record. It also clears `has_granted_pre_vote`, so that
+        the flag shows whether this message made the node grant a pre-vote.
+        """
         if type(event) is ConfigurationForced:
             self._leader_before = node.status.leader
             return
-        assert type(event) is MessageReceived, "there is nothing else"
+        assert type(event) is MessageReceived, "the caller passes no other type of event"
         message = event.message
         self._terms.before_message(node, message)
         self._elections.has_granted_pre_vote = False
@@ -307,6 +330,9 @@ class Checkers:
         """Check how a node has reacted to an event. Must be called after `check_state_change`.
 
         `node_time` is the reading of the node's own clock.
+
+        A pre-vote with `needs_space` replaces a leader whose disk is full, and is exempt from
+        leader stickiness (the rule that a voter with a live leader supports no other candidate).
         """
         if type(event) is MessageReceived:
             message = event.message
@@ -341,6 +367,7 @@ class Checkers:
         self.requests.on_answer(node, answer)
 
     def on_applied(self, node: ObservedNode, entries: Sequence[Entry]) -> None:
+        """Check entries that a node has just applied, against other nodes and clients' requests."""
         self.safety.on_applied(node, entries)
         self.requests.on_applied(node, entries)
 

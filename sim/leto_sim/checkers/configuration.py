@@ -62,6 +62,7 @@ class ConfigurationChecker:
         return [configuration for _, configuration in history[first:]]
 
     def all_committed(self) -> Iterator[Configuration]:
+        """Yield every configuration whose log entry has been committed."""
         return (self.issued[entry] for entry in self._committed_ids())
 
     def last_committed(self, until: Index | None = None) -> Configuration | None:
@@ -79,6 +80,7 @@ class ConfigurationChecker:
         return [self.issued[entry] for entry in (last, *pending)]
 
     def _committed_ids(self) -> Iterator[EntryId]:
+        """Yield the ids of the configuration entries that are in the committed log."""
         return (entry for entry in self.issued if self._committed_log.id_at(entry.index) == entry)
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
@@ -142,7 +144,11 @@ class ConfigurationChecker:
         self._histories[node.node_id] = [(index, snapshot.configuration), *later]
 
     def _record_entries(self, node: ObservedNode, entries: Sequence["Entry"]) -> None:
-        """Check the configurations among `entries`, and append them to the node's history."""
+        """Check the configurations among `entries`, and append them to the node's history.
+
+        The first configuration after a shard split has entirely new members, so it is not compared
+        with its predecessor. A leader's changes must also come one at a time.
+        """
         history = self._histories[node.node_id]
         for entry in entries:
             configuration, index = entry.payload, entry.id.index
@@ -169,8 +175,9 @@ class ConfigurationChecker:
     ) -> None:
         """Check that each joining member that `after` promotes to voter has caught up (§4.2.1).
 
-        Its disk must hold the log up to the entry that added it; otherwise a quorum would have to
-        wait for it.
+        `after` is the configuration that the leader `node` is about to append. The member's disk,
+        in `durable_states`, must hold the log up to the entry that added the member; otherwise a
+        quorum would have to wait for it.
         """
         previous = self.latest_in_log(node)
         for member in after.members:
@@ -186,9 +193,10 @@ class ConfigurationChecker:
                 for index, configuration in self._histories[node.node_id]
                 if configuration.member(member.node_id)
             ]
-            # Otherwise the entry that added the member may have been compacted away.
-            is_known = member_indexes[0] > self._histories[node.node_id][0][0]
-            added_index = member_indexes[0] if is_known else 0
+            # The first item of the history may stem from a snapshot, which hides the entry that
+            # added the member.
+            has_adding_entry = member_indexes[0] > self._histories[node.node_id][0][0]
+            added_index = member_indexes[0] if has_adding_entry else 0
             durable_state = durable_states.get(member.node_id)
             if durable_state is not None and durable_state.last.index < added_index:
                 explanation = f"gives {member.name} a vote, whose log ends at {durable_state.last}, before {added_index}"
@@ -202,8 +210,8 @@ class ConfigurationChecker:
         """
         committed = self._committed_log.id_at(node.status.commit_index)
         is_own_term = change.term == node.status.current_term  # else appended by an earlier leader
-        is_early = committed is not None and committed.term < change.term
-        if is_own_term and (is_early or after > node.status.commit_index):
+        lacks_own_term_commit = committed is not None and committed.term < change.term
+        if is_own_term and (lacks_own_term_commit or after > node.status.commit_index):
             explanation = f"appends {change} after the one at {after}; committed is {committed}"
             raise node_violation(ONE_CHANGE_AT_A_TIME, node, explanation)
 
@@ -233,6 +241,7 @@ def quorums_intersect(first: Configuration, second: Configuration) -> bool:
 
 
 def _format_voters(configuration: Configuration) -> str:
+    """Format the voters' names; for a joint configuration, also the old (outgoing) voters."""
     names = ",".join(member.name for member in configuration.members if member.is_voter)
     outgoing = ",".join(member.name for member in configuration.outgoing)
     return f"[{names}]" + (f" from [{outgoing}]" if outgoing else "")

@@ -57,6 +57,7 @@ class CoveragePoint(Enum):
 
 
 def coverage_points_of(level: str) -> tuple[CoveragePoint, ...]:
+    """Return the coverage points that the simulation level called `level` can reach."""
     return tuple(point for point in CoveragePoint if level in point.levels)
 
 
@@ -107,7 +108,7 @@ class CoverageCounter:
     def on_snapshot_chunk_sent(self, node: ObservedNode, send: Send) -> None:
         """Count a resumed snapshot transfer, recognised by a chunk whose offset skips ahead."""
         link, chunk = (node.node_id, send.to), send.message
-        assert type(chunk) is InstallSnapshot, "only those are shown here"
+        assert type(chunk) is InstallSnapshot, "this listener is registered only for chunks"
         transfer, end = self._chunks.get(link, (0, 0))
         if transfer == chunk.transfer and chunk.offset > end:
             self.record(CoveragePoint.SNAPSHOT_RESUMED)

@@ -80,7 +80,12 @@ class ElectionChecker:
             self._term_and_vote[node.node_id] = old._term_and_vote[node.node_id]
 
     def on_write_issued(self, node: ObservedNode, hard_state: "HardState") -> None:
-        """Check a new term or vote: the term needs a candidate, whose log must be up to date."""
+        """Check a new term or vote: the term needs a candidate, whose log must be up to date.
+
+        Some node must have campaigned in the term, except in the first term of a new cluster. A
+        vote for another node requires that its log was at least as up to date as the voter's when
+        it campaigned. A vote for itself records the node as a candidate.
+        """
         term, voted_for = hard_state.current_term, hard_state.voted_for
         if self._term_and_vote.get(node.node_id) == (term, voted_for) and voted_for != node.node_id:
             # Term and vote are unchanged. A vote for itself is recorded again: the candidate may
@@ -162,9 +167,12 @@ class ElectionChecker:
         """Check that a leadership transfer goes to an eligible voter with the whole log (§3.10).
 
         `durable_state` is the target's disk; None if that disk was lost.
+
+        A TimeoutNow with `needs_space` comes from a leader whose disk is full. Any other lets the
+        target campaign in the next term without a pre-vote, which is recorded here.
         """
         message, to = send.message, send.to
-        assert type(message) is TimeoutNow, "only those are shown here"
+        assert type(message) is TimeoutNow, "this listener is registered only for TimeoutNow"
         if not message.needs_space:  # otherwise the target still needs pre-votes
             self._transfer_targets.add((to, message.term + 1))
         member = node.status.configuration.member(to)
@@ -269,7 +277,10 @@ class TermChecker:
         self._term_and_leader_before = node.status.current_term, node.status.leader
 
     def on_leader_lost(self, node: ObservedNode) -> None:
-        """Allow a node to vote at once again: it has stopped, or has learned that a peer died."""
+        """Forget a node's last contact with its leader, so that it may vote again at once.
+
+        Called when the node has stopped, or has learned that a peer's process died.
+        """
         self._last_leader_contact.pop(node.node_id, None)
 
     def on_vote_granted(self, node: ObservedNode, candidate: "NodeId", now: "Micros") -> None:
@@ -330,7 +341,10 @@ class TermChecker:
             )
 
     def _response_times(self, node: ObservedNode) -> dict["NodeId", "Micros"]:
-        """Return each follower's last response time; reset when term or configuration changes."""
+        """Return each follower's last response time; reset when term or configuration changes.
+
+        The result is the stored dictionary of the leader `node`, which callers update.
+        """
         term, configuration = node.status.current_term, node.status.configuration
         cached = self._responses_by_leader.get(node.node_id)
         if cached is None or cached[0] != term or cached[1] is not configuration:

@@ -76,7 +76,12 @@ class LeaseChecker:
     _now: Callable[[], Micros] = int  # virtual time; set when the first node starts
 
     def on_node_started(self, node: ObservedNode, clock: Clock, now: Callable[[], Micros]) -> None:
-        """Carry the promises of a node's previous incarnation over to its new clock."""
+        """Carry the promises of a node's previous incarnation over to its new clock.
+
+        A promise is the node's commitment not to vote before a leader's lease ends. `clock` is the
+        node's own clock, and `now` returns virtual time. A restarted node waits for a full lease
+        again; the time that this adds to a promise is stored as `restart_extension_us`.
+        """
         self._now = now
         previous = self._voters.get(node.node_id)
         voter = self._voters[node.node_id] = _Voter(clock, clock.reading_at(now()))
@@ -98,9 +103,11 @@ class LeaseChecker:
     # --- Promises of voters ------------------------------------------------------------------
 
     def before_message(self, node: ObservedNode, sender: NodeId, message: Message) -> None:
-        """Check that the node remembers its promises, and record what this message requests.
+        """Check that the node remembers its promises not to vote, and note what a message requests.
 
-        AppendEntries may request a promise; a leadership transfer exempts one vote from promises.
+        An AppendEntries with a lease requests such a promise, which the node makes by acknowledging
+        that heartbeat round. A leadership transfer (TimeoutNow, or its RequestVote) allows one
+        vote, (term, candidate), despite the promises.
         """
         voter = self._voters[node.node_id]
         node_time = voter.clock.reading_at(self._now())
@@ -125,8 +132,11 @@ class LeaseChecker:
                 pass
 
     def on_send(self, node: ObservedNode, send: Send) -> None:
-        """Record the promise that an AppendEntries response makes, or a leadership transfer's
-        start.
+        """Record the effect of an outgoing message on leases.
+
+        An AppendEntries response makes the promise not to vote that its heartbeat round requested;
+        the requests of earlier rounds are then forgotten. A TimeoutNow starts a leadership
+        transfer, after which the sender must not use a lease in this term.
         """
         voter, message = self._voters.get(node.node_id), send.message
         if voter is None:
@@ -149,7 +159,10 @@ class LeaseChecker:
             }
 
     def on_write_issued(self, node: ObservedNode, hard_state: HardState) -> None:
-        """Check that the node does not vote while one of its promises is in force."""
+        """Check that the node does not vote while one of its promises is in force.
+
+        The vote that a leadership transfer requests (`exempt_vote`) is allowed.
+        """
         voter = self._voters.get(node.node_id)
         vote = (hard_state.current_term, hard_state.voted_for)
         if voter is None or vote == voter.vote:

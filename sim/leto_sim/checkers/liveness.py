@@ -37,6 +37,9 @@ class LivenessChecker:
         """Check that the leader is stable and that no request is overdue.
 
         Return whether the cluster has now been healthy for long enough.
+
+        `leader` is the current leader, if any. The checks begin after a warm-up period that follows
+        each change of leader or term. After it, the leader may change only by a transfer.
         """
         now, previous_leader = self._checkers.now(), self._leader
         leadership_us, warmup_ends_at = (

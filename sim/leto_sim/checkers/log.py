@@ -111,7 +111,11 @@ class CommittedLog:
         return self._ids[index] if index < len(self._ids) else None
 
     def on_commit_advanced(self, node: ObservedNode) -> Sequence[EntryId]:
-        """Check the node's commit index against this log; return the newly committed entries."""
+        """Check the node's commit index against this log; return the newly committed entries.
+
+        If the index is already known to be committed, the node must hold the same entry there.
+        Otherwise its log must supply all entries up to it, which are recorded.
+        """
         commit_index = node.status.commit_index
         known = self.id_at(commit_index)
         if known is not None:
@@ -157,7 +161,7 @@ class CommittedLog:
         A node may drop one only in a term before the one in which it was committed (figure 3.7).
         """
         index, status = write.truncate_from, node.status
-        assert index is not None, "only those are shown here"
+        assert index is not None, "the caller passes only writes that truncate"
         committed = self.id_at(index)
         if (
             committed is None
@@ -256,7 +260,7 @@ class DurabilityChecker:
         Called before the write is applied to `node.durable_state`.
         """
         index, hard_state = write.truncate_from, write.hard_state or node.durable_state.hard_state
-        assert index is not None, "only those are shown here"
+        assert index is not None, "the caller passes only writes that truncate"
         term, acked = self._acked.get(node.node_id, (0, 0))
         # A snapshot contains the entries that it replaces.
         if hard_state.current_term <= term and index <= acked and write.snapshot is None:

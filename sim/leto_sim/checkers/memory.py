@@ -46,6 +46,10 @@ class ObjectWalker:
     """A traversal of the mutable objects of one package. All other objects are leaves."""
 
     def __init__(self, package: str, skipped_fields: frozenset[str]) -> None:
+        """Prepare to inspect the classes whose module name starts with `package`.
+
+        `skipped_fields` lists the attributes to ignore, each as `Class.attribute`.
+        """
         self._package = package
         self._skipped_fields = skipped_fields
         self._fields: dict[type, Sequence[tuple[str, str]]] = {}
@@ -93,6 +97,7 @@ class ObjectWalker:
 
 
 def _elements_of(container: object) -> Iterable[object]:
+    """Return the values in a container that may themselves hold containers."""
     if isinstance(container, dict):
         return [*cast("dict[object, object]", container).values()]
     if isinstance(container, list | deque):
@@ -113,7 +118,11 @@ def _declared_attributes(cls: type) -> list[str]:
 def find_excess(
     name: str, sizes: Iterable[ContainerSize], bounds: Bounds, default_bound: int = 0
 ) -> Iterator[Excess]:
-    """Yield the containers that exceed their entry in `bounds`, or else the default bound."""
+    """Yield (node name, path, size) for each container that is larger than allowed.
+
+    `name` is the node's name. The limit is the container's entry in `bounds`, which is keyed by
+    `Class.attribute`, or else `default_bound`.
+    """
     for path, field, size in sizes:
         if size > bounds.get(field, default_bound):
             yield name, path, size
@@ -129,6 +138,10 @@ class IdleMemoryCheck:
     """A check that each container is within its idle bound at some poll, not all at once."""
 
     def __init__(self, find_oversized: Callable[[], Iterator[Excess]]) -> None:
+        """Create a check that has not been polled yet.
+
+        `find_oversized` yields (node name, path, size) for each container that is now too large.
+        """
         self._find_excess = find_oversized
         self._overfull: dict[tuple[str, str], int] | None = None  # by node name and path
 
@@ -140,6 +153,7 @@ class IdleMemoryCheck:
 
     @property
     def has_passed(self) -> bool:
+        """True once every container has been within its bound at one poll or another."""
         return self._overfull is not None and not self._overfull
 
     def raise_violation(self) -> None:
@@ -177,6 +191,7 @@ def core_container_sizes(core: ObservedCore) -> Iterator[ContainerSize]:
 
 
 def check_busy_memory(core: ObservedCore) -> None:
+    """Fail if a container of a Raft core exceeds the bound that applies under load."""
     check_bounds(core.name, core_container_sizes(core), CORE_BUSY_BOUNDS)
 
 

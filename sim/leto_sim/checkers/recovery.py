@@ -56,7 +56,11 @@ class ForcedRecoveryChecker:
         return bool(self._requests.get(node.node_id))
 
     def after_request(self, node: ObservedNode, leader: NodeId | None) -> None:
-        """Fail if a node that knew a `leader` has campaigned on a forced recovery request."""
+        """Fail if a node has acted on a forced recovery request although it still had a leader.
+
+        `leader` is the leader that it knew just before the request. Acting means becoming a
+        candidate.
+        """
         if leader is not None and node.status.role is RoleName.CANDIDATE:
             raise node_violation(ONLY_WITHOUT_QUORUM, node, f"asks survivors, and follows {leader}")
 
@@ -67,11 +71,13 @@ class ForcedRecoveryChecker:
         old_configuration: Configuration,
         durable_states: "Mapping[NodeId, DurableState]",
     ) -> bool:
-        """Check a forced configuration, and record it unless it is obsolete.
+        """Check a forced configuration, and record the recovery unless it is obsolete.
 
-        It must match an operator's request, its voters must not be a quorum of `before`, and each
-        of them must have voted for this node and have no newer log. Return false if a recovery in
-        the same or a later term has superseded it.
+        The configuration must match an operator's request; a request without `survivors` matches
+        any. Its voters must not be a quorum of `old_configuration`. Each of them must have voted
+        for this node, and must have no newer log on its disk (`durable_states`).
+
+        Return false if a recovery in the same or a later term was recorded before.
         """
         voters = sorted(m.node_id for m in recovery.configuration.members if m.is_voter)
         requests = self._requests.get(node.node_id, {})

@@ -73,7 +73,7 @@ class RequestChecker:
     """A checker that matches the nodes' answers and applied entries against clients' requests."""
 
     _safety: "StateMachineSafety"
-    _ledger: "CommittedLog"
+    _committed_log: "CommittedLog"
     _configurations: ConfigurationChecker
     _nodes: "Mapping[NodeId, ObservedNode]"
     _stale_policies: Collection[ReadPolicy]
@@ -89,14 +89,18 @@ class RequestChecker:
     _request_count_at_ack: dict[tuple[NodeId, Term], dict[NodeId, int]] = attrs.Factory(dict)
 
     def on_request(self, node: ObservedNode, event: RequestEvent, now: Micros) -> None:
-        """Record a request as pending. No two proposals may have the same data."""
+        """Record a request as pending. No two proposals may have the same data.
+
+        Store the highest committed index, which a read must reach, and a sequence number that
+        orders the request relative to followers' acknowledgements.
+        """
         requests: list[tuple[RequestId, bytes | None]]
         if isinstance(event, CommandsProposed):
             requests = [(proposal.request_id, proposal.data) for proposal in event.proposals]
             self._proposed |= dict.fromkeys([proposal.data for proposal in event.proposals])
         else:
             requests = [(event.request_id, None)]
-        committed = self._ledger.last.index
+        committed = self._committed_log.last.index
         for request_id, data in requests:
             assert request_id not in self.open_requests, f"request {request_id} is made twice"
             self._request_count += 1
@@ -145,6 +149,9 @@ class RequestChecker:
         """Return whether a quorum has acknowledged one leader, in one term, since the request.
 
         The last case tried, `single_voter`, is a node that is a quorum without any follower.
+
+        `_request_count_at_ack` holds, for each follower, the number of requests that had been made
+        when it last acknowledged that leader; `request.sequence` is this request's number.
         """
         single_voter: tuple[tuple[NodeId, Term], dict[NodeId, int]] = (node.node_id, 0), {}
         for (leader_id, _), followers in (

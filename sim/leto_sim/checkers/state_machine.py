@@ -218,7 +218,16 @@ class DeterminismChecker:
         *,
         nth: int = 0,  # the position of the command within its entry
     ) -> None:
-        """Record a command's first result and content, or compare them with the recorded ones."""
+        """Record a command's first result and content, or compare them with the recorded ones.
+
+        Args:
+            node: The node that has applied the command.
+            index: The index of the command's log entry.
+            command: The command.
+            result: The state machine's result.
+            content: The state machine's snapshot or digest afterwards; None if it is not compared.
+            nth: The position of the command within its entry.
+        """
         first = self._first_results.get((index, nth))
         if first is None:
             self._first_results[index, nth] = _FirstResult(result, content, node.name)

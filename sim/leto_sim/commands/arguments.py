@@ -150,7 +150,11 @@ def parse_duration(text: str) -> float:
 
 
 def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
-    """Return the scenario and level of the seed or scenario file named on the command line."""
+    """Return the scenario and level of the seed or scenario file named on the command line.
+
+    For a file, reject the flags that only apply to seeds, and warn of each invariant that was left
+    out of the file because it cannot be imported.
+    """
     if _is_seed(arguments.scenario):
         level = selected_level(arguments)
         scenario = level.scenario_for_seed(
@@ -190,7 +194,11 @@ def format_command_line(name: str, scenario: int | str, options: Namespace) -> s
 
 
 def describe_success(saved: SavedScenario) -> str:
-    """Return the message for a passing run; mention the violation that the file was saved for."""
+    """Return the message for a passing run; mention the violation that the file was saved for.
+
+    `saved.violates` is that violation's property. `saved.made_with` describes the user's state
+    machine, and is None if the file names none.
+    """
     if saved.violates is None:
         return "every property holds"
     caveat = ", or the file does not say with which machine it was made"
@@ -254,7 +262,11 @@ class _ProgressBar(tqdm):  # type: ignore[type-arg]  # tqdm is not generic at ru
 def progress_bar(
     total: int | None, unit: str, *, done: int = 0, delay: float = 0
 ) -> "tqdm[NoReturn]":
-    """Return a progress bar on stderr; if that is not a terminal, it prints occasional lines."""
+    """Return a progress bar on stderr; if that is not a terminal, it prints occasional lines.
+
+    `done` is the initial count. With a `delay` in seconds, the bar appears only after that time,
+    and is erased at the end.
+    """
     return _ProgressBar(
         total=total,
         unit=unit,

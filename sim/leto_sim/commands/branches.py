@@ -54,7 +54,11 @@ def run(arguments: Namespace) -> int:
 
 
 def _measure_coverage(names: Iterable[str], seconds_each: float) -> Mapping[str, Any]:
-    """Run the walks, and return the report of `coverage` for each file, by its relative path."""
+    """Run the walks, and return the report of `coverage` for each file, by its relative path.
+
+    A walk is a short randomized test. `names` selects them, and each runs for `seconds_each` of
+    processor time.
+    """
     coverage = Coverage(data_file=None, branch=True, config_file=False, source_dirs=[str(_ROOT)])
     for pattern in _EXCLUDED:
         coverage.exclude(pattern)

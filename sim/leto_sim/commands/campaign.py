@@ -225,7 +225,10 @@ def _print_report(progress: Progress, arguments: Namespace) -> None:
 
 
 def _walk_report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
-    """Yield a line of totals, and the first failure for each violated property."""
+    """Yield the report of a campaign of random walks (short randomized tests).
+
+    It has a line of totals, and the first failure for each violated property.
+    """
     seeds, seconds = len(totals.done), max(totals.cpu_seconds, 1e-9)
     yield (
         f"{campaign.level}: {seeds} seeds in {seconds:.1f} s of processor time"
@@ -248,7 +251,11 @@ def _failure_lines(failures: Iterable[SeedFailure]) -> Iterable[str]:
 
 
 def _report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
-    """Yield the text report: totals, failures, and coverage counts."""
+    """Yield the text report: totals, failures, and coverage counts.
+
+    `totals.sometimes` counts the rare situations that the runs have reached. Those that no run has
+    reached, and commands that no client has sent, are listed as `never`.
+    """
     seeds, seconds = len(totals.done), max(totals.seconds, 1e-9)
     yield f"{seeds} seeds at {campaign.level} level, {len(totals.violations)} violations"
     yield f"events      {totals.events} in {totals.virtual_time_us / 1e6:.0f} virtual seconds"

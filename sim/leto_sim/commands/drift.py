@@ -54,7 +54,11 @@ class DriftResult:
 
 
 def drift_scenario(seed: int, drift: float) -> Scenario:
-    """Build a scenario that repeatedly slows the leader's clock by `drift`, then isolates it."""
+    """Build a scenario that repeatedly slows the leader's clock by `drift`, then isolates it.
+
+    `drift` is a fraction, such as 0.1. `weather` is the network's behaviour, and `habits` the
+    clients' load, which consists largely of lease reads.
+    """
     slow_rate = int(TRUE_RATE * (1 - drift))
     plan: list[PlannedFault] = []
     for round_number in range(1, _ROUNDS + 1):

@@ -74,7 +74,11 @@ def run(arguments: Namespace) -> int:
 def _run_mutants(
     catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: Namespace
 ) -> Iterator[MutantOutcome]:
-    """Run the mutants in parallel, and yield each outcome as soon as it is ready."""
+    """Run the mutants in parallel, and yield each outcome as soon as it is ready.
+
+    A mutant is a bug planted in a copy of the source. Running it means searching for a simulation
+    seed that detects it.
+    """
     search = partial(
         run_mutant,
         catalog,
@@ -102,6 +106,9 @@ def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: N
     """Run the mutants, write the reports, and return the exit code.
 
     Each table row is printed as soon as it is known, so an interrupt loses no results.
+
+    A mutant is killed if a simulation detects it, and that is expected if the violated property is
+    one that the mutant's file lists. In the output, `hunted` counts the mutants that were run.
     """
     file, page = arguments.json, arguments.markdown
     if file not in (None, "-"):
@@ -143,7 +150,10 @@ def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: N
 
 
 def _format_row(outcome: MutantOutcome) -> str:
-    """Format one mutant's outcome as a row of the Markdown table."""
+    """Format one mutant's outcome as a row of the Markdown table.
+
+    A mutant has a second search result (finding) if its search was repeated without assertions.
+    """
     bug, findings = outcome.bug.description, outcome.findings
     killers = ", then ".join(finding.violated or "survives" for finding in findings)
     caveat = " (as without the bug!)" if outcome.fails_without_mutant else ""
@@ -162,7 +172,11 @@ def _format_row(outcome: MutantOutcome) -> str:
 
 
 def _replay_command(bug: Mutant, finding: SearchResult) -> str | None:
-    """Return the command that repeats a failure once the bug is planted, if `leto-sim` has one."""
+    """Return the command that repeats a failure once the bug is planted, if `leto-sim` has one.
+
+    `finding` has the failing seed and its simulation level. Return None if that level runs its
+    seeds through a custom function (`level.run`), which the command line cannot name.
+    """
     for level in (bug.level, *bug.covering_levels):
         if level.name == finding.level and not level.run:
             nodes = f" --nodes {finding.nodes}" if finding.nodes else ""

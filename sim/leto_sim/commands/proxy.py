@@ -54,6 +54,7 @@ async def _serve(proxy: Proxy) -> None:
 
 
 def parse_address(text: str) -> Address:
+    """Parse `HOST:PORT`. An IPv6 host may be in brackets, and an empty host is the loopback."""
     host, _, port = text.rpartition(":")
     if not (port.isdecimal() and int(port) < 1 << 16):
         raise ArgumentTypeError(f"must be a host and a port such as 127.0.0.1:6379, not {text!r}")

@@ -110,7 +110,12 @@ def _version_orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anom
 def _find_invalid_read(
     history: Sequence[Transaction], writers: Mapping[tuple[str, Value], int]
 ) -> Anomaly | None:
-    """Find a read that misses its own appends, has an unwritten value, or sees a partial write."""
+    """Return an anomaly for a read that no order of the transactions can explain, or None.
+
+    Such a read does not end with its own transaction's appends, contains a value that was never
+    appended, or sees only some of another transaction's appends to the key. `writers` maps (key,
+    value) to the index of the transaction that appended the value.
+    """
     for index, key, read, own_appends in _iter_reads(history):
         reader = history[index]
         if read[len(read) - len(own_appends) :] != own_appends:
@@ -180,6 +185,9 @@ def _add_real_time_edges(history: Sequence[Transaction], edges: _Edges) -> None:
 
     To keep the graph linear in size, edges pass through a chain of extra vertices that stand for
     points in time. These are numbered from `len(history)`.
+
+    An event is (time, 1 for an invocation or 0 for a return, transaction index). At equal times
+    invocations come first, so that the transactions count as concurrent.
     """
     events = [(transaction.invoked, 1, index) for index, transaction in enumerate(history)]
     events += [
@@ -187,20 +195,23 @@ def _add_real_time_edges(history: Sequence[Transaction], edges: _Edges) -> None:
         for index, transaction in enumerate(history)
         if transaction.returned is not None
     ]
-    moment, has_begun = len(history), False
+    time_vertex, has_invocation_at_vertex = len(history), False
     for _, is_invocation, index in sorted(events, key=lambda event: (event[0], -event[1])):
         if is_invocation:
-            edges[moment][index] = _REAL_TIME_REASON
-            has_begun = True
+            edges[time_vertex][index] = _REAL_TIME_REASON
+            has_invocation_at_vertex = True
         else:
-            if has_begun:
-                edges[moment][moment + 1] = _REAL_TIME_REASON
-                moment, has_begun = moment + 1, False
-            edges[index][moment] = _REAL_TIME_REASON
+            if has_invocation_at_vertex:
+                edges[time_vertex][time_vertex + 1] = _REAL_TIME_REASON
+                time_vertex, has_invocation_at_vertex = time_vertex + 1, False
+            edges[index][time_vertex] = _REAL_TIME_REASON
 
 
 def _find_cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None:
-    """Return a short dependency cycle as an anomaly, or None if the graph is acyclic."""
+    """Return a short dependency cycle as an anomaly, or None if the graph is acyclic.
+
+    Vertices from `len(history)` on stand for points in time, and are left out of the report.
+    """
     try:
         TopologicalSorter(edges).prepare()
     except CycleError as error:

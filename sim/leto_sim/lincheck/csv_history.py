@@ -59,7 +59,10 @@ def records_in_table(text: str) -> Iterator[tuple[int, Record]] | None:
 def _parse_rows(
     lines: Sequence[str], header_line_number: int, columns: Sequence[str], delimiter: str
 ) -> Iterator[tuple[int, Record]]:
-    """Yield (line number, record) for each non-blank row below the header."""
+    """Yield (line number, record) for each non-blank row below the header.
+
+    `columns` has the standard name of each column, or an empty string for an ignored one.
+    """
     rows = csv.reader((f"{line}\n" for line in lines), delimiter=delimiter)
     while True:
         line_number = header_line_number + rows.line_num + 1

@@ -53,6 +53,7 @@ def events_in_log(text: str) -> Iterator[tuple[int, Event]]:
 
 
 def is_log(text: str) -> bool:
+    """Return whether the text has a line that looks like an event in a Jepsen log."""
     return _LOG_LINE.search(text) is not None
 
 
@@ -189,7 +190,11 @@ def _required_field(event: Event, field: str) -> object:
 
 
 def _to_record(operation: _Operation, *, is_keyed: bool) -> Record:
-    """Convert a Jepsen operation to a native record. If `is_keyed`, values are `[key value]`."""
+    """Convert a Jepsen operation to a native record. If `is_keyed`, values are `[key value]`.
+
+    A command without a useful value in Jepsen gets a fixed result: its completion means success. An
+    operation without a completion has neither a return time nor a result.
+    """
     function, value = (
         str(_required_field(operation.invocation, "f")),
         operation.invocation.get("value"),
@@ -225,6 +230,7 @@ def _parse_arguments(name: str, argument: object) -> Sequence[Json]:
 
 
 def _parse_pair(value: object) -> tuple[object, object]:
+    """Return the two items of a Jepsen vector, or raise `FieldError` if it is anything else."""
     if not isinstance(value, list) or len(value) != 2:  # noqa: PLR2004 - a pair has two parts
         raise FieldError("value", f"must be a vector of two, not {format_value(value)}")
     return value[0], value[1]

@@ -222,6 +222,9 @@ def _guess_model(records: Records) -> str:
     """Return the name of the model that the first distinctive operation belongs to.
 
     The remaining operations are validated later, against that model.
+
+    `read` is not distinctive, since both registers and banks have it, unless its result is a map of
+    balances. A history of only reads is taken for a register, and an empty one for `kv`.
     """
     for line, record in records:
         name = str(record.get("op"))

@@ -37,7 +37,11 @@ class InKnownOrder(Model[CommandT, ResultT]):
     def step(
         self, state: Hashable, operation: Operation[CommandT, ResultT]
     ) -> Hashable | Impossible:
-        """Accept a read that matches the state, or the next command of the known order."""
+        """Accept a read that matches the state, or the next command of the known order.
+
+        Return the next state, which is (number of commands applied, state of the wrapped model), or
+        `IMPOSSIBLE`. `prepare` gives the wrapped model's state transition for an operation.
+        """
         applied_count, state_before = cast("tuple[int, Hashable]", state)
         if self._is_read(operation):
             # A read that changes the model's state is left to the unconstrained search.

@@ -141,6 +141,11 @@ class CallDialect(Dialect[Call, HashableValue]):
         self._names: Sequence[str] = getattr(model, "names", ())
 
     def decode(self, name: str, arguments: Sequence[Json]) -> Call:
+        """Return the call with this name and these arguments.
+
+        Raise `FieldError` if the model has no such operation, or if the arguments of a built-in
+        model's transfer or transaction are malformed.
+        """
         if self._names and name not in self._names:
             raise FieldError(
                 "op", f"must be one of {', '.join(self._names)}, not {format_value(name)}"
@@ -183,6 +188,7 @@ def to_hashable(value: object) -> HashableValue:
 def _sorted_pairs(
     pairs: Mapping[HashableValue, HashableValue],
 ) -> tuple[tuple[HashableValue, HashableValue], ...]:
+    """Return a mapping's items as a hashable tuple, in an order that depends only on them."""
     return tuple(sorted(pairs.items(), key=repr))
 
 

@@ -107,7 +107,8 @@ class Search(Generic[CommandT, ResultT]):
     ) -> None:
         """Prepare the search; each `next(self.turns)` then runs one slice of it.
 
-        If `may_decide` is true, first ask the model whether it can give a verdict without a search.
+        If `may_decide` is true, first let the model try to give a verdict without a search. `steps`
+        counts how often an operation has been tried on a state, which is the measure of work.
         """
         self.steps = 0
         self.operations = model.relevant(history)
@@ -129,6 +130,9 @@ class Search(Generic[CommandT, ResultT]):
 
         Most histories are decided within one turn. Only for the others is it worth computing the
         required successors, which prune the search, and starting again.
+
+        An operation's required successors are those that must observe the state that it produces.
+        The first attempt passes all-zero bit masks, which means that none is known.
         """
         verdict = self._shortcut_verdict or (
             yield from self._try_orders([0] * (len(self.operations) + 1), turns_max=1)
@@ -153,7 +157,11 @@ class Search(Generic[CommandT, ResultT]):
         )
 
     def _record_order(self, order: Sequence[int], operation_at: Sequence[int]) -> None:
-        """Set `longest_order` to the operations at the given timeline positions."""
+        """Store a sequence of operations as `longest_order`, the best valid order found so far.
+
+        `order` lists positions in the `Timeline`, and `operation_at` maps each to an operation's
+        index.
+        """
         self.longest_order = [self.operations[operation_at[position]] for position in order]
 
     def _try_orders(  # noqa: PLR0915 - inlined, because function calls dominate the run time
@@ -161,9 +169,14 @@ class Search(Generic[CommandT, ResultT]):
     ) -> Generator[Verdict, None, Verdict]:
         """Run the backtracking search; return the verdict, and yield after each turn (work slice).
 
-        `successors` comes from `find_required_successors`. Each frame on the stack is a branch
-        point: the untried choices, and the values needed to backtrack to it. The numbered rules
-        are those of the module's docstring.
+        To place an operation is to choose it as the next one to take effect. The candidates are
+        those invoked before the first return that is still unplaced. Each frame on the stack is a
+        branch point: the untried choices, and the values needed to backtrack to it.
+
+        Args:
+            successors: For each operation, a bit mask of those that must observe the state that it
+                produces (see `find_required_successors`).
+            turns_max: The number of turns after which to give up and return `UNKNOWN`.
         """
         timeline = Timeline(self.operations)
         following, is_return = timeline.following, timeline.is_return
@@ -274,7 +287,11 @@ def _can_states_persist(
     model: Model[CommandT, ResultT],
     operations: Sequence[Operation[CommandT, ResultT]],
 ) -> bool:
-    """Return whether the state can stay unchanged during each of the sorted time spans."""
+    """Return whether the state can stay unchanged during each of the sorted time spans.
+
+    A span is (start, end). The answer is no if two spans overlap, or if an operation that may
+    change the state lies entirely within one.
+    """
     if any(begins < ended for (_, ended), (begins, _) in pairwise(spans)):
         return False  # two different states would have to hold at once
     for operation in operations:
@@ -289,7 +306,12 @@ def _can_states_persist(
 def _find_writers(
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Callable[[States], Sequence[int]]:
-    """Return a function that lists the operations that can have produced any of given states."""
+    """Return a function that lists the operations that can have produced any of given states.
+
+    The function returns indexes into `operations`, with `INITIAL_STATE_INDEX` for the initial
+    state. `model.left` gives the states that an operation can produce, or none if they are unknown;
+    in that case `model.may_leave` is consulted for each query.
+    """
     writers_by_state: dict[Hashable, list[int]] = {}
     writers_of_unknown_states: list[int] = []
     for index, operation in enumerate(operations):
@@ -302,6 +324,7 @@ def _find_writers(
 
     @cache
     def writers_of(states: States) -> Sequence[int]:
+        """Return the indexes of the operations that can have produced one of `states`."""
         writers = [INITIAL_STATE_INDEX] if model.may_be_initial(states) else []
         writers += [index for state in states for index in writers_by_state.get(state, ())]
         return writers + [

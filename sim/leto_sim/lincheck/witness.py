@@ -76,7 +76,7 @@ def find_witness(
         The witness. It need not be minimal, because the number of trials is limited.
     """
     model = adapt_to_state_lists(model, operations)
-    operations = sorted(operations, key=lambda index: index.invoked)
+    operations = sorted(operations, key=lambda operation: operation.invoked)
     writers = [_possible_writers(operation, operations, model) for operation in operations]
     kept: Sequence[int] = range(len(operations))
     chunk_size, trials = len(kept), 0
@@ -104,7 +104,11 @@ def _possible_writers(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
 ) -> Sequence[int]:
-    """Return the indexes of the operations that can have written what `reader` observed."""
+    """Return the indexes of the operations that can have written what `reader` observed.
+
+    `model.found` gives the states that the reader can have seen, and `model.may_leave` tells
+    whether another operation can have produced one of them.
+    """
     observed = () if reader.returned is None else model.found(reader)
     return [
         index
@@ -114,7 +118,10 @@ def _possible_writers(
 
 
 def _with_writers(indexes: Sequence[int], writers: Sequence[Sequence[int]]) -> Sequence[int]:
-    """Return `indexes` plus, transitively, the possible writers of those operations."""
+    """Return `indexes` plus, transitively, the possible writers of those operations.
+
+    `writers[n]` lists the operations that can have written what operation `n` observed.
+    """
     needed, to_visit = set(indexes), list(indexes)
     while to_visit:
         missing = set(writers[to_visit.pop()]) - needed

@@ -105,7 +105,11 @@ def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
 
 
 def _format_trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
-    """Yield a table of the violation's related events, then the trace's last `count` rows."""
+    """Yield a table of the violation's related events, then the trace's last `count` rows.
+
+    Each row has the event's number and time, each node's role and term, and a description. The
+    protocol decisions of an event (`line.steps`) follow as extra rows. `columns` is the width.
+    """
     last = result.last_events[-count:]
     related = () if result.violation is None else result.violation.evidence.events
     names = [name for name, _ in last[-1].state_labels][:_NODE_COLUMNS_MAX] if last else []
@@ -202,6 +206,7 @@ def _describe_leader_progress(status: Status, name_of: NameOf) -> str:
 
 
 def _format_follower(follower: FollowerStatus, name_of: NameOf) -> str:
+    """Describe a leader's replication state for one follower."""
     position = f"{name_of(follower.node_id)} {follower.mode.value}, match {follower.match_index}, next {follower.next_index}"
     return f"{position}, {follower.appends_in_flight} messages and {follower.bytes_in_flight} bytes in flight"
 

@@ -123,6 +123,9 @@ class Journal:
 
         These are the writes of the entries, keys and values that `explanation` mentions, and the
         invocations of `operations`.
+
+        A token is a unique marker in a value that a client has written. A position is an index into
+        the trace's lines. Each line is cut down to the parts that mention a token or a key.
         """
         tokens, keys = (
             _TOKEN.findall(explanation),
@@ -151,6 +154,9 @@ class Journal:
         """Yield the trace positions at which the entries that `explanation` mentions were written.
 
         For each such entry, also yield the last write to each of `keys` up to its index.
+
+        A position is an index into the trace's lines. The explanation names an entry as `entry 5`
+        or `5@2` (index and term). Keys are searched for in the entries' RESP data.
         """
         encoded_keys = [f"\r\n{key}\r\n".encode() for key in keys]
         for index, term in _ENTRY.findall(explanation):
@@ -171,7 +177,11 @@ class Journal:
                 yield bisect_left(self._lines, event, key=lambda line: line.event)
 
     def _line_of_request(self, operation: ClientOperation) -> int:
-        """Return the trace position of an operation: by request id if traced, else by time."""
+        """Return the index of the trace line at which a client's operation was requested.
+
+        That is the first line since its invocation that mentions its request id, or if there is
+        none, simply the first line since then.
+        """
         begin = bisect_left(self._lines, operation.invoked_us, key=lambda line: line.time_us)
         by_id = self._find_line(rf"#{operation.request_id}\b", begin)
         return by_id if by_id < len(self._lines) else begin
@@ -223,6 +233,7 @@ def _build_canonicalizer(cls: type) -> Callable[..., CanonicalValue]:
     count = len(fields)
 
     def canonicalize(value: object) -> CanonicalValue:
+        """Return the class name, followed by the canonical form of each compared field."""
         parts = parts_of(value)[:count]
         return (name, *[part if type(part) in _SCALAR_TYPES else canonical(part) for part in parts])
 
@@ -293,6 +304,7 @@ def _describe_entries(entries: tuple[Entry, ...]) -> str:
 
 
 def _describe_append_response(message: AppendEntriesResponse, term: str) -> str:
+    """Describe an AppendEntries response for a trace line. `term` is already formatted."""
     conflict = message.conflict
     if conflict is None:
         return f"appended {term} up to {message.match_index}"

@@ -117,13 +117,19 @@ class CustomFaultRunner:
                 cluster.scheduler.at(at_us, self._inject, scheduled)
 
     def heal(self) -> None:
-        """Undo the active faults, and inject no more."""
+        """Undo the active faults, and inject no more.
+
+        `find_method` also accepts `mend`, the name that a fault's `heal` had in earlier releases.
+        """
         self._is_over = True
         while self._active_faults:
             find_method(self._active_faults.pop(), "heal", "mend")(self._view)
 
     def _inject(self, scheduled: ScheduledFault) -> None:
-        """Inject a fault and schedule its end, unless the fault phase is over."""
+        """Inject a fault and schedule its end, unless the fault phase is over.
+
+        `find_method` also accepts `strike`, the name that `inject` had in earlier releases.
+        """
         if not self._is_over:
             self._cluster.log_event(str(scheduled.fault))
             self._active_faults.append(scheduled.fault)
@@ -131,7 +137,10 @@ class CustomFaultRunner:
             self._cluster.scheduler.after(scheduled.for_us, self._heal_fault, scheduled.fault)
 
     def _heal_fault(self, fault: CustomFault) -> None:
-        """Undo a fault whose duration has ended, unless `heal` has already undone all faults."""
+        """Undo a fault whose duration has ended, unless `heal` has already undone all faults.
+
+        `find_method` also accepts `mend`, the name that `heal` had in earlier releases.
+        """
         if not self._is_over:
             self._active_faults.remove(fault)
             self._cluster.log_event(f"healed: {fault}")

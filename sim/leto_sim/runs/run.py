@@ -216,6 +216,7 @@ class Run(ABC):
 
     @property
     def _statuses(self) -> Sequence[Status | None]:
+        """The Raft status of each host that is up; None for a node that is still starting."""
         return [machine.status for machine in self.operator.machine_states() if machine.is_up]
 
     # --- Manual requests (`leto_sim.api.simulated_cluster`); they may never be answered --------
@@ -259,6 +260,8 @@ class Run(ABC):
 
         The stages are: finishing a forced recovery, if a quorum is lost for ever; in some runs,
         healing only a quorum; and healing everything.
+
+        `lose_quorum(())` names no victims, and so cancels any loss of quorum that is still pending.
         """
         self._custom_faults.heal()
         self.view.heal_links()
@@ -302,6 +305,7 @@ class Run(ABC):
         rng.shuffle(undamaged)
 
         def is_quorum(subset: Collection[MachineState]) -> bool:
+            """Return whether these hosts could elect a leader in every relevant configuration."""
             ids = {machine.node_id for machine in subset}
             return all(can_lead(config, ids.__contains__) for config in configurations)
 
@@ -478,6 +482,9 @@ class WorkloadRun(Run):
         """Do the final reads, then check contents, memory, invariants and the clients' history.
 
         The history is checked separately for each period between forced recoveries.
+
+        `find_method` also accepts `judge`, the name that a workload's `check` had in earlier
+        releases.
         """
         self._await_agreement()
         for client in self._clients[:1]:

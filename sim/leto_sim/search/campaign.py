@@ -147,7 +147,11 @@ def _run_seed_catching_errors(campaign: Campaign, seed: int) -> SeedOutcome:
 
 
 def _node_count_for(campaign: Campaign, seed: int) -> int | None:
-    """Return the campaign's fixed cluster size, or else a size derived from the seed."""
+    """Return the campaign's fixed cluster size, or else a size derived from the seed.
+
+    A campaign that splits shards (`divides`) starts with smaller clusters. A random walk (a short
+    randomized test) chooses its own size, which None stands for.
+    """
     if campaign.level in WALKS:
         return campaign.nodes  # a walk chooses among its own sizes
     sizes = _SIZES_BEFORE_SPLIT if campaign.divides else CLUSTER_SIZES
@@ -292,7 +296,11 @@ def save_state(path: Path, campaign: Campaign, totals: CampaignTotals) -> None:
 
 
 def build_report(campaign: Campaign, totals: CampaignTotals, *, jobs: int) -> dict[str, object]:
-    """Return the campaign's report as JSON-compatible values."""
+    """Return the campaign's report as JSON-compatible values.
+
+    `sometimes` counts the rare situations that were reached, and `never` lists the others.
+    `never_done` lists the command variants that no client has executed.
+    """
     seeds = len(totals.done)
     return {
         "level": campaign.level,

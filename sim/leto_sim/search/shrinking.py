@@ -122,8 +122,11 @@ def shrink(
 
 
 def _smaller_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[AnyScenario]:
-    """Yield simpler variants of a scenario, the most promising first."""
-    for step in (
+    """Yield simpler variants of a failing scenario, the most promising first.
+
+    `result` is the scenario's own result. Variants that fail validation are None, and are skipped.
+    """
+    for variants in (
         _shorter_candidates(scenario, result),
         _with_fewer_faults(scenario),
         (_try_evolve(scenario, nodes=nodes) for nodes in range(1, scenario.nodes)),
@@ -131,13 +134,13 @@ def _smaller_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[An
         _with_default_settings(scenario),
         _with_fewer_limits(scenario),
     ):
-        yield from (candidate for candidate in step if candidate is not None)
+        yield from (candidate for candidate in variants if candidate is not None)
 
 
 def _shorter_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[AnyScenario | None]:
     """Yield variants that end at the violation, and then ones with fewer events."""
     violation = result.violation
-    assert violation is not None, "only what violates something is made smaller"
+    assert violation is not None, "only failing scenarios are shrunk"
     # Each level has its own class of planned faults, and the steps of a walk have no time.
     plan = tuple(item for item in scenario.plan if getattr(item, "at_us", 0) <= violation.time_us)
     events_max = min(violation.event, scenario.events_max)

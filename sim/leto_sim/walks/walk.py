@@ -74,6 +74,11 @@ class Walk(ABC):
     node_counts: ClassVar[Sequence[int]] = (1,)
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Store the run's input, and create its virtual clock and its event journal.
+
+        With `traced`, the journal keeps a readable line for each event. `tuple` is the journal's
+        source of node states, and returns none, since a plain walk has no nodes.
+        """
         self.scenario = scenario
         self.system = system
         self.scheduler = Scheduler()
@@ -186,7 +191,11 @@ class WalkLevel:
     def scenario_for_seed(
         self, seed: int, *, nodes: int | None, events_max: int, splits: bool = False
     ) -> WalkScenario:
-        """Draw a seed's scenario: its node count, its thresholds and options, and its steps."""
+        """Draw a seed's scenario: its node count, its thresholds and options, and its steps.
+
+        `nodes` overrides the drawn node count. `splits` (of shards) is ignored: other levels use
+        it.
+        """
         del splits
         walk, rng = self.walk, stream(seed, self.name)
         drawn_nodes = rng.choice(walk.node_counts)
@@ -200,7 +209,10 @@ class WalkLevel:
         )
 
     def _draw_steps(self, rng: Random) -> tuple[Step, ...]:
-        """Enable a random subset of the actions, weight them randomly, and draw a list of steps."""
+        """Enable a random subset of the actions, weight them randomly, and draw a list of steps.
+
+        An action's `share` is the probability that it is enabled. Each step gets its own seed.
+        """
         actions = self.walk.actions()
         names = [name for name in actions if rng.random() < actions[name].share] or [*actions]
         weights = [actions[name].weight * rng.uniform(0.1, 1) for name in names]

@@ -316,7 +316,10 @@ class CommandWorkload(Workload):
     def with_positions(
         self, history: Sequence[HistoryEntry], log: Iterable[bytes]
     ) -> Sequence[HistoryEntry]:
-        """Return the history with each command's position in `log`, the committed commands."""
+        """Return the history with each command's position in `log`, the committed commands.
+
+        The position is an index into `log`. It is None for a command that was not committed.
+        """
         positions: dict[bytes, int] = {}
         for position, data in enumerate(log):
             positions.setdefault(data, position)
@@ -412,6 +415,9 @@ def _evidence_of_first_mismatch(
 
     It shows the last operations that `search` could order, and the next command and the next read,
     which it could not.
+
+    `commands` are the writes in the order of the log. `search.longest_order` is the longest valid
+    order that the search has found; its end is shown.
     """
     placed = {id(operation) for operation in search.longest_order}
     next_command = [operation for operation in commands if id(operation) not in placed][:1]

@@ -48,7 +48,11 @@ class CommandProxy:
     """An object with a method for each command of a class, including those of nested machines."""
 
     def __init__(self, table: CommandTable, handle: CallHandler, prefix: str = "") -> None:
-        """Create a proxy that passes each encoded call to `handle`. `prefix` is a nested path."""
+        """Create a proxy whose methods call `handle(command name, encoded call)`.
+
+        `table` has the class's commands. For a nested machine, `prefix` is its field path with a
+        trailing dot, such as `inner.`.
+        """
         # Mangled names, which cannot hide a command.
         self.__table, self.__handle, self.__prefix = table, handle, prefix
 
@@ -102,5 +106,9 @@ def require_command_table(factory: AnyFactory) -> CommandTable:
 
 
 def public_commands(table: CommandTable, since: int | None = None) -> list[str]:
-    """Return the names of the commands without a leading underscore, as of version `since`."""
+    """Return the names of the commands without a leading underscore, as of version `since`.
+
+    A command of a nested machine has a dotted name, whose last part counts. If `since` is None,
+    include the commands of all versions.
+    """
     return [name for name in table.names(since) if not name.rpartition(".")[2].startswith("_")]

@@ -66,7 +66,10 @@ class Client(ABC, Generic[NodeT, LeaderT]):
         self._try_send(self._open)
 
     def submit_final_reads(self) -> None:
-        """Submit the workload's end-of-run reads, if it has any."""
+        """Submit the workload's end-of-run reads, if it has any.
+
+        `find_method` also accepts `last_look`, the name of `final_requests` in earlier releases.
+        """
         if requests := find_method(self._workload, "final_requests", "last_look")(self._profile):
             self.submit(requests)
 
@@ -103,7 +106,10 @@ class Client(ABC, Generic[NodeT, LeaderT]):
         return int(self._rng.expovariate(1 / self._profile.thinking_us)) + 1
 
     def _encode(self, pending: OpenRequest, attempt_id: int) -> bytes:
-        """Encode one attempt of a proposal as entry data, remembering the first attempt's id."""
+        """Encode one attempt of a proposal as entry data, remembering the first attempt's id.
+
+        `request.first` is that id, and `begun` returns a copy of the request in which it is set.
+        """
         assert isinstance(pending.request, Propose), "only commands are sent"
         if pending.request.first is None:
             pending.request = pending.request.begun(attempt_id)

@@ -55,7 +55,11 @@ def draw_calls(table: CommandTable, rng: Random) -> Sequence[bytes]:
 
 
 def _draw_calls_of(table: CommandTable, name: str, rng: Random) -> Sequence[bytes]:
-    """Return encoded calls of one command. Repetitions stay, so that all commands are as likely."""
+    """Return several encoded calls of the command `name`, with random arguments.
+
+    Duplicates are kept, so that a command with few possible arguments is as likely as any other.
+    Arguments that cannot be drawn or are rejected are skipped; raise `ValueError` if all are.
+    """
     calls: list[bytes] = []
     problem: Exception | None = None
     for _ in range(_CALLS_PER_COMMAND):

@@ -58,7 +58,11 @@ class CheckedStore:
         return hasattr(self._store, "read_entries")
 
     def restart(self, node_id: NodeId) -> Restored:
-        """Open or reopen the store, check its recovery, and return the node's starting state."""
+        """Open or reopen the store, check its recovery, and return the node's starting state.
+
+        The returned state is the model's, under `node_id`. Only the partly received snapshot
+        (`Restored.part`) is taken from the user's store, which may keep or discard it.
+        """
         self.close()
         with self._record_operation("open"):
             self._store = self._open_store(self._directory)
@@ -132,9 +136,7 @@ class CheckedStore:
         return data
 
     def read_entries(self, action: ReadEntries) -> tuple[Entry, ...]:
-        """Read entries from the store, check that they are a prefix of the model's, and return
-        them.
-        """
+        """Return entries from the store; they must be a non-empty prefix of the model's."""
         expected = self._model.read_entries(action.first, action.last_index)
         with self._record_operation(f"read_entries({action})"):
             entries = tuple(cast("Any", self._opened_store).read_entries(action))
@@ -159,10 +161,15 @@ class CheckedStore:
         shutil.rmtree(copy)
 
     def _check_recovered(self, store: LogStore, restored: Restored) -> None:
-        """Compare the state of a store that was just opened with the model."""
+        """Compare the state of a store that was just opened with the model.
+
+        Raise `LogStoreBroken` on a difference. Until a real snapshot exists, the store must report
+        the initial one that it reported when it was first opened. A partly received snapshot
+        (`restored.part`) is optional, but must be a prefix of the bytes that were written.
+        """
         first_restored, model, snapshot = self._first_restored, self._model, self._model.snapshot
         assert first_restored is not None, "the store has been opened"
-        assert snapshot is not None, "the model starts with one"
+        assert snapshot is not None, "the model starts with a snapshot"
         self._expect("Restored.node_id", restored.node_id, first_restored.node_id)
         if restored.incarnation in self._incarnations or restored.incarnation not in _INCARNATIONS:
             raise self._make_error(
@@ -238,6 +245,7 @@ class CheckedStore:
 
 
 def _describe_write(write: Write) -> str:
+    """Describe the parts of a write in one line, for failure reports."""
     parts: list[str] = []
     if write.hard_state is not None:
         parts.append(str(write.hard_state))

@@ -64,7 +64,12 @@ class StoreCluster:
             self._restart(node_id)
 
     def _run_episode(self, *, isolates_leader: bool, takes_snapshot: bool) -> None:
-        """Isolate a node while the others commit entries, and then let it catch up."""
+        """Isolate a node while the others commit entries, and then let it catch up.
+
+        The isolated node is the leader if `isolates_leader`, or else a follower. With
+        `takes_snapshot`, the others take snapshots meanwhile. An address change puts a
+        configuration entry into the log.
+        """
         leader = self._await_leader()
         followers = [node_id for node_id in self._nodes if node_id != leader]
         self._isolated = leader if isolates_leader else self._rng.choice(followers)
@@ -83,9 +88,11 @@ class StoreCluster:
 
     @property
     def _connected(self) -> list[NodeId]:
+        """The ids of all nodes except the one that is isolated."""
         return [node_id for node_id in self._nodes if node_id != self._isolated]
 
     def _ready_leaders(self) -> list[NodeId]:
+        """Return the connected nodes that lead and have committed an entry of their term."""
         return [node_id for node_id in self._connected if self._nodes[node_id].status.is_ready]
 
     def _await_leader(self) -> NodeId:
@@ -166,7 +173,11 @@ class StoreCluster:
         return rng.randbytes(rng.choice(_SNAPSHOT_SIZES))
 
     def _restart(self, node_id: NodeId) -> None:
-        """Start a node from its store, and drop the events for its previous incarnation."""
+        """Start a node from its store, and drop the events for its previous incarnation.
+
+        If the store can read old entries, limit the in-memory log to one byte, so that the node
+        must read them from the store. A limit of 0 keeps the whole log in memory.
+        """
         store = self._stores[node_id]
         restored = store.restart(node_id)
         config = attrs.evolve(_CONFIG, log_memory_bytes=1 if store.can_read_entries else 0)

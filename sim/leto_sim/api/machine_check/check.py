@@ -137,7 +137,7 @@ def check_machine(
         )
     if commands is None and factory is not None:
         commands = call_strategy(factory)
-    assert commands is not None, "else it is of bytes"
+    assert commands is not None, "missing commands were generated or rejected above"
     machine = as_bytes_factory(machine)
     strategy = _as_strategy(commands)
     tried, skipped = _check_without_cluster(
@@ -207,9 +207,20 @@ def _check_without_cluster(
     *,
     watches: bool,
 ) -> tuple[Sequence[Sequence[bytes]], tuple[str, ...]]:
-    """Try generated command lists here and under other hash seeds; raise `MachineBroken`.
+    """Try generated command lists in this process and under other hash seeds.
 
-    If all pass, return the lists that were tried, and the reasons for any skipped tests.
+    Args:
+        new_factory: Returns the state machine factory for one trial.
+        name: The machine's name, for messages.
+        strategy: Generates single commands.
+        examples: The number of lists to try.
+        watches: Whether it is a failure if `apply` reads a clock or a random source.
+
+    Returns:
+        The lists that were tried, and the reasons for any skipped tests.
+
+    Raises:
+        MachineBroken: A list has revealed a failure. The error has the shortest such list.
     """
     tried: list[Sequence[bytes]] = []
     findings: list[Finding] = []  # keep all of them, because a failure may be flaky

@@ -64,7 +64,11 @@ class FactoryLocation:
 
 
 def locate_factory(machine: Factory) -> FactoryLocation | None:
-    """Return where a subprocess can import the factory, or None if it cannot."""
+    """Return where a subprocess can import the factory, or None if it cannot.
+
+    A `<` in a qualified name, as in `<lambda>` or `<locals>`, marks an object that cannot be
+    imported. Also return None inside such a subprocess, so that it starts none of its own.
+    """
     name = getattr(machine, "__qualname__", "<")
     module = getattr(machine, "__module__", "__main__")
     file = getattr(sys.modules.get(module), "__file__", None)
@@ -97,7 +101,7 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
     def send(self, request: object) -> None:
         """Send a request to every subprocess. Call `receive` before sending another one."""
         for process in self._processes:
-            assert process.stdin is not None, "it is a pipe"
+            assert process.stdin is not None, "the subprocess was started with pipes"
             with suppress(BrokenPipeError):
                 pickle.dump(request, process.stdin)
                 process.stdin.flush()
@@ -106,7 +110,7 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
         """Return each subprocess's response; None for one that has exited."""
         responses: list[object] = []
         for process in self._processes:
-            assert process.stdout is not None, "it is a pipe"
+            assert process.stdout is not None, "the subprocess was started with pipes"
             try:
                 responses.append(pickle.load(process.stdout))  # noqa: S301 - sent by our own subprocess
             except EOFError:
@@ -116,7 +120,11 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
     def compare(
         self, commands: Sequence[bytes], expected: Sequence[Step], responses: Sequence[object]
     ) -> None:
-        """Raise `RuleBroken` unless every subprocess has reported the `expected` steps."""
+        """Raise `RuleBroken` unless every subprocess has got the same results as this process.
+
+        `expected` has the result and the machine's content after each of `commands`. `responses`
+        has, for each subprocess, the same list, or an error text, or None if it has exited.
+        """
         where = " in a process of another hash seed"
         for seed, steps in zip(HASH_SEEDS, responses, strict=True):
             if not isinstance(steps, list):

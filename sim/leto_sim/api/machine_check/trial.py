@@ -116,6 +116,9 @@ def compare_steps(
 
     `steps` start with the other machine's initial content, or with its content after a restore.
     `label` names that machine in the finding, and `where` is appended to the description.
+
+    A step is one command's result, with the machine's content afterwards. `restored_after` is the
+    number of commands before that restore, or None if there was none.
     """
     first = restored_after or 0
     for position, (ours, theirs) in enumerate(zip(expected[first:], steps, strict=True), first):
@@ -145,7 +148,10 @@ class Trial:
     _watches_calls: bool = attrs.field(default=True, kw_only=True)
 
     def run(self) -> Sequence[Step]:
-        """Run all checks, and return the steps of a machine that is never restored."""
+        """Run all checks, and return each command's result and state on a never-restored machine.
+
+        After each command, read the content twice, to check that reading it changes nothing.
+        """
         machine = self._machine()
         expected: list[Step] = []
         for position, step in enumerate(self.steps(machine)):
@@ -159,7 +165,11 @@ class Trial:
         return expected
 
     def compare_with(self, expected: Sequence[Step]) -> None:
-        """Check that other instances reproduce `expected`, also after a restore at each point."""
+        """Check that other instances reproduce `expected`, also after a restore at each point.
+
+        `expected` has the result and the content after each command. Snapshots are restored both
+        into new machines and into a used one, which has already applied all commands.
+        """
         compare_steps(self._commands, expected, self.steps(self._machine()), "another machine")
         for position in range(len(expected)):
             self._check_after_restore(expected, self._machine(), position, "a new machine")
@@ -198,18 +208,28 @@ class Trial:
         compare_steps(self._commands, expected, steps, f"{label}, restored", restored_after=after)
 
     def _capture_step(self, result: bytes, machine: StateMachine, position: int) -> Step:
-        """Return a command's result together with the machine's current content and snapshot."""
+        """Return a command's result together with the machine's current content and snapshot.
+
+        `position` is the number of commands applied so far, for error reports. The content is what
+        machines are compared by: the digest if there is one, or else the snapshot.
+        """
         snapshot = self._call_for_bytes("snapshot()", position, machine.snapshot)
         content = self._content(machine, position) if has_digest(machine) else snapshot
         return Step(result, content, snapshot)
 
     def _content(self, machine: StateMachine, position: int) -> bytes:
-        """Return the machine's digest if it has one, or else its snapshot."""
+        """Return the machine's digest if it has one, or else its snapshot.
+
+        `position` is the number of commands applied so far, for error reports.
+        """
         method_name = content_method_of(machine)
         return self._call_for_bytes(f"{method_name}()", position, getattr(machine, method_name))
 
     def _call_for_bytes(self, call_text: str, position: int, method: Callable[[], object]) -> bytes:
-        """Call a machine's method, and require `bytes`: a bytearray or view could change later."""
+        """Call a machine's method, and require `bytes`: a bytearray or view could change later.
+
+        `call_text` names the call in an error, and `position` is the number of commands so far.
+        """
         value = self._call_checked(call_text, position, method)
         if not isinstance(value, bytes):
             description = f"{call_text} returns a {type(value).__name__}, not bytes"
@@ -217,7 +237,10 @@ class Trial:
         return value
 
     def _call_checked(self, call_text: str, position: int, method: Callable[[], object]) -> object:
-        """Call a machine's method, and convert any exception into `RuleBroken`."""
+        """Call a machine's method, and convert any exception into `RuleBroken`.
+
+        `call_text` names the call in the error, and `position` is the number of commands so far.
+        """
         try:
             return method()
         except Exception as error:
@@ -227,7 +250,10 @@ class Trial:
     def _make_error(
         self, rule: str, description: str, position: int, sides: Iterable[tuple[str, bytes]] = ()
     ) -> RuleBroken:
-        """Build a `RuleBroken` for a failure after the first `position` commands."""
+        """Build a `RuleBroken` for a failure after the first `position` commands.
+
+        `sides` has a label and the result or content of each of two machines that disagree.
+        """
         commands = self._commands[:position]
         return RuleBroken(
             Finding(rule=rule, what=description, commands=commands, sides=tuple(sides))

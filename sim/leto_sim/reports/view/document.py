@@ -47,7 +47,12 @@ class ShownRun(Protocol):
 def build_document(
     recording: Recording, result: RunResult, current_run: ShownRun, command: str = ""
 ) -> Mapping[str, Json]:
-    """Build the JSON document for a recorded run. `command` is the command that replays it."""
+    """Build the JSON document for a recorded run. `command` is the command that replays it.
+
+    A moment is one line of the trace, and is referred to by its index. `lanes` has each moment's
+    column, `steps` its protocol decisions, and `standings` each change of a node's state. `witness`
+    is the evidence of a violation.
+    """
     moments = recording.moments
     evidence = Evidence() if result.violation is None else result.violation.evidence
     machine_lines = () if result.violation is None else current_run.describe_machines()
@@ -106,10 +111,15 @@ def _strip_node_name(text: str, names: Sequence[str]) -> str:
 
 
 def _encode_messages(recording: Recording, columns: Mapping[str, int]) -> Iterator[Json]:
-    """Yield the document's `messages`: those between nodes, with events mapped to moments."""
+    """Yield the messages between nodes, as the page's JSON stores them.
+
+    Each is [source column, target column, text, sent at, arrivals], where an arrival is (arrived
+    at, handled at or -1). The times are moments, which are indexes of trace lines.
+    """
     events = [moment.event for moment in recording.moments]
 
     def moment_of(event: int | None) -> int:
+        """Return the index of the trace line of an event number; -1 for None."""
         return -1 if event is None else min(bisect_left(events, event), len(events) - 1)
 
     for flight in recording.flights:
@@ -125,7 +135,11 @@ def _encode_messages(recording: Recording, columns: Mapping[str, int]) -> Iterat
 def _encode_operations(
     recording: Recording, operations: Iterable[ClientOperation]
 ) -> Iterator[Json]:
-    """Yield the document's `operations`, with their times mapped to moments."""
+    """Yield the clients' operations, as the page's JSON stores them.
+
+    Each is [client, text, result, first moment, last moment, 1 if still pending]. A moment is the
+    index of a trace line.
+    """
     times = [moment.time_us for moment in recording.moments]
     last = len(times) - 1
     for operation in operations if times else ():

@@ -108,7 +108,11 @@ class MutantCatalog:
 
 
 def read_catalog(folder: Path) -> MutantCatalog:
-    """Read the mutants in a folder and its subfolders. May raise `MutantError`."""
+    """Read the mutants in a folder and its subfolders. May raise `MutantError`.
+
+    Each mutant gets the settings of its own simulation level, with its overrides. It also gets the
+    covering levels: the others whose `covers` prefixes match a file that it changes.
+    """
     path = folder / SETTINGS
     if not path.is_file():
         raise MutantError(f"{folder} has no {SETTINGS}: no planted bugs live there")

@@ -66,6 +66,7 @@ class MutantOutcome:
 
     @property
     def is_killed(self) -> bool:
+        """True if a seed fails with the planted bug, and passes without it."""
         return self.finding.violated is not None and not self.fails_without_mutant
 
     @property
@@ -85,6 +86,7 @@ class MutantOutcome:
 
     @property
     def findings(self) -> Sequence[SearchResult]:
+        """The search's result, and that of any repetition without assertions."""
         return [result for result in (self.finding, self.without_asserts) if result is not None]
 
 
@@ -101,6 +103,9 @@ def run_mutant(
 
     The search ends after `seconds` of processor time, or at the Unix time `until`. Raise
     `MutantError` if the bug cannot be planted or its seeds cannot be run.
+
+    `seeds` limits the number of seeds at each simulation level. If `asserts` is true and an
+    assertion of the mutated code catches the bug, search again without assertions.
     """
     if seconds <= 0 or time.time() > until:
         return MutantOutcome(bug=bug, finding=SearchResult())
@@ -162,7 +167,11 @@ class SearchJob:
 def _run_in_subprocess(
     job: SearchJob, seconds: float, until: float, *, asserts: bool = True
 ) -> SearchResult:
-    """Run a search in a subprocess that imports from `job.within`, within both time limits."""
+    """Run a search in a subprocess that imports from `job.within`, within both time limits.
+
+    `seconds` is processor time, and `until` is a Unix time. If `asserts` is false, the subprocess
+    runs with `-O`.
+    """
     seconds, wall_seconds = (
         max(_SECONDS_MIN, min(_SECONDS_MAX, limit)) for limit in (seconds, until - time.time())
     )

@@ -1,7 +1,7 @@
 """Test requests that send Redis commands alone, or in a script, transaction or session.
 
 Each function builds a request for the log, with the check of its reply. The check gives the same
-commands to the plain twin, one by one.
+commands to the reference machine (the twin), one by one.
 """
 
 from collections.abc import Callable, Sequence
@@ -49,7 +49,10 @@ class Call:
 
 
 def single_call(twin: Twin, command: ClientCommand) -> Call:
-    """Build a call that sends one command by itself; `twin` supplies the expected reply."""
+    """Build a call that sends one command by itself.
+
+    Its check executes the command on the reference machine `twin`, and compares the replies.
+    """
     return Call(command.db_index, command.request, partial(twin.check, command))
 
 
@@ -66,6 +69,9 @@ def script_call(
 
     Its check executes each command on the reference machine `twin`, and compares the replies. If
     `may_fail`, the script may also be rejected as too large, and must then have no effect.
+
+    With `is_function`, use FCALL instead of EVAL. The script's arguments are, for each command: the
+    database to select (empty if unchanged), the number of arguments, and the arguments.
     """
     arguments: list[bytes] = []
     db_index = commands[0].db_index
@@ -112,13 +118,13 @@ class ClientSession:
 
     def wrap_call(self, call: Call) -> Call:
         """Return the call wrapped in `SESSION PERFORM`. Its check saves the reply for retries."""
-        number = self._last_sequence_number = self._last_sequence_number + 1
+        sequence_number = self._last_sequence_number = self._last_sequence_number + 1
 
         def check(reply: Reply) -> None:
-            self._unacknowledged[number] = call, reply
+            self._unacknowledged[sequence_number] = call, reply
             call.check(reply)
 
-        return Call(call.db_index, self._build_request(number, call), check)
+        return Call(call.db_index, self._build_request(sequence_number, call), check)
 
     def draw_retry(self, rng: Random) -> Call | None:
         """Build a retry of a random unacknowledged call, or return None if there is none.
@@ -143,6 +149,10 @@ class ClientSession:
         return Call(call.db_index, request, check)
 
     def _build_request(self, sequence_number: int, call: Call) -> Request:
-        """Wrap a call in `SESSION PERFORM`: session id, sequence number, oldest unacknowledged."""
+        """Wrap a call in `SESSION PERFORM`.
+
+        The header is the session's id, the call's sequence number, and the oldest sequence number
+        whose reply the client has not acknowledged.
+        """
         header = self.session_id, sequence_number, min([sequence_number, *self._unacknowledged])
         return (b"SESSION", b"PERFORM", *(b"%d" % part for part in header), *call.request)

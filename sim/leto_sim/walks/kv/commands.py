@@ -39,6 +39,7 @@ class ClientCommand:
 
     @property
     def is_read(self) -> bool:
+        """True if the command only reads data, and so does not enter the log."""
         return self.definition.kind_of(self.request) is Kind.READ
 
     def __str__(self) -> str:
@@ -49,7 +50,14 @@ class CommandSource:
     """The steps of a transcript, if the walk has one, and after them random commands."""
 
     def __init__(self, rng: Random, transcript: int | None, now_ms: Callable[[], int]) -> None:
-        """Choose the run's databases and command types, and load transcript number `transcript`."""
+        """Choose the databases and the kinds of command that this test run uses.
+
+        Args:
+            rng: The source of those choices.
+            transcript: The number of a session recorded from redis-server, whose commands are sent
+                first; None for only random commands.
+            now_ms: Returns the current Unix time, for generating expiry times.
+        """
         texts = load_transcripts()
         steps = () if transcript is None else parse_transcript(texts[transcript % len(texts)])
         self.recorded = deque(steps)
@@ -71,21 +79,31 @@ class CommandSource:
 
 
 def _draw_syntaxes(rng: Random) -> Sequence[CommandSyntax]:
-    """Choose some commands for one or two types, including ones that add data, and generic ones."""
+    """Choose the grammar rules (syntaxes) from which one test run generates its commands.
+
+    Take a few that work on any key, and some for each of one or two key types. Commands that add
+    data (Redis flags them `denyoom`) are repeated in the result, so that keys are seldom empty.
+    """
     by_type = _syntaxes_by_type()
     chosen = rng.choices(by_type[None], k=rng.choice((0, 2, 4)))
     for key_type in rng.sample(KEY_TYPES, rng.choice((1, 1, 2))):
-        pool = by_type[key_type]
-        adding = [syntax for syntax in pool if "denyoom" in _definition_of(syntax).flags]
+        type_syntaxes = by_type[key_type]
+        data_adding = [
+            syntax for syntax in type_syntaxes if "denyoom" in _definition_of(syntax).flags
+        ]
         count = rng.choice((3, 8, 20))
-        chosen += (*adding[:1] * (1 + count // 6), *rng.choices(adding, k=2))
-        chosen += rng.choices(pool, k=count)
+        chosen += (*data_adding[:1] * (1 + count // 6), *rng.choices(data_adding, k=2))
+        chosen += rng.choices(type_syntaxes, k=count)
     return chosen
 
 
 @cache
 def _syntaxes_by_type() -> Mapping[str | None, Sequence[CommandSyntax]]:
-    """Group the usable commands by the types of their keys. None has those for any type."""
+    """Group the grammar rules of the testable commands by the type of key that they need.
+
+    A rule belongs to a type if its terms mention the type's name. The rules that mention no type
+    are listed under None.
+    """
     usable = [
         syntax
         for syntax in load_syntaxes()

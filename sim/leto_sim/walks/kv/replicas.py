@@ -33,27 +33,44 @@ class _Entry:
 
 
 class Replica:
-    """A machine with the hooks through which a server learns of changes."""
+    """A key-value state machine, set up to report changed keys as it does in a server."""
 
     def __init__(self, sandbox: Sandbox, *, notifies: bool) -> None:
-        """Create a machine that tracks changed keys, with keyspace notifications if `notifies`."""
+        """Create an empty state machine.
+
+        It records each key that it changes in `dirty_keys`, from which a server would invalidate
+        client-side caches.
+
+        Args:
+            sandbox: The Lua sandbox that runs scripts.
+            notifies: Whether to enable keyspace notifications (`notify-keyspace-events AKEn`).
+                Requests then go through a wrapper of the machine that emits them.
+        """
         self.machine = KeyValueMachine(sandbox=sandbox)
         self.dirty_keys: DirtyKeys = {}
         self.machine.track_dirty_keys(self.dirty_keys)
-        self._entry_point = self.machine.configure_keyspace_events("AKEn" if notifies else "")
+        self._request_executor = self.machine.configure_keyspace_events("AKEn" if notifies else "")
 
     def apply(self, index: int, stamp_ms: int, requests: Sequence[Request]) -> list[Reply]:
-        """Apply the log entry at `index`, whose timestamp is `stamp_ms`, and return its replies."""
+        """Apply the log entry at `index`, whose timestamp is `stamp_ms`, and return its replies.
+
+        First expire the keys that are due by then. `run_to_end` completes work that a server would
+        spread over several iterations of its event loop.
+        """
         self.machine.begin_entry(index)
-        run_to_end(self._entry_point.advance_time(stamp_ms))
-        return [run_to_end(self._entry_point.begin(request, stamp_ms)) for request in requests]
+        run_to_end(self._request_executor.advance_time(stamp_ms))
+        return [run_to_end(self._request_executor.begin(request, stamp_ms)) for request in requests]
 
 
 class Replicas:
     """Two replicas, their log, and the snapshot that is being written, if any."""
 
     def __init__(self, now_ms: int, *, notifies: bool) -> None:
-        """Create both replicas, and commit the entry that enables the latest command behaviour."""
+        """Create both replicas, and commit the entry that enables the latest command behaviour.
+
+        `now_ms` is that entry's timestamp. With `notifies`, the first leader emits keyspace
+        notifications; the other replica never does.
+        """
         sandbox = self.sandbox = Sandbox()
         self.leader = Replica(sandbox, notifies=notifies)
         self._follower = Replica(sandbox, notifies=False)
@@ -65,7 +82,11 @@ class Replicas:
     def commit(
         self, requests: Sequence[Request], now_ms: int, bytes_max: int = ENTRY_BYTES_MAX
     ) -> Sequence[Reply]:
-        """Run scripts at the leader, apply the entry on both replicas, and return its replies."""
+        """Apply the requests as one log entry on both replicas, and return the leader's replies.
+
+        Scripts run only at the leader, beforehand, and are replaced in the entry by the writes that
+        they made. `bytes_max` limits the size of those writes. `now_ms` is the entry's timestamp.
+        """
         if any(map(has_script, requests)):
             effects = self.leader.machine.prepare(now_ms, bytes_max)
             requests = run_steps(effects.rewrite_requests(requests))
@@ -78,24 +99,29 @@ class Replicas:
         self.leader, self._follower = self._follower, self.leader
 
     def continue_snapshot(self, rng: Random) -> None:
-        """Start a snapshot, or read more of it. When it is complete, the follower restores it."""
+        """Start a snapshot, or read more of it. When it is complete, the follower restores it.
+
+        A call reads nothing, one chunk or all remaining chunks, at random, so that writes happen in
+        between. The follower restores the content in chunks of a random size, and applies the later
+        log entries again. Then it must equal the leader.
+        """
         if self._snapshot is None:
             source = rng.choice((self.leader, self._follower)).machine
             self._snapshot = len(self._log), [], source.snapshot(rng.choice((1, 100, 1 << 16)))
             if rng.randrange(2):
                 return
-        index, chunks, rest = self._snapshot
-        if not rng.randrange(3) and (chunk := next(rest, None)) is not None:
+        index, chunks, unread_chunks = self._snapshot
+        if not rng.randrange(3) and (chunk := next(unread_chunks, None)) is not None:
             chunks.append(chunk)
             return
-        content, self._snapshot = b"".join((*chunks, *rest)), None
-        machine, size = self._follower.machine, rng.choice((7, 100, 1 << 20))
+        content, self._snapshot = b"".join((*chunks, *unread_chunks)), None
+        machine, chunk_bytes = self._follower.machine, rng.choice((7, 100, 1 << 20))
         if not rng.randrange(8):  # a restore that is abandoned for another snapshot
             machine.begin_restore()
             machine.restore_chunk(content[: rng.randrange(len(content))])
         machine.begin_restore()
-        for offset in range(0, len(content), size):
-            machine.restore_chunk(content[offset : offset + size])
+        for offset in range(0, len(content), chunk_bytes):
+            machine.restore_chunk(content[offset : offset + chunk_bytes])
         machine.finish_restore()
         self._replay_from(index + 1)
         self.compare()
@@ -112,9 +138,7 @@ class Replicas:
             )
 
     def _replay_from(self, first_index: int) -> None:
-        """Apply the log from `first_index` on the follower; fail unless it replies as the leader
-        did.
-        """
+        """Apply the log from `first_index` on the follower; fail if a reply is not the leader's."""
         for index, entry in enumerate(self._log[first_index - 1 :], first_index):
             replies = _encoded(self._follower.apply(index, entry.stamp_ms, entry.requests))
             if replies != entry.replies:

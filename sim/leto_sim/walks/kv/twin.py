@@ -80,7 +80,11 @@ class Twin:
             self._refresh_contents()
 
     def execute(self, command: ClientCommand) -> Reply:
-        """Execute a command, check the rules for all commands, and return its reply."""
+        """Execute a command, and return its reply.
+
+        Fail the test if the command changes data although it returns an error, or changes a key
+        that it does not declare. `usual_constants` undoes the test's tiny thresholds meanwhile.
+        """
         before = self.contents
         with usual_constants():
             reply = execute_alone(self._machine, command, self.now_ms)
@@ -93,6 +97,8 @@ class Twin:
         """Execute a command, and fail unless its reply matches `actual`, from the tested machine.
 
         SPOP is random, so the reference instead removes the members that the tested machine popped.
+
+        `is_from_lua` says that `actual` has passed through a script, which loses some reply types.
         """
         if command.definition.name == "spop" and (members := strings_in(actual)):
             removal = ClientCommand(command.db_index, (b"SREM", command.request[1], *members))
@@ -106,7 +112,11 @@ class Twin:
 
 
 def execute_alone(machine: KeyValueMachine, command: ClientCommand, now_ms: int) -> Reply:
-    """Execute a command in the simplest way, and compare its reply with any recorded one."""
+    """Execute a command outside any transaction or session, and return its reply.
+
+    If the command comes from a transcript, fail unless the reply matches the one that was recorded
+    from redis-server. A script is first replaced by the writes that it makes, as a leader does.
+    """
     request = in_database(command.db_index, command.request)
     if command.is_read:
         reply = machine.read(request, now_ms)
@@ -144,6 +154,7 @@ def check_reply(
 
 
 def _as_resp2(reply: Reply) -> Reply:
+    """Return the reply as a RESP2 client would parse it, with maps and sets as plain arrays."""
     return decode_reply(encode_reply(reply, RESP2))
 
 
@@ -169,13 +180,18 @@ def _check_changes(command: ClientCommand, reply: Reply, before: Contents, after
 
 
 def changed_keys(before: Contents, after: Contents) -> Sequence[Key]:
+    """Return the keys that were added, removed or changed between two copies of the contents."""
     if before is after:
         return ()
     return [key for key in {**before, **after} if before.get(key) != after.get(key)]
 
 
 def read_checked_contents(machine: KeyValueMachine, now_ms: int) -> Contents:
-    """Read all keys as a client would, and check that none of them should be gone."""
+    """Read all keys as a client would, and fail if one of them is expired or empty.
+
+    Each key's content is (value, expiry time, stream metadata, type name). Only a stream, which has
+    metadata, may be empty.
+    """
     contents: dict[Key, tuple[object, ...]] = {}
     for db_index, keyspace in list(machine.keyspaces()):
         for key in list(keyspace) if keyspace.key_count else ():

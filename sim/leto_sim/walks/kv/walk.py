@@ -76,7 +76,11 @@ class KeyValueWalk(Walk):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        """Create the reference machine, the two replicas under test, and the source of commands."""
+        """Create the reference machine, the two replicas under test, and the source of commands.
+
+        The scenario's option `notifies` enables keyspace notifications, and `transcript` selects a
+        session recorded from redis-server, whose commands are sent before the random ones.
+        """
         super().__init__(scenario, system, traced=traced)
         self._twin = Twin(_START_MS)
         self._replicas = Replicas(_START_MS, notifies=bool(scenario.option("notifies")))
@@ -104,7 +108,11 @@ class KeyValueWalk(Walk):
 
     @action(share=0.9, weight=6)
     def send(self, rng: Random) -> None:
-        """Send one command. A read does not enter the log, and may finish after later writes."""
+        """Send one command. A read does not enter the log, and may finish after later writes.
+
+        The reference machine (the twin) supplies the expected reply. A long read is `Incremental`;
+        `finish_reads` completes and checks it later. A DUMP payload is kept for generating RESTORE.
+        """
         command = self._draw_command(rng)
         if not command.is_read:
             self._commit_and_check([calls.single_call(self._twin, command)])
@@ -123,14 +131,20 @@ class KeyValueWalk(Walk):
 
     @action(share=0.5, weight=4)
     def script(self, rng: Random) -> None:
-        """Send an entry with scripts and other commands, so that the scripts see their writes."""
+        """Commit one log entry that mixes random scripts and plain commands.
+
+        A script must see the writes that precede it in the same entry.
+        """
         self._commit_and_check(
             [call for _ in range(rng.randint(1, 2)) for call in self._draw_calls(rng)]
         )
 
     @action(share=0.2, weight=2)
     def oversized_script(self, rng: Random) -> None:
-        """Send scripts whose effects may not fit into the entry."""
+        """Send scripts with a tiny limit on the entry's size, which their writes may exceed.
+
+        Do nothing while a recorded transcript is being sent, since its commands must all execute.
+        """
         if not self._commands.recorded:
             drawn = [call for _ in range(2) for call in self._draw_calls(rng, may_fail=True)]
             self._commit_and_check(drawn, rng.randrange(400))
@@ -147,7 +161,11 @@ class KeyValueWalk(Walk):
 
     @action(share=0.4, weight=4)
     def use_session(self, rng: Random) -> None:
-        """Send a write or a script in a session, or repeat an earlier one."""
+        """Send a write or a script in a session, or repeat an earlier one.
+
+        A session deduplicates writes, so a repeated one must get its original reply. Register a new
+        session if there is none, or if it has expired. Reads are sent outside the session.
+        """
         session, now_ms = self._session, self._twin.now_ms
         if session is None or now_ms - session.active_ms > SESSION_TTL_MS:
             [session_id] = self._replicas.commit([(b"SESSION", b"REGISTER")], now_ms)
@@ -166,7 +184,11 @@ class KeyValueWalk(Walk):
 
     @action(share=0.5, weight=2)
     def set_expiry(self, rng: Random) -> None:
-        """Let any key or hash field expire soon, so that every command meets expiry times."""
+        """Let any key or hash field expire soon, so that every command meets expiry times.
+
+        Do nothing while a recorded transcript is being sent. Item 3 of a key's content is the name
+        of its type.
+        """
         if self._twin.contents and not self._commands.recorded:
             db_index, name = key = rng.choice(list(self._twin.contents))
             ttl = b"%d" % rng.choice((5, 40, 4_000))
@@ -193,7 +215,11 @@ class KeyValueWalk(Walk):
         return calls.single_call(self._twin, self._draw_command(rng))
 
     def _draw_calls(self, rng: Random, *, may_fail: bool = False) -> Sequence[Call]:
-        """Draw a few commands, and put them into one script if scripts may call them."""
+        """Draw a few commands, and put them into one script if scripts may call them.
+
+        Otherwise, and sometimes anyway, return one call per command. The script is sometimes a
+        Redis function. With `may_fail`, the check allows it to be rejected as too large.
+        """
         commands = [self._draw_command(rng) for _ in range(rng.randint(1, 4))]
         if not rng.randrange(5) or not all(map(calls.is_scriptable, commands)):
             return [calls.single_call(self._twin, command) for command in commands]
@@ -208,7 +234,11 @@ class KeyValueWalk(Walk):
 
     @action(share=0.4)
     def move_and_return(self, rng: Random) -> None:
-        """Move a key away and back, in one of several ways. That must change nothing."""
+        """Move a key away and back, in one of several ways. That must change nothing.
+
+        The ways are RENAME, COPY, MOVE, SWAPDB, and DUMP with RESTORE; each is a list of (database,
+        request). Database 9 is otherwise unused. The reference machine does not get these requests.
+        """
         if not self._twin.contents:
             return
         db_index, key = rng.choice(list(self._twin.contents))
@@ -303,6 +333,7 @@ class KeyValueWalk(Walk):
     # --- Applying and checking a log entry ---
 
     def _read(self, db_index: int, *request: bytes) -> Reply:
+        """Run a read-only command on the leader, at the time of its last log entry."""
         machine = self._replicas.leader.machine
         return machine.read(in_database(db_index, request), machine.unix_ms)
 
@@ -314,7 +345,14 @@ class KeyValueWalk(Walk):
     ) -> None:
         """Apply calls as one log entry, and check replies, data and change notifications.
 
-        `before` is the data against which changes are detected; by default the current data.
+        Beforehand, act as if clients watched every key and were blocked on it. Afterwards the data
+        must equal that of the reference machine (the twin), and each change must have been
+        reported.
+
+        Args:
+            entry: The requests of the entry, each with the check of its reply.
+            bytes_max: The limit on the size of the writes of its scripts.
+            before: The data against which changes are detected; by default the current data.
         """
         twin, leader = self._twin, self._replicas.leader
         before = twin.contents if before is None else before
@@ -383,5 +421,6 @@ _SCANS: Final[dict[object, tuple[bytes, Request]]] = {
 
 
 def _expect_success(reply: Reply) -> None:
+    """Fail the test if a command that moves a key has returned an error."""
     if isinstance(reply, ErrorReply):
         raise PropertyViolated(MATCHES_TWIN, f"a key cannot be moved: {reply}")

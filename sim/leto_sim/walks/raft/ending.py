@@ -29,7 +29,9 @@ class WalkedCluster(NodeLevelRun):
     ) -> None:
         """Propose a batch of the workload's commands, and pass each outcome to `listener`.
 
-        If `is_reckless`, also draw the options of the request, which may get it rejected.
+        If `is_reckless`, also randomize the request's options, which may get it rejected: whether
+        the commands may enlarge the state (`may_grow`), the term in which they must be appended (0
+        for any), and the nodes that wait for their results (`awaited_by`).
         """
         cluster, workload = self.cluster, self.system.workload
         proposals = tuple(
@@ -61,6 +63,9 @@ class WalkedCluster(NodeLevelRun):
         """Heal all faults, and fail unless the cluster commits, converges, reads and compacts.
 
         If `watches` is true, also run the longer checks of liveness and of idle memory use.
+
+        First cancel any pending loss of quorum, and sometimes heal only a bare quorum, which must
+        commit a write by itself.
         """
         rng, cluster = stream(self.scenario.seed, "ending"), self.cluster
         self.operator.lose_quorum(())
@@ -88,7 +93,10 @@ class WalkedCluster(NodeLevelRun):
             self._check_idle_memory()
 
     def _require_committed_write(self, rng: Random) -> None:
-        """Fail the test unless a write commits, retrying at every leader once per heartbeat."""
+        """Fail the test unless a write commits, retrying at every leader once per heartbeat.
+
+        At random, send reads along with the writes; their outcomes are ignored.
+        """
         cluster, next_retry_at, also_reads = self.cluster, 0, rng.randrange(2)
         outcomes: list[Outcome | None] = []
 
@@ -148,7 +156,8 @@ class WalkedCluster(NodeLevelRun):
     def _check_memory_periodically(self, check_count: int) -> None:
         """Reschedule this callback without checking memory, which a short test cannot exhaust.
 
-        The override only keeps the scheduler's queue from running empty.
+        The override only keeps the scheduler's queue from running empty. `check_count` is unused,
+        and merely passed on.
         """
         interval_us = self.scenario.config.election_timeout_max_us
         self.scheduler.after(interval_us, self._check_memory_periodically, check_count)

@@ -38,16 +38,20 @@ def request_changes(
 
     Skip the request if no live node could lead afterwards. Fail the test if the node accepts it,
     but ends up with another configuration than the model predicts.
+
+    `process` is the node that gets the request, and `choose_host` picks the existing host that a
+    change concerns. A configuration without any electable voter is requested all the same, because
+    the node must reject it.
     """
     before, changes = process.status.configuration, list[ConfigurationChange]()
     for _ in range(rng.choice((1, 1, 2, 3))):
-        is_new = len(cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
-        host = cluster.add_blank_host() if is_new else choose_host()
+        uses_new_host = len(cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
+        host = cluster.add_blank_host() if uses_new_host else choose_host()
         changes.append(_draw_change(host, before, cluster, rng))
     expected = _expected_configuration(before, changes)
-    alive = [host.node_id for host in cluster.hosts if not host.is_gone]
-    could_lead = any(member.is_voter and member.priority for member in expected.members)
-    if could_lead and not can_lead(expected, alive.__contains__):
+    surviving_ids = [host.node_id for host in cluster.hosts if not host.is_gone]
+    has_electable_voter = any(member.is_voter and member.priority for member in expected.members)
+    if has_electable_voter and not can_lead(expected, surviving_ids.__contains__):
         return
     request_id = cluster.new_request_id()
     process.request(ChangeRequested(request_id, tuple(changes)), {request_id: ignore_outcome})

@@ -102,6 +102,8 @@ class RaftWalk(Walk):
 
         The rarer an event's signature has been so far, the more likely the run stops right after
         it, so that the next action hits an unusual state.
+
+        An event's signature is its type, together with the types of the actions that it caused.
         """
         super().take(step, rng)
         stop_factor = rng.choice((0, 0.2, 0.5, 1, 1))
@@ -144,7 +146,10 @@ class RaftWalk(Walk):
     # --- Choosing nodes and times ---
 
     def _choose_host(self, rng: Random) -> Host:
-        """Choose the host that was active last, the leader, or any host."""
+        """Choose the host that handled the last event, the leader's host, or any host.
+
+        If the chosen one is permanently destroyed (`is_gone`), choose a random one instead.
+        """
         last_handled, leader = self._cluster.last_turn, self._cluster.leader
         last_active = last_handled and last_handled[0]
         process = rng.choice((last_active, last_active, leader, None))
@@ -237,7 +242,11 @@ class RaftWalk(Walk):
 
     @action(share=0.5, weight=1.5)
     def delay_links(self, rng: Random) -> None:
-        """Hold back messages. Half of the time, later messages overtake them."""
+        """Hold back messages. Half of the time, later messages overtake them.
+
+        `clog` holds back all traffic of a link in order. `slow_links` only delays the messages that
+        are sent until `restore` is called, which happens within one heartbeat.
+        """
         links, for_us = self._draw_links(rng), _draw_duration_us(rng)
         self._log_links("delayed", links, for_us)
         if rng.randrange(2):
@@ -248,7 +257,7 @@ class RaftWalk(Walk):
             self._nemesis.after(rng.randrange(HEARTBEAT_US), restore)
 
     def _draw_links(self, rng: Random) -> Sequence[tuple[str, str]]:
-        """Choose all links of a node, or some of them."""
+        """Choose a node, and return all or about half of its links, as (source, target) names."""
         name, share = self._choose_host(rng).name, rng.choice((0.5, 1))
         others = [host.name for host in self._nemesis.machines if host.name != name]
         links = [link for other in others for link in ((name, other), (other, name))]
@@ -273,11 +282,15 @@ class RaftWalk(Walk):
 
     @action(share=0.3)
     def stall_machine(self, rng: Random) -> None:
+        """Keep a random node's state machine from applying entries for a random duration."""
         self._inject(self._choose_host(rng), faults.StallMachine, _draw_duration_us(rng))
 
     @action(share=0.15)
     def fill_disk(self, rng: Random) -> None:
-        """Report a full disk to a random node, and free space again after a random duration."""
+        """Report a full disk to a random node, and free space again after a random duration.
+
+        `has_reserve` tells the node whether the space that it keeps for emergencies is still free.
+        """
         if process := self._choose_host(rng).live_process:
             process.deliver(ev.DiskSpaceChanged(has_room=False, has_reserve=bool(rng.randrange(2))))
             has_room = ev.DiskSpaceChanged(has_room=True)
@@ -289,11 +302,12 @@ class RaftWalk(Walk):
 
     @action(share=0.1)
     def corrupt_chunk(self, rng: Random) -> None:
+        """Corrupt the next snapshot chunk that a random node reads from its disk."""
         self._inject(self._choose_host(rng), faults.CorruptChunks, 1)
 
     @action(share=0.5, weight=0.5)
     def disturb_clock(self, rng: Random) -> None:
-        """Advance, stop or speed up a clock, unless the walk relies on clocks for leases."""
+        """Advance, stop or speed up a node's clock, if the scenario has `has_bad_clocks`."""
         if not self.scenario.option("has_bad_clocks"):
             return
         if rng.randrange(2):
@@ -313,7 +327,10 @@ class RaftWalk(Walk):
 
     @action(share=0.6, weight=3)
     def depose_leader(self, rng: Random) -> None:
-        """Cut off the leader, let it take some requests, and wait for an election."""
+        """Cut off the leader, let it take some requests, and wait for an election.
+
+        The links are healed later. If there is no leader, only wait for one.
+        """
         leader, cluster = self._cluster.leader, self._cluster
         if leader is None:
             self._wait_until(lambda: cluster.leader is not None)
@@ -329,7 +346,7 @@ class RaftWalk(Walk):
 
     @action(share=0.8, weight=2)
     def heal(self, rng: Random) -> None:
-        """End the faults of the links or of one node before their time."""
+        """End all network faults, or all faults of one node, earlier than scheduled."""
         if rng.randrange(2):
             self.journal.log_event("the links are healed")
             self._nemesis.heal_links()
@@ -372,7 +389,12 @@ def _draw_duration_us(rng: Random) -> Micros:
 
 
 def _node_scenario(walk: WalkScenario) -> Scenario:
-    """Build a cluster scenario without clients or faults from the test's drawn settings."""
+    """Build a cluster scenario without clients or faults from the test's drawn settings.
+
+    `weather` is the network's behaviour, and `habits` shapes the proposed commands. `machine_us`
+    and `snapshot_us` are simulated processing times of the state machine. `tells_deaths` reports a
+    crash to the node's peers, and `heals_core_only` first heals only a quorum in the end.
+    """
     return Scenario(
         seed=walk.seed,
         nodes=walk.nodes,

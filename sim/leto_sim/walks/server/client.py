@@ -70,8 +70,8 @@ class Feature(Enum):
 def outcome_of(reply: Reply) -> RequestOutcome:
     """Classify a reply as acknowledged, rejected (without effect) or of unknown outcome.
 
-    An unexpected error counts as the operation's result, so that the comparison with the twin
-    fails.
+    An unexpected error counts as acknowledged, so that it is compared with the reference model's
+    reply, and fails the test.
     """
     if type(reply) is tuple and reply and isinstance(reply[0], ErrorReply):
         reply = reply[0]  # EXEC denies each command if the user has lost access since MULTI
@@ -107,7 +107,15 @@ class Client:
         db_index: int,
         features: Sequence[Feature],
     ) -> None:
-        """Connect to `machine`, and send the commands that select the database and the features."""
+        """Connect to the server on `machine`, and send the commands that set up the connection.
+
+        Args:
+            cluster: The simulated cluster.
+            machine: The simulated host of the server.
+            twin: The reference model. A position is an index into its list of states.
+            db_index: The database to select.
+            features: The modes to enable, such as client-side caching or a subscription.
+        """
         self.connection = Connection(cluster, machine, self._on_push)
         self.db_index = db_index
         self.features = features
@@ -137,7 +145,10 @@ class Client:
         return connection.is_open and not connection.is_leaving and has_space
 
     def _on_setup_replies(self, replies: Sequence[Reply]) -> None:
-        """Handle the replies to the setup commands: start sending, or close after an error."""
+        """Handle the replies to the setup commands: start sending, or close after an error.
+
+        For a subscriber, note how many messages were published so far: it must get all later ones.
+        """
         if any(isinstance(reply, ErrorReply) for reply in replies):
             self.connection.close()
             return
@@ -174,7 +185,11 @@ class Client:
             self.connection.flush(keep=keep)
 
     def queue_watch(self, read: Operation) -> None:
-        """Queue WATCH and a read of the same key. A transaction must follow."""
+        """Queue WATCH and a read of the same key. A transaction must follow.
+
+        The read shows which value was watched, so that `_check_watch` can later verify that the
+        transaction did not execute after that value had changed.
+        """
         attempt, command = _Attempt(read), read.commands[0]
 
         def on_replies(replies: Sequence[Reply]) -> None:
@@ -193,7 +208,12 @@ class Client:
         self.connection.queue(Call(read.commands, on_replies))
 
     def _on_sent(self, attempt: _Attempt) -> None:
-        """Record in `attempt` the state at the time of sending, for checking the reply later."""
+        """Record in `attempt` the state at the time of sending, for checking the reply later.
+
+        A position is an index into the reference model's list of states. Record the newest
+        committed position, the position that the connected server has applied, and the cached
+        replies that are already outdated there, which the server must invalidate before it answers.
+        """
         incarnation = self.connection.machine.incarnation
         applied_index = (
             incarnation.status.last_applied if incarnation and incarnation.has_started else 0
@@ -220,14 +240,18 @@ class Client:
         return store.shard_map if store else None
 
     def _last_seen_position(self, operation: Operation) -> int:
-        """Return the twin's position that the client has reached for the operation's first key."""
+        """Return the index of the newest model state that this client has already observed.
+
+        Observations made during a shard split count only for their own key, so the result depends
+        on the operation's first key.
+        """
         return max(self._position, self._position_by_key.get(operation.keys[0], 0))
 
     def _record_seen_position(self, attempt: _Attempt, position: int) -> None:
-        """Record that the client has seen the twin's state at `position`.
+        """Record that the client has observed the reference model's state number `position`.
 
-        If a shard split while the attempt was under way, the order holds only for the attempt's
-        key.
+        Later operations must not observe an older state. If a shard split while the attempt was
+        under way, that is required only of operations on the same key.
         """
         position = max(position, self._last_seen_position(attempt.operation))
         if attempt.shard_map == self._shard_map:
@@ -242,6 +266,10 @@ class Client:
 
         A rejected operation must never be applied. An unknown outcome, such as a timeout, permits
         anything.
+
+        An operation's `position` is set once the reference model has found it in the committed log.
+        A write in a session is exempt from the rule on rejections, because another attempt may
+        succeed.
         """
         operation, reply = attempt.operation, replies[-1]
         for read, cached_reply in attempt.outdated:
@@ -268,9 +296,10 @@ class Client:
             self._cache_results(operation, results)
 
     def _check_write(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
-        """Check that a write is committed, has the twin's results, and keeps the client's order.
+        """Check that a write is committed, has the expected results, and keeps the client's order.
 
-        Return the position just before the write.
+        `operation.position` is the index of the reference model's state that the write produced, or
+        None if it is not in the committed log. Return the index of the state just before the write.
         """
         operation, position = attempt.operation, attempt.operation.position
         if position is None:
@@ -290,10 +319,11 @@ class Client:
         return position - 1
 
     def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
-        """Check that a read's results match a state of the twin that is recent enough.
+        """Check that a read's results match a recent enough state of the reference model.
 
         The state must be no older than what the client has seen before and, unless it allows stale
-        reads, than what was committed at the time of sending. Return the oldest such position.
+        reads, than what was committed at the time of sending. Return the position (the index in the
+        model's list of states) of the oldest such state.
         """
         operation, states = attempt.operation, self._twin.states
         reads_and_results = [*zip(operation.commands, results, strict=True)]
@@ -319,9 +349,10 @@ class Client:
         raise self._violation(rule, operation, explanation)
 
     def _check_expiry(self, attempt: _Attempt, positions: Iterable[int]) -> None:
-        """Check that a read has not returned a key that had expired when it was sent.
+        """Check that a read has not returned a key that had expired when the read was sent.
 
-        `positions` are those of the states that match its results. One without such a key suffices.
+        `positions` are the indexes of the reference model's states that match the read's results.
+        The check passes if, in at least one of these states, none of the keys had expired.
         """
         operation = attempt.operation
         keys = [(operation.db_index, key) for key in operation.keys]
@@ -332,9 +363,10 @@ class Client:
         raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
 
     def _check_watch(self, attempt: _Attempt, position: int) -> None:
-        """Check that the watched key was unchanged at `position`, where a transaction executed.
+        """Check that a transaction did not execute after its watched key had changed.
 
-        A key that has its old value again counts as unchanged.
+        `position` is the index of the reference model's state just before the transaction. A key
+        that has its old value again counts as unchanged.
         """
         if attempt.is_watched and attempt.operation.writes and self._watched is not None:
             read, replies_at_watch = self._watched
@@ -346,18 +378,25 @@ class Client:
                 raise self._violation(WATCH_ISOLATES, attempt.operation, explanation)
 
     def _check_access(self, attempt: _Attempt, position: int) -> None:
-        """Check that a client with the ACL user `guest` had access for an operation that succeeded.
+        """Fail if an operation succeeded although the client's ACL user had no permission.
 
-        Access must exist in some state since the one that its server had at the time of sending.
-        For a read, that state must also be no older than `position`, the state that it saw.
+        This concerns only clients that log in as `guest`, a user whose access to all keys the test
+        grants and revokes at random. A server may lag behind, so the check passes if the user had
+        access in any state of the reference model that the server can have used.
+
+        Args:
+            attempt: The successful request. Its `node_position` is the index of the model state
+                that the server had reached when the request was sent; older states do not count.
+            position: The index of the model state that a read returned; older states do not count
+                either. It is ignored for a write.
         """
         operation = attempt.operation
         if Feature.GUEST not in self.features:
             return
-        oldest_position = (
+        oldest_state_index = (
             attempt.node_position if operation.writes else max(attempt.node_position, position)
         )
-        if not any(state.admits_guest for state in self._twin.states[oldest_position:]):
+        if not any(state.admits_guest for state in self._twin.states[oldest_state_index:]):
             raise self._violation(ACCESS_CONTROLLED, operation, "results, as the guest")
 
     def _violation(self, rule: str, operation: Operation, outcome: str) -> PropertyViolated:

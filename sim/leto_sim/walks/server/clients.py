@@ -45,6 +45,9 @@ class Clients:
 
         With `trusts_clocks`, all simulated clocks are right, so expiry is checked against the true
         time.
+
+        The reference model (the twin) is updated whenever the cluster commits entries. The
+        scenario's `divisions` are its planned shard splits.
         """
         self._trusts_clocks = trusts_clocks
         self._run, self._cluster = run, run.cluster
@@ -71,7 +74,10 @@ class Clients:
     # --- Following the log ---
 
     def _reset_model(self, entries: Sequence[Entry]) -> None:
-        """Reset the twin, the queue and the session, and replay `entries` into the new twin."""
+        """Start a new reference model (twin), and replay the committed `entries` into it.
+
+        Also forget the record of the job queue's pushes and pops, and the clients' shared session.
+        """
         true_time_ms = self._true_time_ms if self._trusts_clocks else None
         self._twin = Twin(self._workload, self._operations.get, true_time_ms)
         self._logs = [LogReplay()]  # one for each shard, in the order of their creation
@@ -85,9 +91,10 @@ class Clients:
         return HostClock().unix_ms(self._cluster.scheduler.now)
 
     def _follow_log(self) -> None:
-        """Pass the newly committed entries of all shards to the twin.
+        """Pass the newly committed entries of all shards to the reference model.
 
-        The log of a new shard starts as a copy of its parent's log up to the split.
+        The log of a new shard starts as a copy of its parent's log up to the split. The last item
+        of `last_shared_indexes` is that parent, with the index of the split.
         """
         shards = self._run.shards
         for shard in shards[len(self._logs) :]:
@@ -97,7 +104,12 @@ class Clients:
             self._catch_up(shard.checker_set, log)
 
     def _catch_up(self, checkers: Checkers, log: LogReplay) -> None:
-        """Pass one shard's newly committed entries to the twin, from any node that has them all."""
+        """Pass one shard's newly committed entries to the reference model.
+
+        `checkers` identifies the shard, and knows its last committed entry. `log` holds the entries
+        that were passed so far. The rest is copied from any node of the shard that has it in
+        memory; if there is no such node, nothing happens.
+        """
         last_committed = checkers.committed_log.last
         if last_committed.index <= len(log.entries):
             return
@@ -113,7 +125,11 @@ class Clients:
                 return
 
     def _on_forced_recovery(self, last_kept_index: Index) -> None:
-        """Disconnect all clients and roll the twin back, after RAFT RECOVER discards entries."""
+        """Disconnect all clients and roll the reference model back, after RAFT RECOVER.
+
+        The recovery discards the entries after `last_kept_index`. Every operation is marked as not
+        executed (no `position`), and replaying the kept entries marks the surviving ones again.
+        """
         self._cluster.reply_checker.on_forced_recovery(last_kept_index)
         for client in self._all_clients:
             client.connection.close(abort=True)
@@ -145,8 +161,13 @@ class Clients:
     def _draw_operation(
         self, rng: Random, client: Client, wrapping: Wrapping, *, writes: bool | None = None
     ) -> Operation:
-        """Draw a random operation for `client`, and register it so that the twin can find it."""
-        # A guest could be allowed to publish, but denied the rest of the operation.
+        """Draw a random operation for `client`, and register it under its unique token.
+
+        The reference model uses the token to recognize the operation in the log. `wrapping` says
+        whether it is sent bare, or in a transaction, script or session. `writes` forces writes
+        (True) or reads (False); None allows both.
+        """
+        # The ACL user `guest` could be allowed to publish, but denied the rest of the operation.
         may_publish = wrapping is not Wrapping.SESSION and Feature.GUEST not in client.features
         operation = self._workload.draw(
             rng, client.db_index, wrapping, writes=writes, may_publish=may_publish
@@ -177,6 +198,9 @@ class Clients:
         """Queue a new or a repeated write in the shared session, which deduplicates writes.
 
         If there is no session yet, queue its registration instead.
+
+        The last argument of the `SESSION PERFORM` prefix is the oldest unacknowledged sequence
+        number. It stays 1, so that the server keeps every reply.
         """
         session = self._session
         if Feature.GUEST in client.features:
@@ -216,14 +240,18 @@ class Clients:
     # --- The end ---
 
     def await_success(self, machines: Sequence[ServerMachine], *, writes: bool = True) -> None:
-        """Run the simulation until a write (or else a read) succeeds; fail the run on a timeout.
+        """Run the simulation until a write succeeds, or a read if `writes` is false.
 
         Operations are sent repeatedly to the leaders among `machines`, or to all if none leads.
+        Fail the run on a timeout.
         """
         clients: dict[str, Client] = {}
         rng, db_index = self._rng, self._workload.db_indexes[0]
 
         def send() -> None:
+            """Send an operation to each target server that has none pending, reconnecting if
+            needed.
+            """
             for machine in [each for each in machines if each.is_leader] or machines:
                 client = clients.get(machine.name)
                 if client is None or not (client.connection.is_open or client.result_count):
@@ -258,7 +286,10 @@ class Clients:
         self._run.run_until(poll, failure_message)
 
     def await_replies(self) -> None:
-        """Wait until every request is answered. Push elements for the blocked clients."""
+        """Run the simulation until every request is answered; fail the run on a timeout.
+
+        Meanwhile push jobs to the shared list, so that clients in blocking pops get their replies.
+        """
         pushers: list[Client] = []
 
         def unblock_pops() -> None:
@@ -299,6 +330,9 @@ class Clients:
         """Wait for all invalidations and Pub/Sub messages, check the job list, and disconnect.
 
         Fail the run if one of them does not arrive, or if a job was lost or duplicated.
+
+        With `had_faults`, a pop whose outcome is unknown may have lost a job. The job list is not
+        checked after a forced recovery, which discards entries.
         """
 
         def missing() -> Sequence[str]:

@@ -46,7 +46,10 @@ class TurnRecorder(EventRecorder):
         self._signature: set[object] = set()
 
     def on_order(self, process: Process, order: world.Fact | world.Order) -> None:
-        """Record an order (an I/O request of the server), and add its kind to the turn's signature.
+        """Record an I/O request (`order`) of a server, and add its kind to the turn's signature.
+
+        The kind is the type of each operation of a disk job, the event name of a log line, or else
+        the request's type. `on_fact` is the base class's way to record any input or output.
 
         Raises:
             PropertyViolated: The server logs an error that no injected fault explains.
@@ -114,7 +117,7 @@ class WalkedCluster(ServerLevelRun):
         self._await_agreement()
 
     def _check_memory(self, number: int) -> None:
-        """Check nothing: a walk is too short to fill a node, and the check is slow."""
+        """Skip the periodic memory check: it is slow, and a walk is too short to fill a node."""
 
 
 class WalkedServers(WalkedCluster):
@@ -129,7 +132,7 @@ class WalkedServers(WalkedCluster):
         return [Shard("the only shard", self.cluster.checker_set)]
 
     def _run_final_checks(self) -> None:
-        """Compare each node's data with the reference machine."""
+        """Fail unless each node's data equals that of the reference state machine at its index."""
         for machine in self.cluster.machines:
             _, node = machine.running
             store = node.server.status.store

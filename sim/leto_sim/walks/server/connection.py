@@ -42,7 +42,11 @@ class Connection:
         machine: ServerMachine,
         on_push: Callable[[Sequence[Reply]], None] = lambda _: None,
     ) -> None:
-        """Start connecting to `machine`. `on_push` receives the RESP3 push messages."""
+        """Start connecting to `machine`. `on_push` receives the RESP3 push messages.
+
+        The connection has its own table of simulated sockets, and is the only dial (id 1) in it.
+        Requests may be queued and flushed before it is established.
+        """
         self.machine = machine
         self._network, self._scheduler = cluster.network, cluster.scheduler
         self._on_push = on_push
@@ -100,7 +104,7 @@ class Connection:
             self._network.half_close(self._sockets, self._socket.connection)
 
     def close(self, *, abort: bool = False) -> None:
-        """Hang up, without waiting for replies."""
+        """Close the connection without waiting for replies; with `abort`, reset it (TCP RST)."""
         self._is_closed = True
         if self._socket is not None:
             self._network.close(self._sockets, self._socket.connection, abort=abort)
@@ -111,12 +115,12 @@ class Connection:
             self._network.transmit(self._sockets, self._socket.connection, self._output)
             self._output = b""
 
-    def _on_fact(self, fact: world.Fact) -> None:
-        """Handle a network event (`fact`): received bytes, or the connection's start or end.
+    def _on_fact(self, event: world.Fact) -> None:
+        """Handle a network event: received bytes, or the connection's start or end.
 
         Fail the run if the server sends a malformed reply.
         """
-        match fact:
+        match event:
             case world.BytesReceived(data=data):
                 self._parser.feed(data)
                 for reply in self._parser.take(UNLIMITED):

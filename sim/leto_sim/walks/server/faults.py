@@ -40,7 +40,12 @@ class ClusterWalk(Walk):
     step_counts = (40, 80, 120)
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, run: WalkedCluster) -> None:
-        """Attach to the simulated cluster of `run`, and read the walk's mode from the scenario."""
+        """Attach to the simulated cluster of `run`, and read the walk's mode from the scenario.
+
+        A calm walk has no faults. One that loses data destroys disks. A reckless one changes the
+        membership at any time; it is the default unless a node runs an older release
+        (`older_level`) or shard splits are planned (`divisions`).
+        """
         super().__init__(scenario, system, traced=run.journal.is_traced)
         self._run = run
         self._cluster, self._nemesis, self._operator = run.cluster, run.nemesis, run.server_operator
@@ -56,7 +61,11 @@ class ClusterWalk(Walk):
         self._is_reckless = not (self._is_calm or self._loses_data or needs_stable_members)
 
     def start(self) -> None:
-        """Let all nodes join, unless the walk starts without that, and enable leases if chosen."""
+        """Wait until all nodes have joined, and enable leader leases if the scenario has them.
+
+        With the option `starts_unformed`, a walk that may change the membership at any time (a
+        reckless one) skips the wait, so that faults hit the cluster while it forms.
+        """
         if not (self.scenario.option("starts_unformed") and self._is_reckless):
             self._run.form_cluster()
         if lease_us := self.scenario.option("lease_us"):
@@ -67,6 +76,9 @@ class ClusterWalk(Walk):
         """Perform the step's action, and then run the cluster for a random number of turns.
 
         The rarer a kind of turn has been so far, the more likely the step ends right after it.
+
+        A turn is one iteration of a server's event loop, and its kind (signature) is the set of the
+        types of I/O that it requested.
         """
         super().take(step, rng)
         stop_bias = rng.choice((0, 0.2, 0.5, 1, 1))
@@ -79,7 +91,10 @@ class ClusterWalk(Walk):
                 return
 
     def _run_next_turn(self) -> None:
-        """Run the scheduler until the journal records an event, for a bounded number of calls."""
+        """Run the scheduler until some server has done something that the journal records.
+
+        Give up after a bounded number of scheduled callbacks.
+        """
         event_count_before = self.journal.events
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
             self.scheduler.step()
@@ -129,7 +144,10 @@ class ClusterWalk(Walk):
 
     @action(share=0.2)
     def change_role(self, rng: Random) -> None:
-        """Make a random node a voter or a learner, or change its election priority."""
+        """Make a random node a voter or a learner, or change its election priority.
+
+        Do so only in a walk that may change the membership at any time (a reckless one).
+        """
         name, priority = self._choose_victim(rng).name, rng.randrange(3)
         changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
         if self._is_reckless:
@@ -137,7 +155,11 @@ class ClusterWalk(Walk):
 
     @action(share=0.25, weight=0.5)
     def remove_node(self, rng: Random) -> None:
-        """Remove a random node from the cluster, or destroy its disk if the walk may lose data."""
+        """Remove a random node from the cluster, if the walk's mode allows membership changes.
+
+        A walk that may lose data injects a safe removal or the loss of a disk. A reckless walk
+        sends LEAVE at once, without regard to the quorum.
+        """
         if self._loses_data:
             self._inject_at_victim(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
         elif self._is_reckless:
@@ -243,7 +265,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.15, weight=0.7)
     def shut_down(self, rng: Random) -> None:
-        """Stop a random server gracefully, and restart it."""
+        """Stop a random server gracefully, and restart it at once (after a downtime of 0)."""
         self._inject_at_victim(rng, faults.StopServer, 0)
 
     @action(share=0.2)
@@ -269,7 +291,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.1, weight=0.5)
     def fail_disk(self, rng: Random) -> None:
-        """Make an operation on a random server's disk fail with an I/O error."""
+        """Make a random server's next disk sync fail, or the reads of its next start."""
         self._inject_at_victim(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
 
     @action(share=0.4, weight=0.5)
@@ -288,7 +310,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.6, weight=1.5)
     def heal(self, _rng: Random) -> None:
-        """End all faults early. Under load, little time passes in a walk."""
+        """End all faults now. Under load, too little time passes for them to end by themselves."""
         self.journal.log_event("all faults end")
         self._nemesis.heal()
 

@@ -141,7 +141,11 @@ PROGRAM_LIMITS: Final[_Choices] = {
 
 
 def server_scenario(walk: WalkScenario) -> ServerScenario:
-    """Return the configuration of the simulated servers, with the walk's limits and no faults."""
+    """Return the configuration of the simulated servers, with the walk's limits and no faults.
+
+    `weather` is the network's behaviour, `manners` is the clients', and `round_us` and `entry_us`
+    are simulated processing times. With `names_hosts`, addresses have host names.
+    """
     reply_timeout_us = walk.option("server.reply_within_us", Limits().reply_within_us)
     limits = Limits(
         leader_wait_us=reply_timeout_us * 3 // 4,
@@ -183,7 +187,11 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
 
 
 def sharded_scenario(walk: WalkScenario) -> ServerScenario:
-    """Return the servers' configuration with one or two planned splits of the first shard."""
+    """Return the servers' configuration with one or two planned splits of the first shard.
+
+    Each split moves the hash slots from `first_slot` upwards to a new shard of the given extra
+    `nodes`. The second split happens only if the option `splits_again` is 1.
+    """
     new_shard_size = walk.option("splitting_nodes", 1)
     first_slot = walk.option("first_slot", SLOT_COUNT // 2)
     splits = (

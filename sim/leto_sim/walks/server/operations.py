@@ -151,6 +151,9 @@ class Workload:
 
         `writes` forces all of its commands to be writes (True) or reads (False). `may_publish`
         allows PUBLISH as a write. With shards, all commands use the same key.
+
+        Each entry of `_COMMANDS` is (read templates, write templates). A session belongs to one
+        shard, so its operations always use the first key.
         """
         token = b"<#%d>" % next(self._token_numbers)
         command_count = (

@@ -31,7 +31,11 @@ class RecklessOperator(ServerOperator):
 
     @property
     def is_idle(self) -> bool:
-        """True if all machines are members with their final roles, at their current ports."""
+        """True if the committed membership is stable, and consists of exactly the simulated hosts.
+
+        The leader must be ready, no change may be pending, no member may still be joining, and each
+        member's address must have its host's current port.
+        """
         leader = self._cluster.leader
         if leader is None or not leader.status.is_ready or not self.has_no_pending_change:
             return False
@@ -51,7 +55,7 @@ class RecklessOperator(ServerOperator):
         *commands: str,
         on_replies: Callable[[Sequence[Reply]], None] = lambda _: None,
     ) -> None:
-        """Send commands once, on a new connection."""
+        """Send commands once, on a new connection; pass all their replies to `on_replies`."""
         self._cluster.log_event(f"to {machine.name}: {'; '.join(commands)}")
         connection = Connection(self._cluster, machine)
 

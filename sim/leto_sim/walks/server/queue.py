@@ -78,6 +78,9 @@ class Queue:
 
         `remaining` are the jobs still in the list. After faults, each pop with an unknown outcome
         may have lost one job.
+
+        A job may exist (be received or remain) once, or not at all if its push was rejected. A job
+        that a server has sent in a reply is not lost, even if the reply never arrived.
         """
         counts = self._received + Counter(remaining)
         for job, count in counts.items():

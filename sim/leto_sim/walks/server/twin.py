@@ -105,7 +105,7 @@ class Twin:
         return len(self.states) - 1
 
     def position_at(self, index: Index) -> int:
-        """Return the position of a node that has applied the log up to `index`."""
+        """Return the position in `states` of the newest state at or before log entry `index`."""
         return bisect_right(self.states, index, key=lambda state: state.index) - 1
 
     def apply(self, entry: Entry, log: LogReplay) -> None:
@@ -114,6 +114,9 @@ class Twin:
         Requests that failed or were aborted are skipped. Internal requests change the command level
         (the version of the commands' behaviour), the clock or the ACL users. A client's operation
         is recognized by the unique token in its arguments.
+
+        An internal request is (`DATABASE`, database index, name, arguments...). The ACL user
+        `guest` has access if the latest change of users grants all keys.
         """
         requests_and_replies, index = log.append(entry), entry.id.index
         if not isinstance(entry.payload, Command):
@@ -149,10 +152,11 @@ class Twin:
                 raise PropertyViolated(EXPIRES_IN_TIME, f"entry {index} is {ahead_ms} ms ahead")
 
     def _execute(self, operation: Operation | None, index: Index) -> None:
-        """Execute a write found in entry `index`, and store its results and position in it.
+        """Execute a client's write that was found in log entry `index`.
 
-        Fail the run if it was rejected earlier, or was already executed and is not a retry in a
-        session.
+        Store in `operation` the expected replies and its position, which is the index of the
+        resulting state in `states`. Fail the run if the client was told that it was rejected, or if
+        it was already executed and is not a retry in a session.
         """
         if operation is None or not operation.writes:
             return

@@ -97,6 +97,8 @@ class ServerWalk(ClusterWalk):
 
         The client may hold some back until it is chosen again, and may disconnect right after
         sending.
+
+        `keep` is the number of requests that are held back; 100 means all of them.
         """
         client = self._clients.choose(rng, self._choose_server(rng))
         for _ in range(rng.choice((1, 1, 2, 3, 6))):

@@ -47,7 +47,12 @@ class ObjectWalk(SessionClients):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        """Choose the operations that this run uses, and create both nodes and the plain object."""
+        """Choose the operations that this run uses, and create both nodes and the plain object.
+
+        `_node` applies the requests. `_spare` is the node that restores the next snapshot, after
+        which the two swap roles. `_plain` is the ordinary Python object that gives the expected
+        results.
+        """
         super().__init__(scenario, system, traced=traced)
         rng, names = stream(scenario.seed, "operations"), list(sample.OPERATIONS)
         self._operation_names = [
@@ -84,6 +89,9 @@ class ObjectWalk(SessionClients):
         The key is either new, or an earlier one that the node must still remember; then the outcome
         must be the original one. A `NAMED` request is a call, and a `SETTLE` request a
         cancellation.
+
+        Keys are numbered in the order of their first use. A node remembers at most `NAMES_MAX`
+        keys, for `NAME_TTL_MS` each. A cancellation of a new key has the outcome None.
         """
         since_ms = self._now_ms - idempotency_keys.NAME_TTL_MS
         recent = list(enumerate(self._idempotent_calls))[-idempotency_keys.NAMES_MAX :]
@@ -109,20 +117,26 @@ class ObjectWalk(SessionClients):
 
     @action(share=0.8, weight=3)
     def snapshot(self, rng: Random) -> None:
-        """Start a snapshot. Or finish it, and continue on another node that restores it."""
+        """Start a snapshot, or else finish the one that was started.
+
+        To finish it, the spare node restores it and replays the later log entries. Its state must
+        then equal the active node's, and the two swap roles.
+        """
         self.journal.log_event("a snapshot starts" if self._snapshot is None else "it is restored")
         if self._snapshot is None:
             self._snapshot = len(self._log), self._node.snapshot(rng.choice((3, 50, 1 << 16)))
             return
-        (length, chunks), self._snapshot, spare = self._snapshot, None, self._spare
+        (snapshot_log_length, chunks), self._snapshot, spare = self._snapshot, None, self._spare
         spare.begin_restore()
         for chunk in chunks:
             spare.restore_chunk(chunk)
         spare.finish_restore()
-        for request, stamp_ms in self._log[length:]:
+        for request, stamp_ms in self._log[snapshot_log_length:]:
             run_to_end(spare.begin(request, stamp_ms))
-        ours, theirs = (b"".join(node.snapshot(1 << 16)) for node in (spare, self._node))
-        check_equal(SAME_CONTENT, ours, theirs)
+        restored_content, active_content = (
+            b"".join(node.snapshot(1 << 16)) for node in (spare, self._node)
+        )
+        check_equal(SAME_CONTENT, restored_content, active_content)
         self._node, self._spare = spare, self._node
 
     def _apply(self, request: Request, stamp_ms: int) -> ServerReply:
@@ -153,7 +167,11 @@ class ObjectWalk(SessionClients):
         return Reply(Verdict.DONE, _outcome_of(reply.result)) if is_done else reply
 
     def _draw_command(self, rng: Random) -> bytes:
-        """Draw and encode a call of a few operations, and remember them for the plain object."""
+        """Draw and encode a call of a few operations, and remember them for the plain object.
+
+        An operation is (name, integer argument, value). One call in five ends with an operation
+        that raises, so that it must be rolled back.
+        """
         operations = tuple(
             (rng.choice(self._operation_names), rng.randint(-2, 4), rng.choice(sample.VALUES))
             for _ in range(rng.randint(1, 4))

@@ -96,10 +96,10 @@ class SessionClients(Walk):
 
     @action(share=1, weight=8)
     def send(self, rng: Random) -> None:
-        """Create a client's next command, and mostly deliver it; otherwise `repeat` may do so
-        later.
+        """Create a client's next command, and usually deliver it; if not, `repeat` may do so later.
 
         The command may acknowledge earlier results, by raising the oldest unacknowledged number.
+        Each item of `client.sent` is (sequence number, oldest unacknowledged number, command).
         """
         client, command = self._choose_client(rng), self._draw_command(rng)
         if client is None or command is None:
@@ -120,7 +120,10 @@ class SessionClients(Walk):
 
     @action(share=0.7, weight=2)
     def pass_time(self, rng: Random) -> None:
-        """Let up to a session's lifetime pass, or elect a leader whose clock is behind."""
+        """Let up to a session's lifetime pass, or elect a leader whose clock is behind.
+
+        The dummy request has session id 0, which no session has.
+        """
         ttl_ms = sessions.SESSION_TTL_MS
         delay_ms = rng.choice((1, ttl_ms // 4, ttl_ms // 4, ttl_ms // 2, ttl_ms))
         self.journal.log_event(f"{delay_ms} ms pass")
@@ -130,6 +133,7 @@ class SessionClients(Walk):
         self._leader_clock_lag_ms = rng.choice((0, 0, ttl_ms // 2))
 
     def _choose_client(self, rng: Random) -> _Client | None:
+        """Choose one of the four most recently used sessions, or None if there is none."""
         return rng.choice(self._clients[-4:]) if self._clients else None
 
     def _is_live(self, client: _Client) -> bool:
@@ -202,7 +206,10 @@ class SessionWalk(SessionClients):
 
     @action(share=0.7, weight=2)
     def restore(self, _rng: Random) -> None:
-        """Continue on another node, which restores a snapshot over its older state."""
+        """Restore a snapshot on the spare node, over its older state, and continue on that node.
+
+        Then check, by calling `finish`, that its content equals the reference machine's.
+        """
         self.journal.log_event("another node restores a snapshot")
         content = self._sessions.snapshot()
         self._spare_sessions.restore(content)
@@ -226,7 +233,10 @@ class SessionWalk(SessionClients):
         return self._apply(sessions.perform(*position, command, stamp_ms=stamp_ms))
 
     def _draw_command(self, rng: Random) -> bytes | None:
-        """Draw a write from the workload, without its header; None if it drew no write."""
+        """Draw a write from the workload, without its header; None if it drew no write.
+
+        The journal's event count serves as the unique request id.
+        """
         workload = self.system.workload
         for request in workload.draw(rng, _PROFILE):
             if isinstance(request, Propose):

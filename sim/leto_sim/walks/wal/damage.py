@@ -19,7 +19,11 @@ class Damage:
 
 
 def damage_a_file(directory: SimulatedDirectory, rng: Random) -> Damage | None:
-    """Damage one random file. Return None if all files are empty."""
+    """Damage one random file. Return None if all files are empty.
+
+    The last two files, which are the newest, are chosen more often. A `stray` block is a
+    misdirected write: a copy of a block from elsewhere.
+    """
     names = [file.name for file in directory.listing() if file.size_bytes]
     if not names:
         return None

@@ -88,13 +88,13 @@ class LogDriver:
     # --- The disk queue ---
 
     def submit(self, steps: Iterable[Step], then: Callable[[], None] | None = None) -> None:
-        """Queue steps, and a function to call when they are complete."""
+        """Queue disk operations (`steps`), and a function `then` to call when they are complete."""
         self._queue += steps
         if then is not None:
             self._queue.append(then)
 
     def run_disk_steps(self, steps_max: int = 1 << 30) -> None:
-        """Perform up to `steps_max` queued steps."""
+        """Perform up to `steps_max` queued disk operations and callbacks; by default all."""
         while self._queue and steps_max:
             step, steps_max = self._queue.popleft(), steps_max - 1
             if callable(step):
@@ -130,6 +130,11 @@ class LogDriver:
         state_index_after = len(self._states) - 1
 
         def on_durable() -> None:
+            """Record which model states are now provably durable, and acknowledge the write.
+
+            A new segment proves all states before this call durable. A new frame in the same
+            segment proves those that had been acknowledged when the frame was built.
+            """
             if end.segment != start.segment:
                 self._proven_by_segment, self._last_frame = (
                     state_index_before,
@@ -147,7 +152,10 @@ class LogDriver:
         self.submit(steps, on_durable)
 
     def write(self, write: Write, then: Callable[[], None] | None = None) -> None:
-        """Queue a write. When it is durable, preallocate space, as a server does."""
+        """Queue a write. When it is durable, preallocate space, as a server does, and call `then`.
+
+        As a server must, first tell the log if the write gives this node peers.
+        """
 
         def on_written() -> None:
             if self.has_space:
@@ -171,6 +179,10 @@ class LogDriver:
         """Recover the log, check its state, and queue the disk steps that open it.
 
         Return the partly received snapshot, if there is one.
+
+        If the directory has no log (no `head`), create one; `founding` is the snapshot of a node
+        that bootstraps a cluster. Fail the test unless the opened log has the expected state and
+        owner, and a higher incarnation number (count of starts) than before.
         """
         self._queue.clear()
         self.is_open = False
@@ -196,6 +208,7 @@ class LogDriver:
             raise PropertyViolated(READS_WHAT_WAS_WRITTEN, explanation)
 
         def on_opened() -> None:
+            """Mark the log as open, and reset the model's states to the recovered one."""
             log.synced(log.end)
             self.is_open, self._incarnation, self._states = True, restored.incarnation, [state]
             self._acknowledged_state_index = self._proven_by_frame = self._proven_by_segment = 0
@@ -245,6 +258,9 @@ class LogDriver:
         """Fail unless the recovered state is one that was written, and is recent enough.
 
         Without injected `damage`, also check the `had_peers` flag and any partly received snapshot.
+
+        `head` is the recovered metadata, or None if no log was found, which is allowed only if the
+        log has never been opened (`_incarnation` is 0).
         """
         head, partial_snapshot = recovered.head, recovered.part
         if head is None:
@@ -272,7 +288,12 @@ class LogDriver:
             )
 
     def _oldest_allowed(self, damage: Damage | None) -> int:
-        """Return the position in `_states` of the oldest state that recovery may return."""
+        """Return the index in `_states` of the oldest state that recovery may return.
+
+        Without damage, that is the last acknowledged state. Damage can look like a torn write, so
+        then recovery must only keep what later data proves to have been durable: a later frame if
+        the last frame is still recognizable, and otherwise a later segment.
+        """
         last_frame = self._last_frame
         if damage is None:
             return self._acknowledged_state_index

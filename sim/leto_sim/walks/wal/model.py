@@ -21,10 +21,12 @@ class StoredState:
 
     @property
     def before_log(self) -> EntryId:
+        """The id of the last entry that compaction has removed from the log."""
         return BEFORE_LOG if self.snapshot is None else self.snapshot.before_log
 
     @property
     def last_included(self) -> EntryId:
+        """The id of the last entry that the snapshot covers."""
         return BEFORE_LOG if self.snapshot is None else self.snapshot.last_included
 
     @property

@@ -86,7 +86,10 @@ class WalWalk(Walk):
             )
 
     def take(self, step: Step, rng: Random) -> None:
-        """Perform the action, and some disk steps. Only a crash can interrupt the log's opening."""
+        """Perform the action, and then a random number of the queued disk operations.
+
+        If the log is still being opened, finish that first, unless the action is a crash.
+        """
         if not self._driver.is_open and step.action not in ("crash", "crash_a_copy"):
             self._driver.run_disk_steps()
         self._commit_index = max(self._commit_index, self._driver.latest_state.last_included.index)
@@ -95,7 +98,11 @@ class WalWalk(Walk):
         self._driver.run_disk_steps(rng.choice((0, 1, 2, 3, 5, 8, 100)))
 
     def finish(self) -> None:
-        """Restart, compact the whole log, and check that only a few files remain."""
+        """Check that compaction frees the disk: empty the log, and require that few files remain.
+
+        First crash, half of the time. Then install a leader's snapshot whose index is beyond every
+        entry that was ever written, and compact.
+        """
         driver, rng = self._driver, Random(self.scenario.seed)
         driver.run_disk_steps()
         if rng.randrange(2):
@@ -211,26 +218,36 @@ class WalWalk(Walk):
 
     @action(share=0.8, weight=4)
     def snapshot(self, rng: Random) -> None:
-        """Start a snapshot of this node, or record the one that was started."""
+        """Write the file of a local snapshot, or record the metadata of the one written before.
+
+        The snapshot ends at a random durable entry, which counts as committed from then on. Do
+        nothing while the metadata of another snapshot is not yet durable.
+        """
         node, driver = self._node, self._driver
         if node.is_metadata_write_pending:
             return
         if node.snapshot_writer is not None:
             self._record_own_snapshot(node.snapshot_writer, rng)
             return
-        newer = [e.id for e in self._durable_entries if e.id > driver.latest_state.last_included]
-        if newer:
-            last = rng.choice((newer[-1], rng.choice(newer)))
-            self._commit_index = max(self._commit_index, last.index)
+        newer_entry_ids = [
+            e.id for e in self._durable_entries if e.id > driver.latest_state.last_included
+        ]
+        if newer_entry_ids:
+            last_included = rng.choice((newer_entry_ids[-1], rng.choice(newer_entry_ids)))
+            self._commit_index = max(self._commit_index, last_included.index)
             if not driver.has_space:
                 driver.append(driver.log.steps_before_snapshot)
-            node.snapshot_writer = driver.log.snapshots.take(last)
-            content, size = content_of(last, rng.choice((0, *_SNAPSHOT_SIZES))), 300
-            for offset in range(0, len(content), size):
-                driver.submit(node.snapshot_writer.append(content[offset : offset + size]))
+            node.snapshot_writer = driver.log.snapshots.take(last_included)
+            content, chunk_bytes = content_of(last_included, rng.choice((0, *_SNAPSHOT_SIZES))), 300
+            for offset in range(0, len(content), chunk_bytes):
+                driver.submit(node.snapshot_writer.append(content[offset : offset + chunk_bytes]))
 
     def _record_own_snapshot(self, writer: SnapshotWriter, rng: Random) -> None:
-        """Make a written snapshot current, unless a leader's snapshot has superseded it."""
+        """Make a written snapshot current, unless a leader's snapshot has superseded it.
+
+        `before_log` is the entry up to which the log may be compacted. It is sometimes older than
+        the snapshot's last entry, so that trailing entries are kept.
+        """
         state, taken, self._node.snapshot_writer = self._driver.latest_state, writer.taken, None
         last = taken.last_included
         if state.last_included.index < last.index:
@@ -245,7 +262,7 @@ class WalWalk(Walk):
             self._write_snapshot_metadata(Write(seq=0, snapshot=mark), rng)
 
     def _write_snapshot_metadata(self, write: Write, rng: Random) -> None:
-        """Write snapshot metadata. Mostly compact as soon as it is durable, as a node does."""
+        """Write snapshot metadata. Usually compact once it is durable, as a node does."""
         node = self._node
         node.is_metadata_write_pending, compacts = True, rng.randrange(4)
 
@@ -258,7 +275,11 @@ class WalWalk(Walk):
 
     @action(share=0.5, weight=5)
     def receive_chunk(self, rng: Random) -> None:
-        """Store the next chunk of a leader's snapshot. With the last one, install the snapshot."""
+        """Store the next chunk of a leader's snapshot. With the last one, install the snapshot.
+
+        Do nothing while the previous chunk or snapshot metadata is not yet durable. As in Raft, the
+        whole log is discarded unless it contains the snapshot's last entry.
+        """
         node, driver = self._node, self._driver
         if node.is_chunk_pending or node.is_metadata_write_pending:
             return
@@ -267,32 +288,41 @@ class WalWalk(Walk):
             or node.incoming_snapshot_id.index <= self._commit_index
         ):
             self.restart_transfer(rng)
-        last, offset = node.incoming_snapshot_id, node.received_bytes
-        assert last is not None, "a transfer was started"
-        content = content_of(last, _SNAPSHOT_SIZES[last.index % len(_SNAPSHOT_SIZES)])
+        last_included, offset = node.incoming_snapshot_id, node.received_bytes
+        assert last_included is not None, "a transfer was started"
+        content = content_of(
+            last_included, _SNAPSHOT_SIZES[last_included.index % len(_SNAPSHOT_SIZES)]
+        )
         data = content[offset : offset + driver.sizes.chunk_bytes]
-        write = Write(seq=0, chunk=SnapshotChunk(last_included=last, offset=offset, data=data))
+        write = Write(
+            seq=0, chunk=SnapshotChunk(last_included=last_included, offset=offset, data=data)
+        )
         node.received_bytes += len(data)
         if node.received_bytes < len(content):
             node.is_chunk_pending = True
             driver.write(write, lambda: setattr(node, "is_chunk_pending", False))
             return
-        if all(entry.id != last for entry in driver.latest_state.entries):
+        if all(entry.id != last_included for entry in driver.latest_state.entries):
             write.truncate_from = driver.latest_state.before_log.index + 1
-        write.hard_state = HardState(last.term) if last.term > self._term else None
+        write.hard_state = (
+            HardState(last_included.term) if last_included.term > self._term else None
+        )
         write.snapshot = SnapshotMark(
-            last_included=last,
+            last_included=last_included,
             configuration=_configuration(2),
             size_bytes=len(content),
             checksum=crc32(content),
-            before_log=last,
+            before_log=last_included,
         )
         node.incoming_snapshot_id = None
         self._write_snapshot_metadata(write, rng)
 
     @action(share=0.3)
     def restart_transfer(self, rng: Random) -> None:
-        """Start to receive another snapshot, or the same one again."""
+        """Start to receive another snapshot, or the same one again.
+
+        Choose the id of its last included entry, which must be beyond the commit index.
+        """
         node, last = self._node, self._driver.latest_state.last
         index = rng.randint(self._commit_index + 1, max(last.index, self._commit_index) + 3)
         candidates = [EntryId(self._term + 1, index), last, node.incoming_snapshot_id]
@@ -358,7 +388,10 @@ class WalWalk(Walk):
 
     @action(share=0.3)
     def stop(self, rng: Random) -> None:
-        """Shut down cleanly, after which any damage must be detected, and start again."""
+        """Shut down cleanly, check recovery on a damaged copy of the files, and start again.
+
+        Sometimes only a few of the shutdown's disk operations are performed before the restart.
+        """
         self._driver.run_disk_steps()
         self._driver.append(self._driver.log.steps_to_stop)
         self._driver.run_disk_steps(rng.choice((100, rng.randrange(8))))
@@ -388,6 +421,7 @@ class WalWalk(Walk):
 
 
 def _configuration(members: int) -> Configuration:
+    """Return a configuration with the given number of members, named n1, n2 and so on."""
     numbers = range(1, members + 1)
     return Configuration(
         tuple(Member(node_id=NodeId(n), name=f"n{n}", address=f"a{n}") for n in numbers)
