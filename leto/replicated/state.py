@@ -53,6 +53,11 @@ class StateReader:
     """An incremental snapshot loader. The machine does not change until `finish`."""
 
     def __init__(self, machine: Machine) -> None:
+        """Start loading a snapshot into `machine`.
+
+        `_fields` maps each field's dotted path to its owning machine and its definition.
+        `_contents` holds the partly restored values by path.
+        """
         self._machine = machine
         self._fields = {path: (owner, field) for path, owner, field in walk_fields(machine)}
         self._contents: dict[str, Any] = {}

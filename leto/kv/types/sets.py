@@ -433,6 +433,7 @@ def store_combined(
 def sintercard(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Count the members common to `numkeys` sets, up to LIMIT (0 means no limit)."""
     key_count = read_count(arguments[1], 1, errors.KEY_COUNT_NOT_POSITIVE)
     if key_count > len(arguments) - 2:
         return errors.TOO_MANY_KEYS

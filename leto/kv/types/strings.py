@@ -262,6 +262,7 @@ def getex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 @command("GETRANGE key start end", "readonly; 2.4.0", "Return a part of a value")
 @command("SUBSTR key start end", "readonly; 1.0.0", "Return a part of a value, like GETRANGE")
 def getrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Return the bytes between two inclusive offsets; negative ones count from the end."""
     start, end = read_integer(arguments[2]), read_integer(arguments[3])
     value = keyspace.get_stored_string(arguments[1]) or b""
     if end < start < 0:
@@ -417,6 +418,7 @@ def msetnx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     level=4,
 )
 def msetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Set `numkeys` key-value pairs and their expiry; return 1, or 0 if NX or XX prevents it."""
     count = read_count(arguments[1], 1, errors.INVALID_KEY_COUNT, _KEYS_MAX)
     pairs_end = 2 + 2 * count
     if pairs_end > len(arguments):

@@ -338,6 +338,7 @@ def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
 def geosearchstore(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Search the source key (argument 2), and store the matches at the destination (argument 1)."""
     return _search(keyspace, arguments, arguments[2], arguments[3:], destination=arguments[1])
 
 
@@ -354,6 +355,11 @@ def geosearchstore(
     "Find the places in a circle",
 )
 def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
+    """Search around a position, by rewriting the center and radius as GEOSEARCH options.
+
+    The arguments are the key (1), longitude and latitude (2, 3), radius and unit (4, 5), and
+    options.
+    """
     area = (b"FROMLONLAT", *arguments[2:4], b"BYRADIUS", *arguments[4:6])
     return _search(keyspace, arguments, arguments[1], arguments[6:], area)
 
@@ -373,6 +379,10 @@ def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
 def georadiusbymember(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Search around a member, by rewriting the center and radius as GEOSEARCH options.
+
+    The arguments are the key (1), the member (2), the radius and its unit (3, 4), and options.
+    """
     area = (b"FROMMEMBER", arguments[2], b"BYRADIUS", *arguments[3:5])
     return _search(keyspace, arguments, arguments[1], arguments[5:], area)
 

@@ -234,6 +234,7 @@ def _range_reply(
 def zrangestore(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
+    """Store a range of the source key (argument 2) at the destination (1); return its size."""
     entries, count = _select_range(keyspace, _Options(), arguments[2:], _ZRANGE_OPTIONS)
     return run_stepwise(
         keyspace, store_sorted_set(keyspace, arguments[1], iter_small_chunks(entries)), count

@@ -318,6 +318,7 @@ def apply_to_ids(
     "Set the last id of a stream",
 )
 def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Set a stream's last id and, optionally, its counters, unless they contradict its entries."""
     last_id = read_id(arguments[2])
     options = read_options(
         arguments, ENTRIESADDED=at_least_parser(0, errors.NEGATIVE_ENTRIES_ADDED)

@@ -60,6 +60,10 @@ command("XGROUP", "write; 5.0.0", "Manage consumer groups")
     "Create a consumer group",
 )
 def _xgroup_create(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Create a group that reads after the given id; `$` means the stream's last id.
+
+    The arguments are the subcommand (1), the key (2), the group (3), the id (4), and options.
+    """
     creates_stream = any(arg.upper() == b"MKSTREAM" for arg in arguments[5:])
     other_options = tuple([arg for arg in arguments[5:] if arg.upper() != b"MKSTREAM"])
     entries_read = _read_entries_read(arguments[1], other_options)
@@ -83,6 +87,10 @@ def _xgroup_create(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Re
     "Set the last id that a group has delivered",
 )
 def _xgroup_setid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Set a group's last delivered id (argument 4) and its count of entries read.
+
+    Argument 1 is the subcommand, 2 is the key, and the options start at 5.
+    """
     entries_read = _read_entries_read(arguments[1], arguments[5:])
     stream, group = _get_group_for_update(keyspace, arguments)
     id_text = arguments[4]
@@ -130,6 +138,7 @@ def _get_group_for_update(keyspace: Keyspace, arguments: Request) -> tuple[Strea
 
 @command("XGROUP CREATECONSUMER key group consumer", "denyoom; insert; 6.2.0", "Create a consumer")
 def _xgroup_createconsumer(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Add a consumer (argument 4) to a group of the key (argument 2); return 1 if it is new."""
     stream, group = _get_group_for_update(keyspace, arguments)
     if arguments[4] in group.consumers:
         return 0
@@ -144,6 +153,7 @@ def _xgroup_createconsumer(keyspace: Keyspace, arguments: Request, stamp_ms: int
     "Delete a consumer and return how many entries it had pending",
 )
 def _xgroup_delconsumer(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+    """Delete a consumer (argument 4) from a group of the key (2); return its pending count."""
     stream, group = _get_group_for_update(keyspace, arguments)
     if arguments[4] not in group.consumers:
         return 0

@@ -33,6 +33,7 @@ command(
 
 @command("XINFO CONSUMERS key group", "5.0.0", "Describe the consumers of a group")
 def _xinfo_consumers(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Describe each consumer of a group (argument 3) of the stream at a key (argument 2)."""
     stream = required(keyspace.get_collection(arguments[2], Stream), errors.NO_SUCH_KEY)
     group = stream.groups.get(arguments[3])
     if group is None:
