@@ -112,7 +112,8 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Configure the transport and report the new connection to `on_opened`."""
         self.transport = cast("asyncio.Transport", transport)  # always true for TCP
-        # Have asyncio report any buffered output: the server enforces the output limits.
+        # With a limit of 0, asyncio calls `resume_writing` whenever its buffer has drained
+        # completely. The server enforces the real output limits itself.
         self.transport.set_write_buffer_limits(high=0)
         sock: socket.socket = transport.get_extra_info("socket")
         with suppress(OSError):  # already disconnected; the transport will report it

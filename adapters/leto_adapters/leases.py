@@ -148,10 +148,12 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
         while True:
             await asyncio.sleep(self._ttl_s / _RENEWALS_PER_TTL)
             requested_at, is_renewed = loop.time(), None
-            with contextlib.suppress(Exception):  # retried until the lease expires
+            # After an error, `is_renewed` stays None, and the next round tries again.
+            with contextlib.suppress(Exception):
                 is_renewed = await self._try_renew(held)
-            # Count from before the request, so that the lease expires here before it does in the
-            # cluster.
+            # Count the TTL from before the request, so that the lease expires here before it does
+            # in the cluster. If the renewal was refused (False), move the timeout into the past,
+            # which cancels the block at once.
             if is_renewed:
                 self._lease_timeout.reschedule(requested_at + self._ttl_s)
             elif is_renewed is not None:

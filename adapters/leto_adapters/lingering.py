@@ -45,8 +45,7 @@ class Lingering(asyncio.Protocol):
         self._on_closed(exc)
 
     def _close_when_quiet(self, periods_left: int) -> None:
-        """Close the transport if no input came for `QUIET_S`; otherwise check again after that
-        time.
+        """Close the transport if no input came for `QUIET_S`; otherwise check again later.
 
         `periods_left` limits the number of further checks. The first call, with the maximum, only
         starts the timer.

@@ -194,8 +194,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
                 return
             self._is_established = self._can_receive = self._can_send = True
             self._on_established()
-            rest, self._handshake_input = bytes(self._handshake_input), bytearray()
-            self._receive(rest)
+            data_after_handshake, self._handshake_input = bytes(self._handshake_input), bytearray()
+            self._receive(data_after_handshake)
 
     def _feed_handshake(self) -> None:
         """Pass input to OpenSSL until the handshake is complete, and keep what follows it.
@@ -216,9 +216,9 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 
     def _encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         """Encrypt at most one record's worth of data."""
-        sent = self._tls.write(data)
-        while sent < len(data):  # the peer has negotiated smaller records
-            sent += self._tls.write(memoryview(data)[sent:])
+        encrypted_bytes = self._tls.write(data)
+        while encrypted_bytes < len(data):  # the peer has negotiated smaller records
+            encrypted_bytes += self._tls.write(memoryview(data)[encrypted_bytes:])
         return self._outgoing.read()
 
     def _receive(self, data: bytes) -> None:
@@ -285,7 +285,10 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
 def _record_sized_parts(data: bytes | bytearray | memoryview) -> list[memoryview]:
     """Split data into parts of at most one record's size, without copying it."""
     view = memoryview(data)
-    return [view[at : at + _RECORD_BYTES_MAX] for at in range(0, len(view), _RECORD_BYTES_MAX)]
+    return [
+        view[offset : offset + _RECORD_BYTES_MAX]
+        for offset in range(0, len(view), _RECORD_BYTES_MAX)
+    ]
 
 
 class HandshakeQueue:

@@ -68,16 +68,16 @@ def check_directory(path: Path) -> Mapping[str, object]:
         Failed: The data is corrupt or missing, or a node is using the directory.
     """
     with open_stopped_directory(path) as directory:
-        outcome = read_log(directory).outcome
-        if isinstance(outcome, Corrupt):
-            raise Failed(f"{path} is damaged: {outcome}")
-        if outcome.head is None:
+        recovered = read_log(directory).outcome
+        if isinstance(recovered, Corrupt):
+            raise Failed(f"{path} is damaged: {recovered}")
+        if recovered.head is None:
             raise Failed(f"{path} holds no data of a node")
-        snapshot = outcome.head.snapshot
-        machine = None if snapshot is None else read_snapshot(directory, snapshot)
-    if isinstance(machine, Corrupt):
-        raise Failed(f"{path} is damaged: {machine}")
-    return _describe_node(outcome, machine)
+        snapshot = recovered.head.snapshot
+        loaded_snapshot = None if snapshot is None else read_snapshot(directory, snapshot)
+    if isinstance(loaded_snapshot, Corrupt):
+        raise Failed(f"{path} is damaged: {loaded_snapshot}")
+    return _describe_node(recovered, loaded_snapshot)
 
 
 def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Mapping[str, object]:

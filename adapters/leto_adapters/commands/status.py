@@ -123,7 +123,8 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
     """
     with subcommand.connect(addresses, credentials) as client:
         seed_info, seed_address = subcommand.fetch_info(client), client.address
-    for address in [] if seed_info.get("leader") else addresses:  # it may have only just started
+    # If the seed knows no leader, try the others: it may have only just started.
+    for address in [] if seed_info.get("leader") else addresses:
         with suppress(Failed):
             info = subcommand.fetch_info_at(address, credentials, MEMBER_TIMEOUT_S)
             if info.get("leader"):
@@ -176,9 +177,13 @@ def _merge_reports(seed_report: Report, shard_reports: Sequence[Report]) -> Repo
     if len(shard_reports) == 1:
         return seed_report
     problems = [
-        f"slots {shard.slots}: {text}" for shard in shard_reports for text in shard.problems
+        f"slots {shard_report.slots}: {text}"
+        for shard_report in shard_reports
+        for text in shard_report.problems
     ]
-    warnings = dict.fromkeys([text for shard in shard_reports for text in shard.warnings])
+    warnings = dict.fromkeys(
+        [text for shard_report in shard_reports for text in shard_report.warnings]
+    )
     return attrs.evolve(seed_report, problems=problems, warnings=list(warnings))
 
 

@@ -219,13 +219,13 @@ def _stream_commands(
                 yield make_request("XADD", name, format_id(record), *decode_entry_fields(record))
             else:
                 metadata.load([part])
-    counts = (
+    counter_args = (
         "ENTRIESADDED",
         metadata.added_count,
         "MAXDELETEDID",
         format_id(metadata.max_deleted_id),
     )
-    yield make_request("XSETID", name, format_id(metadata.last_id), *counts)
+    yield make_request("XSETID", name, format_id(metadata.last_id), *counter_args)
     yield from _consumer_group_commands(name, metadata)
 
 
@@ -234,16 +234,16 @@ def _consumer_group_commands(key: bytes, stream: Stream) -> Iterator[Request]:
 
     `XCLAIM ... FORCE`, with a minimum idle time of 0, creates each pending entry.
     """
-    for name, group in stream.groups.items():
+    for group_name, group in stream.groups.items():
         yield make_request(
-            *("XGROUP", "CREATE", key, name, format_id(group.last_id)),
+            *("XGROUP", "CREATE", key, group_name, format_id(group.last_id)),
             *("ENTRIESREAD", group.entries_read),
         )
         for consumer in group.consumers:
-            yield make_request("XGROUP", "CREATECONSUMER", key, name, consumer)
+            yield make_request("XGROUP", "CREATECONSUMER", key, group_name, consumer)
         for delivery in map(Delivery.decode, group.pending):
             yield make_request(
-                *("XCLAIM", key, name, delivery.consumer, 0, format_id(delivery.stream_id)),
+                *("XCLAIM", key, group_name, delivery.consumer, 0, format_id(delivery.stream_id)),
                 *("TIME", delivery.time_ms, "RETRYCOUNT", delivery.delivery_count),
                 *("FORCE", "JUSTID"),
             )

@@ -102,23 +102,23 @@ class DataFiles:
     def _read_file(self, file: _File, *, is_last: bool, was_checked: bool) -> Iterator[FileItem]:
         """Yield one file's RDB items, if it starts with any, and then its AOF commands."""
         chunks = self._count_read_bytes(file.read_chunks())
-        source = RdbInput(chunks, is_checksum_verified=was_checked)
+        rdb_input = RdbInput(chunks, is_checksum_verified=was_checked)
         if file.starts_with(_RDB_MAGICS):
-            yield from read_dump(source)
-            if source.aux_fields.get(b"aof-base") == b"1" and not self._has_manifest:
+            yield from read_dump(rdb_input)
+            if rdb_input.aux_fields.get(b"aof-base") == b"1" and not self._has_manifest:
                 raise Failed(
                     f"{file.path} is only the first part of an append-only file: name the folder"
                     " that also holds the later writes and the manifest"
                 )
-        if source.offset == file.size_bytes:
+        if rdb_input.offset == file.size_bytes:
             return
-        if not file.starts_with(_AOF_PREFIXES, source.offset):
+        if not file.starts_with(_AOF_PREFIXES, rdb_input.offset):
             raise MalformedRdb(
-                f"it goes on at byte {source.offset} after its end"
-                if source.offset
+                f"it goes on at byte {rdb_input.offset} after its end"
+                if rdb_input.offset
                 else "it is neither a dump of Redis nor an append-only file"
             )
-        yield from self._read_writes(file, source, chunks, is_last=is_last)
+        yield from self._read_writes(file, rdb_input, chunks, is_last=is_last)
 
     def _count_read_bytes(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Pass chunks through, adding their sizes to `read_bytes` for the progress display."""
@@ -127,17 +127,17 @@ class DataFiles:
             yield chunk
 
     def _read_writes(
-        self, file: _File, source: RdbInput, chunks: Iterator[bytes], *, is_last: bool
+        self, file: _File, rdb_input: RdbInput, chunks: Iterator[bytes], *, is_last: bool
     ) -> Iterator[Request]:
         """Yield the commands of an AOF, holding back those of a transaction until its EXEC.
 
-        The commands start in the bytes that `source` has buffered beyond any RDB preamble, and
+        The commands start in the bytes that `rdb_input` has buffered beyond any RDB preamble, and
         continue in `chunks`. As in Redis, an incomplete write is dropped at the end of the last
         file (`is_last`), and is an error elsewhere.
         """
         parser = RequestParser()
         transaction: list[Request] | None = None
-        parser.feed(source.read_buffered())
+        parser.feed(rdb_input.read_buffered())
         while True:
             while requests := parser.take(_REQUESTS_PER_BATCH):
                 for request in requests:

@@ -207,13 +207,17 @@ class _KeyCopier:
         The `1` passed to `_batch_into_commands` is the number of strings per list element.
         """
         yield from _batch_into_commands(("RPUSH", key), elements, 1)
-        count = len(elements)
-        while elements and count >= FIRST_PAGE_ELEMENTS:  # a short first page is the whole list
+        copied_count = len(elements)
+        while (
+            elements and copied_count >= FIRST_PAGE_ELEMENTS
+        ):  # a short first page is the whole list
             elements = as_strings(
-                self._client.execute_checked("LRANGE", key, count, count + PAGE_ELEMENTS - 1)
+                self._client.execute_checked(
+                    "LRANGE", key, copied_count, copied_count + PAGE_ELEMENTS - 1
+                )
             )
             yield from _batch_into_commands(("RPUSH", key), elements, 1)
-            count += len(elements)
+            copied_count += len(elements)
 
     def _collection_commands(
         self, key: bytes, reply: Reply, scan_command: str, write_command: str
@@ -247,11 +251,13 @@ class _KeyCopier:
             for entry in entries:
                 entry_id, fields = as_tuple(entry)
                 yield make_request("XADD", key, as_bytes(entry_id), *as_strings(fields))
-        counts: list[bytes | str | int] = []
+        counter_args: list[bytes | str | int] = []
         if b"entries-added" in stream_info:  # since Redis 7.0
-            counts += ["ENTRIESADDED", as_integer(stream_info[b"entries-added"])]
-            counts += ["MAXDELETEDID", as_bytes(stream_info[b"max-deleted-entry-id"])]
-        yield make_request("XSETID", key, as_bytes(stream_info[b"last-generated-id"]), *counts)
+            counter_args += ["ENTRIESADDED", as_integer(stream_info[b"entries-added"])]
+            counter_args += ["MAXDELETEDID", as_bytes(stream_info[b"max-deleted-entry-id"])]
+        yield make_request(
+            "XSETID", key, as_bytes(stream_info[b"last-generated-id"]), *counter_args
+        )
         for group in as_tuple(self._client.execute_checked("XINFO", "GROUPS", key)):
             yield from self._consumer_group_commands(key, as_map(group))
 
@@ -263,19 +269,21 @@ class _KeyCopier:
         `group_info` comes from XINFO GROUPS. `XCLAIM ... FORCE`, with a minimum idle time of 0,
         creates each pending entry.
         """
-        name = as_bytes(group_info[b"name"])
+        group_name = as_bytes(group_info[b"name"])
         entries_read = group_info.get(b"entries-read")
-        counts = ("ENTRIESREAD", entries_read) if isinstance(entries_read, int) else ()
+        entries_read_args = ("ENTRIESREAD", entries_read) if isinstance(entries_read, int) else ()
         last_id = as_bytes(group_info[b"last-delivered-id"])
-        yield make_request("XGROUP", "CREATE", key, name, last_id, *counts)
-        for consumer in as_tuple(self._client.execute_checked("XINFO", "CONSUMERS", key, name)):
+        yield make_request("XGROUP", "CREATE", key, group_name, last_id, *entries_read_args)
+        for consumer in as_tuple(
+            self._client.execute_checked("XINFO", "CONSUMERS", key, group_name)
+        ):
             consumer_name = as_bytes(as_map(consumer)[b"name"])
-            yield make_request("XGROUP", "CREATECONSUMER", key, name, consumer_name)
+            yield make_request("XGROUP", "CREATECONSUMER", key, group_name, consumer_name)
         now_ms = time.time_ns() // 1_000_000
         start: bytes | None = b"-"
         while start is not None:
             pending = as_tuple(
-                self._client.execute_checked("XPENDING", key, name, start, "+", PAGE_ELEMENTS)
+                self._client.execute_checked("XPENDING", key, group_name, start, "+", PAGE_ELEMENTS)
             )
             start = _next_page_start(pending)
             for pending_entry in pending:
@@ -286,7 +294,7 @@ class _KeyCopier:
                     "RETRYCOUNT",
                     as_integer(delivery_count),
                 )
-                claim_args = (key, name, as_bytes(consumer), 0, as_bytes(entry_id))
+                claim_args = (key, group_name, as_bytes(consumer), 0, as_bytes(entry_id))
                 yield make_request("XCLAIM", *claim_args, *delivery_args, "FORCE", "JUSTID")
 
 

@@ -31,14 +31,14 @@ def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> boo
     Raises:
         Failed: A file is corrupt, or has unsupported data and `skips_unknown` is false.
     """
-    stream = WriteStream()
+    aof_translator = WriteStream()
     has_writes = False
     unsupported: dict[str, str] = {}
     for index, item in enumerate(files.read()):
         if index % _PROGRESS_EVERY_ITEMS == 0:
             report.print_progress(f"reading: {100 * files.read_bytes // files.size_bytes} %")
         has_writes = has_writes or isinstance(item, tuple)
-        for name, database, reason in _find_unsupported(item, stream):
+        for name, database, reason in _find_unsupported(item, aof_translator):
             database_text = "" if database is None else f" in database {database}"
             unsupported.setdefault(f"{quote_arg(name)}{database_text}", reason)
     if unsupported and not skips_unknown:
@@ -93,21 +93,21 @@ def write_files(files: DataFiles, target: Target, report: Report, *, has_writes:
     """
     if has_writes:
         target.write(0, b"*", (b"FLUSHALL",))
-    writer, stream = DumpWriter(target, report), WriteStream()
+    rdb_writer, aof_translator = DumpWriter(target, report), WriteStream()
     for index, item in enumerate(files.read(was_checked=True)):
         if has_writes:
             target.pause_expiry()
         if isinstance(item, tuple):
-            writer.flush()
-            stream.replay(item, time.time_ns() // 1_000_000, target, report)
+            rdb_writer.flush()
+            aof_translator.replay(item, time.time_ns() // 1_000_000, target, report)
             report.write_count += 1
         else:
-            writer.write(item)
+            rdb_writer.write(item)
         if index % _PROGRESS_EVERY_ITEMS == 0:
             report.print_progress(
                 f"{report.key_count} keys, {100 * files.read_bytes // files.size_bytes} %"
             )
-    writer.flush()
+    rdb_writer.flush()
     if has_writes:
         target.resume_expiry()
     target.flush()

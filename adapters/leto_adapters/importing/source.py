@@ -64,9 +64,9 @@ class SourceServer:
         """
         self.spool.retains_read_data = True
         try:
-            source = RdbInput(self._read_chunks())
-            for _ in read_dump(source):
-                report.print_progress(f"{source.offset >> 20} MiB received")
+            rdb_input = RdbInput(self._read_chunks())
+            for _ in read_dump(rdb_input):
+                report.print_progress(f"{rdb_input.offset >> 20} MiB received")
         except MalformedRdb as error:
             raise Failed(
                 f"the dump of {self.server.address} cannot be read, and nothing was written:"
@@ -76,13 +76,13 @@ class SourceServer:
 
     def read_dump(self) -> Iterator[Item]:
         """Yield the items of the validated snapshot, then prepare to read the command stream."""
-        source = RdbInput(self._read_chunks(), is_checksum_verified=True)
-        yield from read_dump(source)
+        rdb_input = RdbInput(self._read_chunks(), is_checksum_verified=True)
+        yield from read_dump(rdb_input)
         # A replica forwards its master's stream, whose last SELECT came before the snapshot.
-        self._writes = WriteStream(int(source.aux_fields.get(b"repl-stream-db", b"0")))
+        self._writes = WriteStream(int(rdb_input.aux_fields.get(b"repl-stream-db", b"0")))
         self._parser = RequestParser()
         self._read_bytes = 0
-        self._feed(source.read_buffered())
+        self._feed(rdb_input.read_buffered())
 
     def _read_chunks(self) -> Iterator[bytes]:
         """Yield data from the spool indefinitely, waiting whenever it is empty."""

@@ -100,8 +100,8 @@ class Blocking(BlockingProxy[SharedT]):
             The result of `look`.
         """
         self._loop.check_open()
-        read = self._target.read(look, policy=policy)
-        return self._loop.run(as_coroutine(read))
+        read_coroutine = self._target.read(look, policy=policy)
+        return self._loop.run(as_coroutine(read_coroutine))
 
     def close(self) -> None:
         """Stop the node and its background thread."""

@@ -42,8 +42,8 @@ class LockContext(LeaseContext[int]):
         `_take_lease` is a replicated command that returns the lock's current lease. This context
         holds the lock if the lease has its random holder id (`_lease_key`).
         """
-        name, node = self._name, self._machine._caller.node.name  # noqa: SLF001
-        lease = await self._machine._take_lease(name, self._lease_key, node, self._ttl_ms)  # noqa: SLF001
+        name, node_name = self._name, self._machine._caller.node.name  # noqa: SLF001
+        lease = await self._machine._take_lease(name, self._lease_key, node_name, self._ttl_ms)  # noqa: SLF001
         self._other_lease = lease if lease.key != self._lease_key else None
         return None if self._other_lease else lease.token
 
@@ -53,11 +53,11 @@ class LockContext(LeaseContext[int]):
 
     async def _wait_until_free(self) -> None:
         """Wait until the other holder's lease changes or expires."""
-        machine, name, other = self._machine, self._name, self._other_lease
-        assert other is not None, "the last attempt found another holder"
+        machine, name, other_lease = self._machine, self._name, self._other_lease
+        assert other_lease is not None, "the last attempt found another holder"
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(max(other.until_ms - machine.now_ms, 0) / 1000):
-                await machine._caller.wait_until(lambda: machine._leases.get(name) != other)  # noqa: SLF001
+            async with asyncio.timeout(max(other_lease.until_ms - machine.now_ms, 0) / 1000):
+                await machine._caller.wait_until(lambda: machine._leases.get(name) != other_lease)  # noqa: SLF001
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
         """Release the lock if this context holds it, whether or not the `with` block raised."""

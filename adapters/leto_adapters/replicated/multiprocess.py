@@ -178,8 +178,8 @@ class WorkerConnection:
 
         A program version is the version of the user's state machine commands that a node runs.
         """
-        own_version = {self._node.name: self._machine.commands.version}
-        versions = {**self._node.program.program_versions, **own_version}
+        own_version_by_name = {self._node.name: self._machine.commands.version}
+        versions = {**self._node.program.program_versions, **own_version_by_name}
         if versions != self._sent_program_versions:
             self._sent_program_versions = versions
             self._send(encode_frame(b"P", json.dumps(versions).encode()))
@@ -324,7 +324,7 @@ class RemoteNode(NodeHandle[Any]):
     async def _on_frame(self, frame_type: bytes, payload: bytes) -> None:
         """Handle a frame from the node's process.
 
-        S is a snapshot chunk. A is a request that the node has applied, which `begin` applies to
+        S is a snapshot chunk. A is a request that the node has applied, which is now executed on
         this worker's copy; if this copy's results have differed from the leader's for too long,
         raise an error. P has the version of each node's commands, and N the cluster's status. The
         other types are responses to this worker's requests.

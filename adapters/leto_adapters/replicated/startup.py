@@ -142,7 +142,7 @@ def replicate(
             block, which is then cancelled.
         TimeoutError: No node at `join` admitted this one within `patience_s`.
     """
-    shared = ReplicatedMachine(machine) if isinstance(machine, Machine) else None
+    machine_wrapper = ReplicatedMachine(machine) if isinstance(machine, Machine) else None
     settings = build_settings(
         machine,
         name=name,
@@ -155,11 +155,13 @@ def replicate(
         timeout_s=timeout_s,
         tls=tls,
         pass_over=pass_over,
-        program_version=0 if shared is None else shared.commands.version,
+        program_version=0 if machine_wrapper is None else machine_wrapper.commands.version,
     )
     if not shared_by_workers:
-        return _run_node(machine, shared, settings, Path(directory), patience_s, timeout_s, tls)
-    if shared is None:
+        return _run_node(
+            machine, machine_wrapper, settings, Path(directory), patience_s, timeout_s, tls
+        )
+    if machine_wrapper is None:
         raise InvalidSettings("shared_by_workers=True: only a Machine can be shared")
 
     def start(hosted_machine: Machine) -> AbstractAsyncContextManager[Machine]:
@@ -177,7 +179,7 @@ def replicate(
             tls,
         )
 
-    return shared_node(machine, shared, name, Path(directory), start, timeout_s)
+    return shared_node(machine, machine_wrapper, name, Path(directory), start, timeout_s)
 
 
 @asynccontextmanager
@@ -251,14 +253,14 @@ async def _start_runtime(runtime: Runtime) -> asyncio.Task[Stop]:
 
 async def _wait_until_stopped(run_task: asyncio.Task[Stop]) -> None:
     """Wait for the node's task to end, deferring any cancellation until its files are closed."""
-    cancelled: asyncio.CancelledError | None = None
+    deferred_cancellation: asyncio.CancelledError | None = None
     while not run_task.done():
         try:
             await asyncio.wait((run_task,))
         except asyncio.CancelledError as error:
-            cancelled = error
-    if cancelled is not None:
-        raise cancelled
+            deferred_cancellation = error
+    if deferred_cancellation is not None:
+        raise deferred_cancellation
 
 
 def _describe_join_timeout(settings: Settings, join_timeout_s: float) -> str:
