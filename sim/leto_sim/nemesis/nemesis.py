@@ -42,7 +42,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         super().__init__(self)
         # Callbacks for `heal_links`; each restores some links that a user's test has cut.
         self.link_healers: list[Callable[[], None]] = []
-        self._has_fault_phase_ended = False
+        self._has_fault_phase_ended = False  # once set, the callbacks of `after` are skipped
 
     # --- Fault injection ---
 
@@ -138,9 +138,9 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 ):
                     self.clog(*link, exponential_us(mean_us, draws.roll(index)[0]))
             case f.SlowLinks(source_mask, target_mask, factor, for_us):
-                self.after(
-                    for_us, self.slow_links(self._links_between(source_mask, target_mask), factor)
-                )
+                links = self._links_between(source_mask, target_mask)
+                restore_speed = self.slow_links(links, factor)
+                self.after(for_us, restore_speed)
             case _:
                 assert_never(fault)
 
@@ -172,7 +172,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self._schedule_on_node(for_us, partial(self.slow_down, event_us=0), name)
             case f.DriftClock(_, rate, for_us):
                 if self._try_admit_clock_fault(rate):
-                    self.run_clock(name, rate)
+                    self.run_clock(name, rate)  # sets the speed of the node's clock
                     self._schedule_on_node(for_us, partial(self.run_clock, rate=TRUE_RATE), name)
             case f.TakeSnapshotNow():
                 self.take_snapshot(name)
@@ -185,7 +185,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self.fill_disk(name, including_reserve=including_reserve)
                 self._schedule_on_node(for_us, partial(self.fill_disk, is_full=False), name)
             case f.FailReads(_, starts):
-                self.fail_reads(name, starts)
+                self.fail_reads(name, starts)  # `starts` is the number of startups that fail
             case f.LoseDisk(_, at_once):
                 self.lose_disk(name, at_once=at_once)
             case f.RemoveNode():
@@ -205,7 +205,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         leader = self.leader
         if leader is not None and leader.joining:
             self._partition_for([leader.name, *leader.joining], for_us)
-        elif self.is_changing:
+        elif self.is_changing:  # a membership change is in progress
             self.after(_JOIN_POLL_INTERVAL_US, self._partition_leader_with_joiners, for_us)
 
     def _restart_after_disk_failure(self, name: str, down_us: Micros) -> None:
@@ -267,7 +267,8 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
 
     def _cut_for(self, links: Iterable[Link], for_us: Micros) -> None:
         """Cut the links now, and restore them after `for_us`."""
-        self.after(for_us, self.sever(links))
+        restore_links = self.sever(links)
+        self.after(for_us, restore_links)
 
     def _partition_for(self, side: Collection[str], for_us: Micros) -> None:
         """Cut all links between the nodes in `side` and the other nodes for `for_us`."""

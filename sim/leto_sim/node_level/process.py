@@ -123,7 +123,7 @@ class Process:
         self._transmit, self._traps = cluster.network.send, cluster.traps
         self._digest_key = b"%d.%d" % identity
         self.clock = Clock.draw(stream(cluster.seed, "clock", *identity), scenario.clock_drift)
-        self._timer_at: Micros | None = None
+        self._timer_at: Micros | None = None  # when the timer fires, in simulated time
         self._timer_deadline: Micros | None = None  # the timer's deadline by the node's own clock
         self._listeners: dict[RequestId, OutcomeListener] = {}
         self._decision_lines: list[str] = []  # trace lines of the event being handled
@@ -353,9 +353,9 @@ class MachineRunner:
         self.results: dict[Index, bytes] = {}
         self._is_busy = False  # applying entries or restoring a snapshot
         self.trap: Callable[[], None] | None = None  # called at the next job; set by the nemesis
-        self._job_count = 0
+        self._job_count = 0  # selects the random value for each job's delay
         self._free_at: Micros = 0
-        self._stalled_until: Micros = 0
+        self._stalled_until: Micros = 0  # the end of an injected stall
         self._stalled_jobs: list[Callable[[], None]] = []  # jobs submitted during a stall
 
     # --- Faults ---
@@ -401,7 +401,7 @@ class MachineRunner:
         self._check_idle(description)
         self._is_busy = True
         trap, self.trap = self.trap, None
-        if trap is not None:
+        if trap is not None:  # a fault that has been waiting for this job
             trap()
 
     def _check_idle(self, description: str) -> None:

@@ -25,7 +25,7 @@ EventT = TypeVar("EventT")
 
 MS: Final = 1_000
 SECOND: Final = 1_000 * MS
-TRUE_RATE = 1_000_000
+TRUE_RATE = 1_000_000  # the rate of a clock without drift, in millionths
 NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later reading
 
 TIME_ADVANCES: Final = "time goes on"
@@ -44,7 +44,7 @@ class Scheduler:
     """
 
     def __init__(self) -> None:
-        self.now: Micros = 0
+        self.now: Micros = 0  # the current virtual time
         self._next_number = count(1).__next__
         self.queue: list[tuple[Micros, int, Callable[..., None], tuple[object, ...]]] = []
 
@@ -113,7 +113,7 @@ class Processor(Generic[EventT]):
         """Create an empty queue, whose events are passed to `handle`."""
         self.is_paused = False
         self.is_deferring = False  # paused, slow or occupied
-        self.waiting: deque[EventT] = deque()
+        self.waiting: deque[EventT] = deque()  # deferred events, oldest first
         self._scheduler = scheduler
         self._handle = handle
         self._event_us: Micros = 0  # the time per event; 0 at normal speed
