@@ -227,7 +227,7 @@ class ServerLoop(LogListener):
         whether the set of writes that the disk has space for has changed.
         """
         member, disk_space = self._member, self._host.disk_space
-        if member is None:
+        if member is None:  # the node is still booting
             disk_space.update(free_bytes, snapshot_bytes=0)
             return
         storage = member.storage
@@ -318,7 +318,10 @@ class ServerLoop(LogListener):
     # --- shutdown ----------------------------------------------------------------------
 
     def _begin_shutdown(self, reason: str) -> None:
-        """Start a graceful shutdown: reject new requests and transfer leadership."""
+        """Start a graceful shutdown: reject new requests and transfer leadership.
+
+        The stop timer bounds the shutdown, so it has a deadline only once a shutdown has begun.
+        """
         if self._stop_timer.deadline is not None:
             return  # a repeated request must not extend the shutdown deadline
         self._turn.log_info("stopping", reason=reason)

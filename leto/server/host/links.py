@@ -651,7 +651,10 @@ class Links(LinkOwner):
     # --- liveness ----------------------------------------------------------------
 
     def _check_liveness(self, link: Link) -> None:
-        """Close a link if its handshake has timed out or its peer is silent; else check later."""
+        """Close a link if its handshake has timed out or its peer is silent; else check later.
+
+        `link.hello` is None until the handshake is complete.
+        """
         silence_us = self.turn.now - link.last_seen_at
         if link.connection not in self._links:
             return
@@ -687,7 +690,11 @@ class Links(LinkOwner):
     # --- helpers -----------------------------------------------------------------
 
     def _route_of(self, link: Link) -> Route | None:
-        """Return the dialer's route to the member that a link leads to or was meant for, if any."""
+        """Return the dialer's route to the member that a link leads to or was meant for, if any.
+
+        A `Route` is a member's address with the state of the attempts to reach it. `link.hello` is
+        None until the handshake is complete.
+        """
         node_id = link.hello.node_id if link.hello is not None else link.expected_node_id
         return self._dialer.route_to(node_id) if node_id is not None else None
 

@@ -128,6 +128,6 @@ class Timer:
         self._scheduled_at = None
         if self.deadline is not None and self.deadline > time:
             self.set(self.deadline)
-        elif self.deadline is not None:
+        elif self.deadline is not None:  # due, and not cancelled
             self.deadline = None
             self._callback()

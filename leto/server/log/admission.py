@@ -119,7 +119,7 @@ class AdmissionControl:
         another cluster (`other_cluster_id` is set), and while its data differs from a majority's.
         """
         view = self.cluster_view
-        if view is None:
+        if view is None:  # the node is still booting
             return errors.STOPPING if self.is_stopping else errors.LOADING
         raft = view.raft
         if raft.role is not RoleName.LEADER and not (self.forwards_writes or force_forward):

@@ -46,14 +46,14 @@ _ARGS_PER_STEP: Final = 8 * ELEMENTS_AT_ONCE  # more arguments than a typical ba
 
 
 class ApplyTarget(Protocol):
-    """The receiver of applied requests: the state machine, or a wrapper that observes it."""
+    """The object that executes committed requests: the state machine, or a wrapper of it."""
 
     def advance_time(self, stamp_ms: int, /) -> Incremental[None] | None:
         """Advance the log time; see `LoggedMachine.advance_time`."""
         ...
 
     def begin(self, request: Request, stamp_ms: int, /) -> Reply | Incremental[Reply]:
-        """Execute a committed request; see `LoggedMachine.begin`."""
+        """Execute a committed request; return its reply, or the remaining work if it is slow."""
         ...
 
 
@@ -136,7 +136,7 @@ class Applier:
         Raises:
             CannotApply: The state machine raised an unexpected exception.
         """
-        if self._remaining_steps is None:
+        if self._remaining_steps is None:  # this is the first call for the entry
             if not isinstance(entry.payload, Command) or entry.id.index in self._skipped_indexes:
                 return True
             self._machine.begin_entry(entry.id.index)

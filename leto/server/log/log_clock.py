@@ -229,7 +229,7 @@ class LogClock:
             A new correction to write to the log if the error is too large to slew, otherwise None.
         """
         now = self._turn.now
-        if self._clock is None:
+        if self._clock is None:  # this node is not the leader
             return None
         correction_ms = self._machine.correction_ms
         if correction_ms != self._proposed_correction_ms and now < self._correction_pending_until:
@@ -289,7 +289,7 @@ class LogClock:
     def on_entries_applied(self) -> None:
         """Record the state machine's new stamp, and reschedule key expiry on the leader."""
         self._applied_at, self._applied_stamp_ms = self._turn.now, self._machine.stamp_ms
-        if self._clock is not None:
+        if self._clock is not None:  # this node is the leader
             self._schedule_next_expiry()
 
     def unix_time_ms(self) -> int:
@@ -298,7 +298,7 @@ class LogClock:
         The leader has its own `_clock`, and a follower estimates the leader's. `_leader_clock.term`
         is 0 if no leader has reported its time yet.
         """
-        if self._clock is not None:
+        if self._clock is not None:  # this node is the leader
             return self.stamp_ms() + self._machine.correction_ms
         unix_ms = self._estimate_leader_time_us() // 1000 + self._machine.correction_ms
         if self._leader_clock.term:

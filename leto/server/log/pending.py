@@ -245,7 +245,7 @@ class PendingReply:
 
         If there are errors, the requests may be proxied to another shard instead.
         """
-        if self.encoded_reply is None:
+        if self.encoded_reply is None:  # still unresolved
             assert len(replies) == len(self.requests), "each request has exactly one reply"
             if self.transform is not None:
                 replies = [self.transform(reply) for reply in replies]
@@ -318,7 +318,7 @@ class PendingReply:
 
     def _store_chunks(self, chunks: list[bytes]) -> None:
         """Store the encoded chunks as the reply and schedule a flush, unless already resolved."""
-        if self.encoded_reply is None:
+        if self.encoded_reply is None:  # still unresolved
             chunked = ChunkedReply(chunks)
             self.encoded_reply = chunked if len(chunked) > REPLY_CHUNK_BYTES else b"".join(chunks)
             self.connection.schedule_flush()
@@ -328,7 +328,7 @@ class PendingReply:
 
         If there is a `transform` callback, the errors go through `resolve`, so that it sees them.
         """
-        if self.encoded_reply is None:
+        if self.encoded_reply is None:  # still unresolved
             client, protocol = self.connection.as_client(), self.protocol
             replies = [
                 error if client is None else client.translate_error(error, request)
@@ -497,7 +497,7 @@ class PendingAdminReply(PendingReply):
 
     def reply_raw(self, encoded: bytes) -> None:
         """Resolve with raw bytes that are not a RESP reply, as SYNC requires."""
-        if self.encoded_reply is None:
+        if self.encoded_reply is None:  # still unresolved
             self.encoded_reply = encoded
             self.connection.schedule_flush()
 

@@ -163,7 +163,7 @@ class Proposer:
         a switch to the newest command level (feature version) ahead of the writes.
         """
         if self._build_steps is not None:
-            if self._step_timer.deadline is None:
+            if self._step_timer.deadline is None:  # the pause after the last step is over
                 self._run_build_step()
             return
         if not (

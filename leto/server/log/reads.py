@@ -130,7 +130,7 @@ class ReadBatcher:
         Waiting (lingering) pays only if a barrier costs a network round trip, and lasts at most
         `LINGER_TURNS_MAX` turns.
         """
-        if self._linger_timer.deadline is not None:
+        if self._linger_timer.deadline is not None:  # already waiting for the next turn
             return True
         if (
             self._needs_round_trip
