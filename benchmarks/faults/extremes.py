@@ -72,7 +72,7 @@ class _Sender:
         self._generator = RequestGenerator(self._rng, _REPEATS_MAX)
         commands = data_commands()
         # The commands that can need much memory are chosen more often.
-        expanding = [command for command in commands if command.expands is not None]
+        expanding = [command for command in commands if command.needs_memory_check is not None]
         self._commands = [c for c in commands if not c.name.startswith(("flush", "swapdb"))]
         self._commands += 5 * expanding
 

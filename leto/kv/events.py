@@ -193,6 +193,7 @@ class KeyspaceEvents:
     def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
         """Apply one committed request and publish its events."""
         db_index, inner = split_database(request)
+        # A clock correction can move time forward, and so expire keys.
         if inner[0] == CLOCK:
             self._record_expirations(stamp_ms + int(inner[1]))
         write = self._observe(db_index, inner)

@@ -212,13 +212,15 @@ class KeyValueMachine(KeyValueState):
             return CONTROL_HANDLERS[name](self, request[1:])
         return self._execute_command(db_index, request)
 
-    def _execute_command(self, db_index: int, wrapped: Request) -> Reply | Incremental[Reply]:
+    def _execute_command(
+        self, db_index: int, prefixed_request: Request
+    ) -> Reply | Incremental[Reply]:
         """Execute a client's command by dispatching on its kind, and return its reply.
 
-        `wrapped` is the request with its optional prefixes: `DENY_GROWTH` (memory or a disk is
-        full) and `AS_USER` (the sender). SESSION is the one write that is left for the last case.
+        `prefixed_request` may start with `DENY_GROWTH` (memory or a disk is full) and `AS_USER`
+        (the sender). SESSION is the one write that is left for the last case.
         """
-        request = unwrap_envelope(wrapped)
+        request = unwrap_envelope(prefixed_request)
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return command
@@ -226,7 +228,8 @@ class KeyValueMachine(KeyValueState):
         if command.function is not None:
             return chunked.execute(command, keyspace, request, self.unix_ms)
         if command.group == "scripting":
-            execute = self._build_nested_executor(wrapped)
+            execute = self._build_nested_executor(prefixed_request)
+            # Only a fork has a recorder. Elsewhere, the script comes from an old log entry.
             mode = ScriptMode.LEGACY if self._recorder is None else ScriptMode.RECORD
             return self._run_script(db_index, command, request, self.unix_ms, execute, mode)
         if request[0].upper() in _PUBLISH_COMMANDS:
@@ -241,36 +244,43 @@ class KeyValueMachine(KeyValueState):
         return session_reply(
             self.session_table(),
             strip_routing_key(request, self.command_level),
-            partial(_execute_without_pausing, self._build_nested_executor(wrapped), db_index),
-            sender_of(wrapped),
+            partial(
+                _execute_without_pausing, self._build_nested_executor(prefixed_request), db_index
+            ),
+            sender_of(prefixed_request),
             self.command_level,
         )
 
     def _build_nested_executor(self, request: Request) -> Execute:
-        """Build the function that executes the inner commands of a logged script or SESSION
-        request.
+        """Build the function that executes the commands inside a script or a SESSION request.
 
-        It wraps plain execution in each check that applies: slot ownership, command level, full
-        memory (the request's `DENY_GROWTH` prefix) and ACL rules (its `AS_USER` prefix).
+        `request` is that outer request, with the prefixes that the log puts before it. Plain
+        execution is wrapped in each check that applies to an inner command:
+            1. Its keys must belong to this shard.
+            2. All nodes must support it, which is in doubt only below `REDIS_8_LEVEL`.
+            3. It must not add data if the prefix `DENY_GROWTH error` says that memory or a disk is
+               full.
+            4. The ACL rules of the sender, named by the prefix `AS_USER name`, must allow it.
 
-        `SESSION_OWNERS_LEVEL` is the level from which sessions belong to users, so that nested
-        requests must name their sender. `_recorder` is set only on a fork; elsewhere, old log
-        entries keep the old ACL check for SORT.
+        From `SESSION_OWNERS_LEVEL` on, sessions belong to users, so inner requests name the sender
+        too.
         """
         execute = self._restricted_to_shard(self._execute_nested)
         if self.command_level < REDIS_8_LEVEL:
             execute = partial(_execute_if_supported, execute)
-        user = sender_of(request)
-        if user != DEFAULT_USER and self.command_level >= SESSION_OWNERS_LEVEL:
-            execute = partial(_pass_user_to_scripts_and_sessions, user, execute)
+        username = sender_of(request)
+        if username != DEFAULT_USER and self.command_level >= SESSION_OWNERS_LEVEL:
+            execute = partial(_pass_user_to_scripts_and_sessions, username, execute)
         if request[0] == DENY_GROWTH:
             execute = DenyGrowth(execute, ErrorReply(request[1].decode()))
             request = request[2:]
-        if request[0] == AS_USER and self._needs_acl_check(user, request[2:]):
-            rules = self.users[user] or User()
+        if request[0] == AS_USER and self._needs_acl_check(username, request[2:]):
+            acl_user = self.users[username] or User()
+            # Without a recorder this is not a fork, so an old log entry is being applied. It must
+            # get the same ACL check for SORT as in the release that wrote it.
             if self._recorder is None and self.command_level < EXACT_SORT_CHECK_LEVEL:
-                rules = rules.with_legacy_sort_check()
-            execute = AsUser(rules, partial(_pass_user_to_scripts, user, execute))
+                acl_user = acl_user.with_legacy_sort_check()
+            execute = AsUser(acl_user, partial(_pass_user_to_scripts, username, execute))
         return execute
 
     def _restricted_to_shard(self, execute: Execute) -> Execute:
@@ -285,6 +295,7 @@ class KeyValueMachine(KeyValueState):
         A fork records the request as a script effect. Otherwise it produces keyspace notifications,
         if they are enabled.
         """
+        # Only a fork has a recorder.
         if self._recorder is not None:
             return self._recorder.execute(self._execute_to_end, db_index, request)
         if self._events is not None:
@@ -460,15 +471,16 @@ class KeyValueMachine(KeyValueState):
         keyspace = self._databases[db_index]
         if request[0] == WATCH:
             return read_watch_tokens(keyspace, request[1:])
-        user, request = user_in(request), unwrap_envelope(request)
+        username, request = user_in(request), unwrap_envelope(request)
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return command
         if command.group == "scripting":
             execute = self._restricted_to_shard(partial(self._read_to_end, unix_ms))
-            if user is not None:
+            if username is not None:
                 execute = AsUser(
-                    self.users[user] or User(), partial(_pass_user_to_scripts, user, execute)
+                    self.users[username] or User(),
+                    partial(_pass_user_to_scripts, username, execute),
                 )
             return self._run_script(db_index, command, request, unix_ms, execute, ScriptMode.READ)
         assert command.kind_of(request) is Kind.READ, _NOT_A_READ_MESSAGE

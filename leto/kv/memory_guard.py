@@ -45,9 +45,9 @@ def needs_trial(meter: ResourceMeter, request: Request, *, is_queued: bool = Fal
     `is_queued` means that the request is part of such a transaction, where even reads run on every
     node. Scripts are not considered here, because they always run on the fork.
 
-    `command.expands` tells whether a request can store much more than its arguments. Long strings
-    may be stored in pages, which a command must copy in order to return the string. Commands
-    without Redis's `fast` flag can have large replies.
+    `command.needs_memory_check` tells whether a request can store much more than its arguments.
+    Long strings may be stored in pages, which a command must copy in order to return the string.
+    Commands without Redis's `fast` flag can have large replies.
     """
     request = unwrap_envelope(request)
     if request[0] == TRANSACTION:
@@ -62,11 +62,11 @@ def needs_trial(meter: ResourceMeter, request: Request, *, is_queued: bool = Fal
     if returns_string(command):
         is_returned = command.name != "set" or b"GET" in map(bytes.upper, request[3:])
         return meter.has_paged_strings and is_returned
-    if command.expands is not None and command.expands(request):
+    if command.needs_memory_check is not None and command.needs_memory_check(request):
         return True
     copies_elements = command.group == "stream" and "fast" not in command.flags
     is_slow_read = command.kind is Kind.READ and "fast" not in command.flags
-    return is_queued and (is_slow_read or copies_elements or command.expands is not None)
+    return is_queued and (is_slow_read or copies_elements or command.needs_memory_check is not None)
 
 
 def returns_string(command: Command) -> bool:
@@ -115,7 +115,8 @@ class MemoryGuard:
         This saves the leader from computing a large union or intersection twice.
 
         This applies only to set, sorted set and geo commands that store a computed result
-        (`expands`). They need at most `_MEMBER_EXPANSION_MAX` times the size of their inputs.
+        (`needs_memory_check`). They need at most `_MEMBER_EXPANSION_MAX` times the size of their
+        inputs.
         """
         db_index, inner = split_database(request)
         command = command_for(inner)
@@ -125,7 +126,10 @@ class MemoryGuard:
         values = [keyspace.get(key) for key, _ in keys_with_flags(command, inner) or ()]
         input_bytes = sum([value.size_bytes for value in values if isinstance(value, Collection)])
         bytes_left = min(self._data_bytes_max - fork.data_bytes, self._temporary_bytes_left)
-        return command.expands is not None and _MEMBER_EXPANSION_MAX * input_bytes < bytes_left
+        return (
+            command.needs_memory_check is not None
+            and _MEMBER_EXPANSION_MAX * input_bytes < bytes_left
+        )
 
     def begin_trial(self, fork: KeyValueState, *, is_script: bool) -> None:
         """Set the fork's memory limits for the next request, and note its current size and work.

@@ -73,10 +73,10 @@ _ROLLBACK_STEPS: Final = 20_000
 
 def has_script(request: Request) -> bool:
     """Return whether a log request is a script, or a transaction or session command with one."""
-    command = unwrap_envelope(request)
-    if command[0] == TRANSACTION:
-        return any(map(has_script, decode_requests(command[2])))
-    return runs_script(command)
+    inner_request = unwrap_envelope(request)
+    if inner_request[0] == TRANSACTION:
+        return any(map(has_script, decode_requests(inner_request[2])))
+    return runs_script(inner_request)
 
 
 class _Checkpoint:
@@ -225,8 +225,12 @@ class ScriptEffects:
             return request
         if rejection is None:
             guard.begin_trial(fork, is_script=False)
-            started = fork.begin(request, self._stamp_ms)
-            reply = (yield from started.steps) if isinstance(started, Incremental) else started
+            reply_or_steps = fork.begin(request, self._stamp_ms)
+            reply = (
+                (yield from reply_or_steps.steps)
+                if isinstance(reply_or_steps, Incremental)
+                else reply_or_steps
+            )
             rejection = guard.end_command_trial(fork, request, reply)
             if rejection is not None:
                 yield from self._roll_back()
@@ -317,8 +321,12 @@ class ScriptEffects:
         admission = record.admission = None if growth_error is None else Admission(growth_error)
         self._fork.pop_script_read_flag()  # clear the flag that earlier outcomes have set
         self._guard.begin_trial(self._fork, is_script=True)
-        started = self._fork.begin(request, self._stamp_ms)
-        reply = (yield from started.steps) if isinstance(started, Incremental) else started
+        reply_or_steps = self._fork.begin(request, self._stamp_ms)
+        reply = (
+            (yield from reply_or_steps.steps)
+            if isinstance(reply_or_steps, Incremental)
+            else reply_or_steps
+        )
         rejection = self._guard.end_script_trial(self._fork)
         if record.exceeded_reason == TOO_MANY_COLLISIONS.reason and not is_jit:
             # Retry in LuaJIT: see `leto.kv.lua.engines`.

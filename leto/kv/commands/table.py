@@ -116,8 +116,8 @@ class Command:
     level: int  # the command level required to log it; see `leto.levels`
     option_levels: OptionLevels | None  # for options that need a higher level than the command
     # Tells whether a write can need far more memory than its arguments; see `leto.kv.memory_guard`.
-    expands: Callable[[Request], bool] | None
-    may_need_preparation: bool  # it expands, is a script, or may contain such a command
+    needs_memory_check: Callable[[Request], bool] | None
+    may_need_preparation: bool  # it needs a memory check, is a script, or may contain either
     known_level: int  # all nodes that support this command level know the command's name
     # If not empty, the command writes only when the request has one of these options.
     writes_with: frozenset[bytes]
@@ -235,7 +235,7 @@ class CommandGroup:
         level: int = 0,
         option_levels: OptionLevels | None = None,
         known_level: int = 0,
-        expands: Callable[[Request], bool] | None = None,
+        needs_memory_check: Callable[[Request], bool] | None = None,
         arity: int = 0,
         writes_with: str = "",
     ) -> Command:
@@ -251,8 +251,9 @@ class CommandGroup:
             option_levels: The options that were added at a later level.
             known_level: The lowest level at which every node knows the command's name, if Leto
                 added the command later than its version in `rules` implies.
-            expands: Tells whether a request of this write can need far more memory than its
-                arguments. Its function must then reserve that memory (`leto.kv.storage.meter`).
+            needs_memory_check: Tells whether a request of this write can need far more memory
+                than its arguments. Its function must then reserve that memory
+                (`leto.kv.storage.meter`).
             arity: The arity, if it does not follow from the syntax.
             writes_with: The options that make the command a write; without them it only reads.
 
@@ -294,8 +295,9 @@ class CommandGroup:
             differs=differs,
             level=(level or self.level) if kind is Kind.WRITE else 1,
             option_levels=option_levels,
-            expands=expands,
-            may_need_preparation=expands is not None or self.name in {"scripting", "session"},
+            needs_memory_check=needs_memory_check,
+            may_need_preparation=needs_memory_check is not None
+            or self.name in {"scripting", "session"},
             known_level=known_level or max(level, level_of_version(since)),
             writes_with=frozenset(writes_with.encode().split()),
         )

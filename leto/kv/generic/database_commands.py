@@ -77,7 +77,7 @@ def swapdb(databases: Databases, _db_index: int, arguments: Request, _stamp_ms: 
     "COPY source destination [DB destination-db] [REPLACE]",
     "write denyoom; 6.2.0",
     "Copy a key",
-    expands=always,
+    needs_memory_check=always,
 ).with_databases
 def copy(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
     """Copy a key with its expiry time. Return 1, or 0 if it is missing or the target exists.

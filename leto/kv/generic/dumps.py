@@ -364,18 +364,18 @@ def _open_redis_dump(
 
     If the type is unknown, iterating over the chunks raises `MalformedRdb`.
     """
-    source, content_bytes = (
+    rdb_input, content_bytes = (
         _make_rdb_input(payload, command_level),
         len(payload) - _REDIS_FOOTER_BYTES,
     )
-    source.string_bytes_max = min(string_bytes_max, STRING_BYTES_MAX)
-    if not content_bytes or (rdb_type := source.read_byte()) == STRING:
-        return None, _iter_and_check_end(source, content_bytes, read_string(source))
-    type_and_chunks = read_collection(rdb_type, source)
+    rdb_input.string_bytes_max = min(string_bytes_max, STRING_BYTES_MAX)
+    if not content_bytes or (rdb_type := rdb_input.read_byte()) == STRING:
+        return None, _iter_and_check_end(rdb_input, content_bytes, read_string(rdb_input))
+    type_and_chunks = read_collection(rdb_type, rdb_input)
     return (
         (None, _unknown_type_chunks())
         if type_and_chunks is None
-        else (type_and_chunks[0], _iter_and_check_end(source, content_bytes, type_and_chunks[1]))
+        else (type_and_chunks[0], _iter_and_check_end(rdb_input, content_bytes, type_and_chunks[1]))
     )
 
 
@@ -404,13 +404,13 @@ def read_redis_dump(payload: bytes) -> bytes | ChunkedCollection | None:
 
 def _make_rdb_input(payload: bytes, command_level: int) -> RdbInput:
     """Return an RDB reader for a Redis dump that accepts only what this command level supports."""
-    source = RdbInput(
+    rdb_input = RdbInput(
         [payload[:-_REDIS_FOOTER_BYTES]],
         is_below_level_4=command_level < NEWER_RDB_TYPES_LEVEL,
     )
     (version,) = _REDIS_VERSION.unpack_from(payload, len(payload) - _REDIS_FOOTER_BYTES)
-    source.is_valkey = version >= FIRST_VALKEY_VERSION
-    return source
+    rdb_input.is_valkey = version >= FIRST_VALKEY_VERSION
+    return rdb_input
 
 
 def decode_library_dump(payload: bytes, command_level: int) -> list[bytes] | None:

@@ -602,6 +602,7 @@ class Interpreter:
         if reply is None:
             return to_lua(self, reply, is_resp3=self._is_resp3)  # needs no memory
         value = self._call_without_memory_limit(self._to_lua, reply)
+        # The empty reply tests only whether the script is still within its memory limit.
         if not self._has_memory_for_reply(b""):
             self._exceeded_limit = TOO_MUCH_MEMORY
         return value

@@ -133,9 +133,9 @@ class Sandbox:
         if not lupa_loader.HAS_LUA:
             return lupa_loader.NO_LUA
         if not engine.is_guarded:
-            lua = Interpreter(engine)
-            result = run_to_end(run(lua, compiled.code, *arguments))
-            lua.close()
+            interpreter = Interpreter(engine)
+            result = run_to_end(run(interpreter, compiled.code, *arguments))
+            interpreter.close()
             return result
         if self._now_us() > TIME_MAX_US:
             self._steps += STEPS_PER_TURN  # the next script gets a new turn
@@ -144,15 +144,18 @@ class Sandbox:
             code = self._compile_for_luajit(compiled)
             if code is None:
                 return TOO_MANY_COLLISIONS
-            lua = self._new_interpreter(LUAJIT)
+            interpreter = self._new_interpreter(LUAJIT)
         else:
-            code, lua = compiled.code, self._idle_interpreter or self._new_interpreter(LUA51)
+            code, interpreter = (
+                compiled.code,
+                self._idle_interpreter or self._new_interpreter(LUA51),
+            )
             self._idle_interpreter = None  # a script that pauses keeps its interpreter
-        lua.limit_memory(self._allowance)
-        reply = run(lua, code, *arguments)
+        interpreter.limit_memory(self._allowance)
+        reply = run(interpreter, code, *arguments)
         if isinstance(reply, Incremental):
-            return Incremental(self._finish_in_steps(lua, reply.steps))
-        self._reuse_or_close(lua)
+            return Incremental(self._finish_in_steps(interpreter, reply.steps))
+        self._reuse_or_close(interpreter)
         return reply
 
     def add_steps(self, steps: int) -> None:
@@ -180,11 +183,11 @@ class Sandbox:
         if isinstance(compiled, ErrorReply):
             return compiled
         if is_limited:
-            lua = self._new_interpreter(LUA51)
-            lua.limit_memory(self._allowance)
+            interpreter = self._new_interpreter(LUA51)
+            interpreter.limit_memory(self._allowance)
         else:
-            lua = Interpreter()
-        return self._register_and_close(lua, compiled)
+            interpreter = Interpreter()
+        return self._register_and_close(interpreter, compiled)
 
     def functions_by_library(self, sources: Mapping[bytes, bytes]) -> Mapping[bytes, Functions]:
         """Return the functions of all stored libraries, whose sources are given by name.
@@ -196,7 +199,7 @@ class Sandbox:
         It is then replaced.
         """
         libraries: dict[bytes, tuple[bytes, Functions]] = {}
-        lua: Interpreter | None = None
+        interpreter: Interpreter | None = None
         for name, source in sources.items():
             cached = self._libraries.get(name)
             if cached is not None and cached[0] == source:
@@ -204,17 +207,17 @@ class Sandbox:
                 continue
             compiled = self.compile(strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False)
             assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
-            lua = lua or Interpreter()
-            functions = _register(lua, compiled)
-            if lua.is_tainted or isinstance(functions, ErrorReply):
-                lua.close()
-                lua = None
+            interpreter = interpreter or Interpreter()
+            functions = _register(interpreter, compiled)
+            if interpreter.is_tainted or isinstance(functions, ErrorReply):
+                interpreter.close()
+                interpreter = None
             if isinstance(functions, ErrorReply):  # earlier libraries have left too little memory
                 functions = self._register_and_close(Interpreter(), compiled)
             assert not isinstance(functions, ErrorReply), "only valid libraries are stored"
             libraries[name] = source, functions
-        if lua is not None:
-            lua.close()
+        if interpreter is not None:
+            interpreter.close()
         self._libraries = libraries
         return {name: library[1] for name, library in libraries.items()}
 

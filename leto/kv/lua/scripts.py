@@ -331,6 +331,7 @@ class ScriptContext:
             run: `Sandbox.run` with all arguments bound except the engine.
         """
         record = self._databases.script_record
+        # There is a record only while the leader runs the script on a fork.
         if record is not None:
             result = run(LUAJIT if record.is_jit else LUA51)
             if isinstance(result, Incremental):
@@ -421,6 +422,7 @@ class ScriptContext:
     def count_steps(self, steps: int) -> None:
         """Add to the script's step count, which decides when other clients are served."""
         if self._databases.script_record is not None:
+            # The leader is running the script on a fork, and pauses by the record's count.
             self._databases.script_record.steps += steps
         else:
             self._steps += steps

@@ -39,7 +39,12 @@ _WINDOW_BYTES_MIN: Final = 1024  # for BITOP with many keys
 _WORK_PER_FIELD: Final = 100
 
 
-@command("SETBIT key offset value", "write denyoom; 2.2.0", "Set or clear a bit", expands=always)
+@command(
+    "SETBIT key offset value",
+    "write denyoom; 2.2.0",
+    "Set or clear a bit",
+    needs_memory_check=always,
+)
 def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, offset_text, bit_text = arguments
     offset = required(_read_offset(offset_text), errors.BIT_OFFSET)
@@ -208,7 +213,7 @@ _OPTION_LEVELS: Final = OptionLevels(
     "BITOP (AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destination key ...",
     "write denyoom; 2.6.0",
     "Combine values by bits",
-    expands=always,
+    needs_memory_check=always,
     option_levels=_OPTION_LEVELS,
 )
 def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
@@ -336,7 +341,7 @@ class _BitfieldOperation:
     "write denyoom; 3.2.0",
     "Read and change integers in a value",
     writes_with="SET INCRBY",
-    expands=always,
+    needs_memory_check=always,
 )
 def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     """Run the GET, SET and INCRBY operations in order, and return one result for each.

@@ -97,7 +97,7 @@ def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     "PFMERGE destination [key ...]",
     "write denyoom; access insert, RO access; 2.8.9",
     "Merge HyperLogLogs into one key",
-    expands=always,
+    needs_memory_check=always,
 )
 def pfmerge(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     """Store the union of the destination and the source keys in the destination.

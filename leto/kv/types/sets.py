@@ -382,19 +382,19 @@ def reply_with_combined(
     "SINTERSTORE destination key ...",
     "write denyoom; update, RO access; 1.0.0",
     "Store the intersection of sets",
-    expands=always,
+    needs_memory_check=always,
 ).with_argument(_intersection)
 @command(
     "SUNIONSTORE destination key ...",
     "write denyoom; 1.0.0",
     "Store the union of sets",
-    expands=always,
+    needs_memory_check=always,
 ).with_argument(_union_with_duplicates)
 @command(
     "SDIFFSTORE destination key ...",
     "write denyoom; 1.0.0",
     "Store the difference of sets",
-    expands=always,
+    needs_memory_check=always,
 ).with_argument(_difference)
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int

@@ -291,7 +291,7 @@ def append(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     "write denyoom; update; 2.2.0",
     "Overwrite part of a value",
     level=2,
-    expands=always,
+    needs_memory_check=always,
 )
 def setrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, offset_text, part = arguments

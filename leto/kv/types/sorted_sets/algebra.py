@@ -308,21 +308,21 @@ def zintercard(
     "ZUNIONSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the union of sorted sets",
-    expands=always,
+    needs_memory_check=always,
     option_levels=_OPTION_LEVELS,
 ).with_argument(_union)
 @command(
     "ZINTERSTORE destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE (SUM | MIN | MAX | COUNT)]",
     "write denyoom; 2.0.0",
     "Store the intersection of sorted sets",
-    expands=always,
+    needs_memory_check=always,
     option_levels=_OPTION_LEVELS,
 ).with_argument(_intersect)
 @command(
     "ZDIFFSTORE destination numkeys key ...",
     "write denyoom; 6.2.0",
     "Store a difference of sets",
-    expands=always,
+    needs_memory_check=always,
 ).with_argument(_subtract)
 def store_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int

@@ -331,7 +331,7 @@ def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
     "GEOSEARCHSTORE destination source [FROMMEMBER member | FROMLONLAT longitude latitude] (BYRADIUS radius (M | KM | FT | MI) | BYBOX width height (M | KM | FT | MI) | BYPOLYGON num-vertices (longitude latitude) ...) [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
     "write denyoom; 6.2.0",
     "Store the places in a circle, a box or a polygon",
-    expands=always,
+    needs_memory_check=always,
     option_levels=_OPTION_LEVELS,
     arity=-8,
 )
@@ -346,7 +346,7 @@ def geosearchstore(
     "GEORADIUS key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
     "write denyoom; 3.2.0",
     "Find or store the places in a circle",
-    expands=always,
+    needs_memory_check=always,
     writes_with="STORE STOREDIST",
 )
 @command(
@@ -368,7 +368,7 @@ def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
     "GEORADIUSBYMEMBER key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
     "write denyoom; 3.2.0",
     "Find or store the places around a member",
-    expands=always,
+    needs_memory_check=always,
     writes_with="STORE STOREDIST",
 )
 @command(

@@ -229,7 +229,7 @@ def _range_reply(
     "ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
     "write denyoom; 6.2.0",
     "Store a range of members",
-    expands=always,
+    needs_memory_check=always,
 )
 def zrangestore(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int

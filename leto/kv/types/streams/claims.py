@@ -48,7 +48,7 @@ _READ_COUNT: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CLAIM_COU
     "XCLAIM key group consumer min-idle-time id ... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
     "write fast; update; 5.0.0",
     "Hand pending entries to another consumer",
-    expands=always,
+    needs_memory_check=always,
 )
 def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     """Transfer the listed pending entries to a consumer, and return those that were claimed.
@@ -167,7 +167,7 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]",
     "write fast; delete; 6.2.0",
     "Hand entries that were pending for long to another consumer",
-    expands=always,
+    needs_memory_check=always,
 )
 def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     """Claim up to COUNT idle pending entries from a start id; reply as `_claim_from` does.

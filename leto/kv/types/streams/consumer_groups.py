@@ -211,7 +211,7 @@ _READ_OPTION_LEVELS: Final = OptionLevels({b"CLAIM": REDIS_8_LEVEL}, _find_read_
     "Deliver entries to a consumer of a group, or wait for new ones",
     differs="A client that waits with `CLAIM` gets new entries, but no entries that become idle while it waits.",
     option_levels=_READ_OPTION_LEVELS,
-    expands=_may_deliver_many,
+    needs_memory_check=_may_deliver_many,
 )
 def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     """Validate an XREADGROUP request, reserve memory, and deliver the entries without blocking.
