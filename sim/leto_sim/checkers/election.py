@@ -308,7 +308,8 @@ class TermChecker:
         role, term, _, _ = node.status.summary
         state_after = _capture_state(node) if self._state_before else {}
         if any(
-            state_after.get(key, before) != before for key, before in self._state_before.items()
+            state_after.get(key, value_before) != value_before
+            for key, value_before in self._state_before.items()
         ):
             raise node_violation(STALE_TERM_IGNORED, node, f"counts in term {term} {message}")
         # Candidates must not disrupt a leader (§4.2.3), and a hung disk cannot store a term.

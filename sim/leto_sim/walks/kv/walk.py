@@ -118,14 +118,14 @@ class KeyValueWalk(Walk):
             self._commit_and_check([calls.single_call(self._twin, command)])
             return
         request = in_database(command.db_index, command.request)
-        started = self._replicas.leader.machine.begin_read(request, self._twin.now_ms)
+        reply_or_steps = self._replicas.leader.machine.begin_read(request, self._twin.now_ms)
         expected = self._twin.execute(command)
-        if isinstance(started, Incremental):
+        if isinstance(reply_or_steps, Incremental):
             self._pending_read_checks.append(
-                lambda: check_reply(command, run_steps(started.steps), expected)
+                lambda: check_reply(command, run_steps(reply_or_steps.steps), expected)
             )
         else:
-            check_reply(command, started, expected)
+            check_reply(command, reply_or_steps, expected)
         if command.definition.name == "dump" and isinstance(expected, bytes):
             self._commands.generator.values_from_replies["dump"] = expected
 
@@ -243,22 +243,22 @@ class KeyValueWalk(Walk):
             return
         db_index, key = rng.choice(list(self._twin.contents))
         _, expires_at_ms, _, type_name = self._twin.contents[db_index, key]
-        here, payload = b"%d" % db_index, self._read(db_index, b"DUMP", key)
+        source_db, payload = b"%d" % db_index, self._read(db_index, b"DUMP", key)
         assert isinstance(payload, bytes), payload
-        ways: list[Sequence[tuple[int, Request]]] = [
+        round_trips: list[Sequence[tuple[int, Request]]] = [
             [
                 (db_index, (b"SET", _SPARE_KEY, b"overwritten", b"PX", b"7")),
                 (db_index, (b"RENAME", key, _SPARE_KEY)),
                 (db_index, (b"RENAME", _SPARE_KEY, key)),
             ],
             [(db_index, (b"COPY", key, _SPARE_KEY)), (db_index, (b"RENAME", _SPARE_KEY, key))],
-            [(db_index, (b"MOVE", key, b"9")), (9, (b"MOVE", key, here))],
-            [(0, (b"SWAPDB", here, b"9"))] * 2,
+            [(db_index, (b"MOVE", key, b"9")), (9, (b"MOVE", key, source_db))],
+            [(0, (b"SWAPDB", source_db, b"9"))] * 2,
         ]
         if type_name != "stream":  # dumped for older servers, without some details of consumers
             ttl = b"%a" % (expires_at_ms or 0)
-            ways.append([(db_index, (b"RESTORE", key, ttl, payload, b"REPLACE", b"ABSTTL"))])
-        requests = [in_database(*step) for step in rng.choice(ways)]
+            round_trips.append([(db_index, (b"RESTORE", key, ttl, payload, b"REPLACE", b"ABSTTL"))])
+        requests = [in_database(*step) for step in rng.choice(round_trips)]
         self.journal.log_event(f"the {type_name} {key!r} is moved: {requests!r:.100}")
         self._commit_and_check([Call(0, request, _expect_success) for request in requests])
 
@@ -325,9 +325,9 @@ class KeyValueWalk(Walk):
             key for key in before if before[key][3] != "hash"
         ]:  # expired hash fields may still be visible
             request = in_database(db_index, (b"EXISTS", key))
-            seen = self._replicas.leader.machine.begin_stale_read(request, self._twin.now_ms)
+            stale_read = self._replicas.leader.machine.begin_stale_read(request, self._twin.now_ms)
             command = ClientCommand(db_index, (b"EXISTS", key))
-            check_reply(command, run_to_end(seen), self._twin.execute(command))
+            check_reply(command, run_to_end(stale_read), self._twin.execute(command))
         self._commit_and_check([], before=before)
 
     # --- Applying and checking a log entry ---

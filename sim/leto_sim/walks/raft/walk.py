@@ -122,11 +122,11 @@ class RaftWalk(Walk):
         actions; it is empty if no node handled one. Sent messages are saved, so that they can be
         duplicated later.
         """
-        cluster, previous_handled = self._cluster, self._cluster.last_turn
+        cluster, previous_turn = self._cluster, self._cluster.last_turn
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
             self.scheduler.step()
-            if (handled := cluster.last_turn) is not previous_handled and handled is not None:
-                process, event, actions = handled
+            if (turn := cluster.last_turn) is not previous_turn and turn is not None:
+                process, event, actions = turn
                 for send in actions:
                     if type(send) is Send:
                         self._sent_by_message_type.setdefault(type(send.message), []).append(
@@ -293,8 +293,8 @@ class RaftWalk(Walk):
         """
         if process := self._choose_host(rng).live_process:
             process.deliver(ev.DiskSpaceChanged(has_room=False, has_reserve=bool(rng.randrange(2))))
-            has_room = ev.DiskSpaceChanged(has_room=True)
-            self._nemesis.after(2 * _draw_duration_us(rng), process.deliver, has_room)
+            space_freed_event = ev.DiskSpaceChanged(has_room=True)
+            self._nemesis.after(2 * _draw_duration_us(rng), process.deliver, space_freed_event)
 
     @action(share=0.1, weight=0.5)
     def fail_disk(self, rng: Random) -> None:

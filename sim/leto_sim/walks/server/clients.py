@@ -294,12 +294,12 @@ class Clients:
 
         def unblock_pops() -> None:
             """Push one element through a leader if pops are waiting and the list is empty."""
-            is_pushing = pushers and pushers[-1].connection.pending_count
+            has_push_in_flight = pushers and pushers[-1].connection.pending_count
             leaders = self._run.leaders()
             if (
                 self._queue.unresolved_pops
                 and leaders
-                and not is_pushing
+                and not has_push_in_flight
                 and not self._remaining_jobs()
             ):
                 pushers.append(self._connect(self._rng.choice(leaders)))
@@ -335,14 +335,16 @@ class Clients:
         checked after a forced recovery, which discards entries.
         """
 
-        def missing() -> Sequence[str]:
+        def missing_pushes() -> Sequence[str]:
             return [text for client in self._all_clients for text in client.missing_pushes()]
 
         scheduler = self._cluster.scheduler
         deadline = scheduler.now + _PUSH_DELAY_MAX_US
-        self._run.run_until(lambda: not missing() or scheduler.now > deadline, "time stands still")
-        if missing():
-            raise PropertyViolated(PUSHES_ARRIVE, missing()[0])
+        self._run.run_until(
+            lambda: not missing_pushes() or scheduler.now > deadline, "time stands still"
+        )
+        if missing_pushes():
+            raise PropertyViolated(PUSHES_ARRIVE, missing_pushes()[0])
         if not self._cluster.reply_checker.has_forced_recovery:
             self._queue.check(self._remaining_jobs(), had_faults=had_faults or self._is_sharded)
         for client in self._all_clients:

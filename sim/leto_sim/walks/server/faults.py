@@ -106,10 +106,12 @@ class ClusterWalk(Walk):
     def _choose_victim(self, rng: Random) -> ServerMachine:
         """Choose the machine that was active last, a leader, or any machine."""
         machines = self._cluster.machines
-        recent = [
+        last_active = [
             machine for machine in machines if machine.name == self._turn_recorder.last_process
         ]
-        return rng.choice(rng.choice((recent, recent, self._run.leaders(), machines)) or machines)
+        return rng.choice(
+            rng.choice((last_active, last_active, self._run.leaders(), machines)) or machines
+        )
 
     def _choose_server(self, rng: Random) -> ServerMachine:
         """Choose a machine for a request: a leader, or any that runs."""

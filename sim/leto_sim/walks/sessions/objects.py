@@ -155,13 +155,13 @@ class ObjectWalk(SessionClients):
         return self._apply_session_request((requests.OPEN,), stamp_ms)
 
     def _apply_in_session(
-        self, position: tuple[int, int, int], command: bytes, stamp_ms: int
+        self, session_header: tuple[int, int, int], command: bytes, stamp_ms: int
     ) -> Reply:
         """Apply a command in a session; return the reply, with the result in comparable form.
 
-        `position` is (session id, sequence number, oldest unacknowledged sequence number).
+        `session_header` is (session id, sequence number, oldest unacknowledged sequence number).
         """
-        header = requests.CALL_HEADER.pack(*position)
+        header = requests.CALL_HEADER.pack(*session_header)
         reply = self._apply_session_request((requests.CALL, header, command), stamp_ms)
         is_done = reply.verdict is Verdict.DONE
         return Reply(Verdict.DONE, _outcome_of(reply.result)) if is_done else reply

@@ -66,11 +66,11 @@ class SessionClients(Walk):
 
     @abstractmethod
     def _apply_in_session(
-        self, position: tuple[int, int, int], command: bytes, stamp_ms: int
+        self, session_header: tuple[int, int, int], command: bytes, stamp_ms: int
     ) -> Reply:
         """Apply a command in a session, in a log entry with the timestamp `stamp_ms`.
 
-        `position` is (session id, sequence number, oldest unacknowledged sequence number).
+        `session_header` is (session id, sequence number, oldest unacknowledged sequence number).
         """
 
     @abstractmethod
@@ -227,10 +227,13 @@ class SessionWalk(SessionClients):
         return self._apply(sessions.register(stamp_ms))
 
     def _apply_in_session(
-        self, position: tuple[int, int, int], command: bytes, stamp_ms: int
+        self, session_header: tuple[int, int, int], command: bytes, stamp_ms: int
     ) -> Reply:
-        """Apply a command; `position` is (session id, sequence number, oldest unacknowledged)."""
-        return self._apply(sessions.perform(*position, command, stamp_ms=stamp_ms))
+        """Apply a command in a session, in a log entry with the timestamp `stamp_ms`.
+
+        `session_header` is (session id, sequence number, oldest unacknowledged sequence number).
+        """
+        return self._apply(sessions.perform(*session_header, command, stamp_ms=stamp_ms))
 
     def _draw_command(self, rng: Random) -> bytes | None:
         """Draw a write from the workload, without its header; None if it drew no write.
