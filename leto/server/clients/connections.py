@@ -115,7 +115,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         super().__init__(accepted, MemoryAccount(owner.memory, is_encrypted=accepted.is_encrypted))
         self._command_stats = owner.statistics.command_stats
         self.replies = ReplyQueue(owner, self._command_stats, turn, limits.output_soft_bytes)
-        # Two parts of the reply queue that other modules inspect.
+        # Two parts of the reply queue that other modules inspect: the replies that are not sent
+        # yet, and the reads that a later write must not overtake.
         self.pending = self.replies.items
         self.unbatched_reads = self.replies.unbatched_reads
         # State for `leto.server.log.batch_linger`, which delays a batch briefly for clients that

@@ -119,14 +119,14 @@ class SlowLog:
     def record_completed(self) -> None:
         """Record the timed requests that have replies, with a transaction's commands singly."""
         candidates, self.pending = self.pending, []
-        for pending, timed in candidates:
-            if pending.encoded_reply is None:
-                self.pending.append((pending, timed))
+        for pending_reply, timed in candidates:
+            if pending_reply.encoded_reply is None:
+                self.pending.append((pending_reply, timed))
                 continue
-            transaction = _encoded_transaction_of(pending)
+            transaction = _encoded_transaction_of(pending_reply)
             timer = self._transactions.pop(transaction, None) if transaction else None
             if timer is None or not timer.durations_us:
-                self._record(timed, self._turn.now - pending.received_at)
+                self._record(timed, self._turn.now - pending_reply.received_at)
                 continue
             for command_index, request in enumerate(decode_requests(transaction)):
                 args = unwrap_envelope(request)

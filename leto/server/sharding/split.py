@@ -248,6 +248,7 @@ class ShardSplitter:
         the shards must be able to log in to each other.
         """
         cluster_view, machine = self._member.cluster_view, self._machine
+        # Only a leader that has applied all earlier terms knows the latest shard map.
         if not self._log.log_clock.is_leading:
             return errors.LOADING
         lagging = cluster_view.members_below(SHARDING_LEVEL)
