@@ -47,7 +47,8 @@ thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
 	$(PYTEST) -m "thorough or not thorough" --timeout 3600
 	$(MAKE) compiled ON_COMPILED="tests/examples/test_counters.py \
-		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire \
+		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire tests/leto/kv/lua \
+		tests/leto/kv/requests/test_sessions.py tests/leto/kv/test_every_command_is_bounded.py \
 		$(addprefix tests/leto/server/,clients sharding host keys log)"
 	$(BIN)/leto-sim mutants --time-each 5m --jobs 2
 	$(BIN)/leto-sim campaign --for 1h --seeds 100000..99999999
