@@ -66,13 +66,13 @@ def crc32_combine(first_crc: int, second_crc: int, second_bytes: int) -> int:
     bits = second_bytes * _BITS_PER_BYTE
     while bits:
         if bits & 1:
-            factor = _multiply(factor, power)
-        power = _multiply(power, power)
+            factor = _multiply_polynomials(factor, power)
+        power = _multiply_polynomials(power, power)
         bits >>= 1
-    return _multiply(factor, first_crc) ^ second_crc
+    return _multiply_polynomials(factor, first_crc) ^ second_crc
 
 
-def _multiply(left: int, right: int) -> int:
+def _multiply_polynomials(left: int, right: int) -> int:
     """Multiply two polynomials over GF(2), modulo the CRC-32 polynomial."""
     product, bit = 0, _ONE
     while bit:

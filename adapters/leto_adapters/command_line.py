@@ -45,7 +45,7 @@ from leto_adapters.option_values import (
     WrongOption,
     flags_with_outer_spaces,
     http_address,
-    log_style,
+    parse_log_format_and_level,
     parse_size,
     read_cluster_secrets,
     settings_from,
@@ -325,7 +325,7 @@ def main() -> int:
             return _print_output(f"leto {running_version()}")
         if "show-settings" in options.values:
             return _print_settings(options)
-        log_format_and_level = log_style(options.values)
+        log_format_and_level = parse_log_format_and_level(options.values)
         settings = options.settings()
         tls_files = options.tls_files()
         _prepare_process()
@@ -378,7 +378,7 @@ def _print_settings(options: Options) -> int:
         for validate in (checked_options.settings, checked_options.tls_files):
             validate()
         http_address(checked_options.values)
-        log_style(checked_options.values)
+        parse_log_format_and_level(checked_options.values)
         watchdog_s(checked_options.values)
     except WrongOption as error:
         print(f"leto: {error}", file=sys.stderr)

@@ -70,7 +70,7 @@ class Files:
         self._directory = directory
         self._descriptors: dict[str, int] = {}
         self._synced_files: set[str] = set()  # files unchanged since their last sync
-        self._write_flags = WRITE_DURABLY  # 0 once the system has rejected the flag
+        self._durable_write_flag = WRITE_DURABLY  # 0 once the system has rejected the flag
         self.written_bytes = 0  # the total since this object was created
 
     def perform(self, step: Step, following: Step | None = None) -> bytes | None:
@@ -150,16 +150,16 @@ class Files:
     def _write_durably(self, file: str, offset: int, data: bytes) -> bool:
         """Write and sync in one system call; return False if unsupported or the write was short.
 
-        `_write_flags` is Linux's RWF_DSYNC, or 0 if the system does not support that flag.
+        `_durable_write_flag` is Linux's RWF_DSYNC, or 0 if the system does not support that flag.
         """
-        if not self._write_flags:
+        if not self._durable_write_flag:
             return False
         try:
-            written = os.pwritev(self._descriptor(file), (data,), offset, self._write_flags)
+            written = os.pwritev(self._descriptor(file), (data,), offset, self._durable_write_flag)
         except OSError as error:
             if error.errno != errno.EOPNOTSUPP:
                 raise
-            self._write_flags = 0
+            self._durable_write_flag = 0
             return False
         self.written_bytes += written
         return written == len(data)

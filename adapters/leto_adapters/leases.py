@@ -47,7 +47,7 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
     """
 
     def __init__(self, ttl_s: float, owner: object, name: str, *, is_exclusive: bool) -> None:
-        """Prepare a lease that is not acquired yet, with a random id (`_lease_key`) for its holder.
+        """Prepare a lease that is not acquired yet, with a random id (`_holder_id`) for its holder.
 
         Args:
             ttl_s: How long the lease lasts without a renewal.
@@ -63,7 +63,7 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
             )
         self._ttl_s = ttl_s
         self._ttl_ms = round(ttl_s * 1000)
-        self._lease_key = secrets.token_hex(8)
+        self._holder_id = secrets.token_hex(8)
         self._owner = owner
         self._lease_name = name
         self._is_exclusive = is_exclusive

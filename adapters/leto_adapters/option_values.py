@@ -216,7 +216,7 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
     )
 
 
-def log_style(flags: Mapping[str, str]) -> tuple[str, str]:
+def parse_log_format_and_level(flags: Mapping[str, str]) -> tuple[str, str]:
     """Return the log's format and minimum level.
 
     Raises:

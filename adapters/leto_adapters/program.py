@@ -24,7 +24,7 @@ class DrivenProgram(Protocol):
 
 
 @runtime_checkable
-class RoundProgram(Protocol):
+class BatchingProgram(Protocol):
     """A program that can process all events of one event loop iteration as a batch."""
 
     def handle_all(self, facts: Iterable[Fact], now: Micros, unix_ms: int, /) -> Sequence[Order]:

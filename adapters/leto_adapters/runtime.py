@@ -47,7 +47,7 @@ from leto_adapters.listening import BACKLOG
 from leto_adapters.program import DrivenProgram
 from leto_adapters.resources import memory_bytes
 from leto_adapters.tls import AcceptedStream, HandshakeQueue
-from leto_adapters.turns import RareOrder, TurnRunner
+from leto_adapters.turns import InfrequentAction, TurnRunner
 
 _ITERATIONS_TO_CLOSE = 4  # loop iterations to accept, create, report and close a connection
 LINGERING_MAX = 64  # the most connections in a lingering close at one time
@@ -134,7 +134,7 @@ class Runtime:
 
     # --- actions -------------------------------------------------------------------------
 
-    def _perform(self, action: RareOrder) -> None:
+    def _perform(self, action: InfrequentAction) -> None:
         """Perform one of the program's infrequent actions: all except sends and disk jobs.
 
         A graceful close lingers: it discards further input for a while, so that the client still

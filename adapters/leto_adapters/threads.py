@@ -119,29 +119,32 @@ class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
     def __init__(self, context: AbstractAsyncContextManager[ResultT], loop: LoopThread) -> None:
         """Wrap `context`, which will run on `loop`.
 
-        The loop completes `_entered` once it has entered the context. The calling thread completes
-        `_exited` when it leaves its `with` block.
+        The loop completes `_enter_result` once it has entered the context. The calling thread
+        completes `_block_outcome` when it leaves its `with` block.
         """
         self._context = context
         self._loop = loop
-        self._entered = concurrent.futures.Future[ResultT]()
-        self._exited = concurrent.futures.Future[None]()
+        self._enter_result = concurrent.futures.Future[ResultT]()
+        self._block_outcome = concurrent.futures.Future[None]()
 
     def __enter__(self) -> ResultT:
         """Enter the async context on the loop, and block until that succeeds or fails."""
         self._context_future = self._loop.submit(self._run_context())
-        futures: tuple[concurrent.futures.Future[Any], ...] = (self._entered, self._context_future)
+        futures: tuple[concurrent.futures.Future[Any], ...] = (
+            self._enter_result,
+            self._context_future,
+        )
         concurrent.futures.wait(futures, return_when=concurrent.futures.FIRST_COMPLETED)
-        if not self._entered.done():
+        if not self._enter_result.done():
             self._context_future.result()  # raises the error from `__aenter__`
-        return self._entered.result()
+        return self._enter_result.result()
 
     def __exit__(self, _error_type: object, error: BaseException | None, _trace: object) -> None:
         """Pass the block's outcome to the async context, and raise any new error from its exit."""
         if error is None:
-            self._exited.set_result(None)
+            self._block_outcome.set_result(None)
         else:
-            self._exited.set_exception(error)
+            self._block_outcome.set_exception(error)
         failure = self._context_future.exception()
         if failure is not None and failure is not error:
             raise failure
@@ -152,10 +155,11 @@ class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
         Both must happen in the same task, because `asyncio.timeout` requires it.
         """
         async with self._context as entered:
-            self._entered.set_result(entered)
+            self._enter_result.set_result(entered)
             # This task may be cancelled, for example when the node stops. The shield keeps
-            # `_exited` from being cancelled too, because the thread still has to complete it.
-            await asyncio.shield(asyncio.wrap_future(self._exited))
+            # `_block_outcome` from being cancelled too, because the thread still has to complete
+            # it.
+            await asyncio.shield(asyncio.wrap_future(self._block_outcome))
 
 
 async def as_coroutine(awaitable: Awaitable[ResultT]) -> ResultT:

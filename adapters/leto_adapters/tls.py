@@ -54,10 +54,12 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         self._is_established = False
         self._can_receive = False  # from the handshake until the peer closes or an error occurs
         self._can_send = False  # from the handshake until this side closes
-        self._has_peer_closed = False  # the peer has sent close_notify
+        self._has_received_close_notify = False  # the peer has sent close_notify
         self._failure: str | None = None  # the TLS error that closed the connection
         self._handshake_input = bytearray()  # received, and not yet passed to OpenSSL
-        self._early_writes: list[bytes] = []  # output written before the handshake finished
+        self._writes_before_handshake: list[
+            bytes
+        ] = []  # output written before the handshake finished
 
     # --- hooks for the accepting and the dialling side ---------------------------------------
 
@@ -98,11 +100,11 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         """Forward EOF to the protocol, and return whether to stay open for writing.
 
         During the handshake, return None, which closes the connection. After the peer's
-        close_notify (`_has_peer_closed`), the protocol has already received an EOF.
+        close_notify (`_has_received_close_notify`), the protocol has already received an EOF.
         """
         if not (self._is_unencrypted or self._is_established):
             return None
-        return self._has_peer_closed or self._protocol.eof_received()
+        return self._has_received_close_notify or self._protocol.eof_received()
 
     def resume_writing(self) -> None:
         """Notify the protocol that the socket's write buffer has drained."""
@@ -120,7 +122,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         elif self._is_unencrypted:
             self._socket.write(data)
         elif not self._is_established:
-            self._early_writes.append(bytes(data))
+            self._writes_before_handshake.append(bytes(data))
 
     def can_write_eof(self) -> bool:
         """Return True: half-close works with and without TLS."""
@@ -184,11 +186,11 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         try:
             self._feed_handshake()
         except ssl.SSLWantReadError:
-            self._flush()
+            self._send_encrypted_output()
         except ssl.SSLError as error:
             self._fail(describe_ssl_error(error))
         else:
-            self._flush()
+            self._send_encrypted_output()
             if rejection := self._check_peer_certificate():
                 self._fail(rejection)
                 return
@@ -227,12 +229,12 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         for part in (data,) if len(data) <= _RECORD_BYTES_MAX else _record_sized_parts(data):
             self._incoming.write(part)
             self._decrypt(chunks)
-            if self._has_peer_closed or self._failure is not None:
+            if self._has_received_close_notify or self._failure is not None:
                 break
-        self._flush()
+        self._send_encrypted_output()
         if chunks:
             self._protocol.data_received(b"".join(chunks))
-        if self._has_peer_closed:
+        if self._has_received_close_notify:
             self._can_receive = False
             if not self._protocol.eof_received():
                 self.close()
@@ -246,11 +248,11 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
                 if not (self._incoming.pending or self._tls.pending()):
                     break
             else:
-                self._has_peer_closed = True
+                self._has_received_close_notify = True
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLZeroReturnError:
-            self._has_peer_closed = True
+            self._has_received_close_notify = True
         except ssl.SSLError as error:
             self._fail(describe_ssl_error(error))
 
@@ -261,13 +263,13 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             if not self._socket.is_closing():
                 with suppress(ssl.SSLError):  # the peer's close_notify has not arrived yet
                     self._tls.unwrap()
-                self._flush()
+                self._send_encrypted_output()
 
     def _fail(self, reason: str) -> None:
         """Record a TLS error, send the alert, and close the socket."""
         self._failure = reason
         self._can_receive = self._can_send = False
-        self._flush()  # sends the TLS alert
+        self._send_encrypted_output()  # sends the TLS alert
         if not self._is_established:
             self._on_failure(reason)
         self._socket.close()
@@ -276,7 +278,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
         """Return the TLS error that closed the connection, or else the transport's `exc`."""
         return ConnectionError(f"TLS: {self._failure}") if self._failure else exc
 
-    def _flush(self) -> None:
+    def _send_encrypted_output(self) -> None:
         """Write OpenSSL's pending encrypted output to the socket."""
         if self._outgoing.pending and not self._socket.is_closing():
             self._socket.write(self._outgoing.read())
@@ -301,19 +303,19 @@ class HandshakeQueue:
     _LOG_COUNTS_MAX: Final = 1_000
 
     def __init__(self) -> None:
-        self._waiting: deque[Callable[[], None]] = deque()
+        self._queued_steps: deque[Callable[[], None]] = deque()
         self._log_counts: Counter[tuple[Port, str, str]] = Counter()
 
     def add(self, step: Callable[[], None]) -> None:
         """Queue a handshake step for a later event loop iteration."""
-        self._waiting.append(step)
-        if len(self._waiting) == 1:
+        self._queued_steps.append(step)
+        if len(self._queued_steps) == 1:
             asyncio.get_running_loop().call_soon(self._run_next)
 
     def _run_next(self) -> None:
         """Run the oldest queued handshake step, and leave the next for a later iteration."""
-        step = self._waiting.popleft()
-        if self._waiting:
+        step = self._queued_steps.popleft()
+        if self._queued_steps:
             asyncio.get_running_loop().call_soon(self._run_next)
         step()
 
@@ -410,9 +412,9 @@ class AcceptedStream(TlsStream):
 
     def _flush_early_writes(self) -> None:
         """Send the output, and the EOF, that the protocol wrote before the handshake finished."""
-        for data in self._early_writes:
+        for data in self._writes_before_handshake:
             self.write(data)
-        self._early_writes.clear()
+        self._writes_before_handshake.clear()
         if self._is_eof_pending:
             super().write_eof()
 
@@ -422,7 +424,7 @@ class DialledStream(TlsStream):
 
     def __init__(self, protocol: asyncio.Protocol, context: ssl.SSLContext) -> None:
         super().__init__(protocol, context, server_side=False)
-        self._outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._handshake_done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def handshake(self) -> None:
         """Wait for the handshake to complete.
@@ -431,7 +433,7 @@ class DialledStream(TlsStream):
             HandshakeFailed: The connection is closed, and the protocol was never connected.
         """
         try:
-            await self._outcome
+            await self._handshake_done
         except BaseException:
             self.abort()
             raise
@@ -466,9 +468,9 @@ class DialledStream(TlsStream):
 
     def _end_handshake(self, failure: HandshakeFailed | None) -> None:
         """Wake the caller of `handshake` with success or `failure`; only the first call counts."""
-        if self._outcome.done():
+        if self._handshake_done.done():
             return
         if failure is None:
-            self._outcome.set_result(None)
+            self._handshake_done.set_result(None)
         else:
-            self._outcome.set_exception(failure)
+            self._handshake_done.set_exception(failure)

@@ -35,13 +35,15 @@ from leto.server.world import (
 from leto_adapters import clock, logs
 from leto_adapters.connection import Connection
 from leto_adapters.disk import Disk
-from leto_adapters.program import DrivenProgram, RoundProgram
+from leto_adapters.program import BatchingProgram, DrivenProgram
 
 LONG_TURN_US: Final = 500_000  # log a warning for longer turns, which risk an election
 
 _TIMER_MAX_MS: Final = 1_000
 
-RareOrder: TypeAlias = Close | PauseReading | ResumeReading | Dial | KeepAlive | LogLine | Stop
+InfrequentAction: TypeAlias = (
+    Close | PauseReading | ResumeReading | Dial | KeepAlive | LogLine | Stop
+)
 """The actions that `TurnRunner` delegates to its owner."""
 
 
@@ -53,7 +55,7 @@ class TurnRunner:
         loop: The event loop.
         directory: The data directory's file descriptor.
         connections: The open connections, which the owner keeps up to date.
-        perform: Performs each `RareOrder`.
+        perform: Performs each `InfrequentAction`.
         fail: Called with an unexpected exception from the program or the driver.
     """
 
@@ -64,12 +66,12 @@ class TurnRunner:
         directory: int,
         *,
         connections: Mapping[ConnectionId, Connection],
-        perform: Callable[[RareOrder], None],
+        perform: Callable[[InfrequentAction], None],
         fail: Callable[[Exception], None],
     ) -> None:
         """Prepare to run turns, each of which passes all queued events to `program`.
 
-        This starts the disk thread. A `RoundProgram` takes a turn's events in one call, and any
+        This starts the disk thread. A `BatchingProgram` takes a turn's events in one call, and any
         other program takes them one at a time.
 
         Args:
@@ -77,12 +79,13 @@ class TurnRunner:
             loop: The event loop.
             directory: The data directory's file descriptor.
             connections: The open connections, which the owner keeps up to date.
-            perform: Performs the infrequent actions (`RareOrder`): all except sends and disk jobs.
+            perform: Performs the infrequent actions (`InfrequentAction`): all except sends and disk
+                jobs.
             fail: Called with an unexpected exception from the program or the driver.
         """
         self._program = program
         self._handle_all: Callable[[Iterable[Fact], Micros, int], Iterable[Order]] = (
-            program.handle_all if isinstance(program, RoundProgram) else self._handle_each
+            program.handle_all if isinstance(program, BatchingProgram) else self._handle_each
         )
         self._loop = loop
         self._connections = connections
@@ -93,7 +96,7 @@ class TurnRunner:
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline: Micros = 0
-        self._disk = Disk(directory, self._wake)
+        self._disk = Disk(directory, self._schedule_turn_threadsafe)
 
     def post_fact(self, fact: Fact) -> None:
         """Queue an event, and schedule a turn if none is scheduled."""
@@ -112,7 +115,7 @@ class TurnRunner:
         """Finish the submitted disk jobs and close the files."""
         self._disk.close()
 
-    def _wake(self) -> None:
+    def _schedule_turn_threadsafe(self) -> None:
         """Schedule a turn from the disk thread."""
         self._loop.call_soon_threadsafe(self._run_turn)
 

@@ -150,7 +150,7 @@ class _ObservedWrite:
         ready_keys.update({key: None for key in keyspace.ready_keys if key in blocking_keys})
         keyspace.blocking_keys, keyspace.ready_keys = blocking_keys, ready_keys
 
-    def watch_steps(self, steps: Steps[Reply]) -> Steps[Reply]:
+    def run_steps_collecting_keys(self, steps: Steps[Reply]) -> Steps[Reply]:
         """Run a long command's steps, and collect the keys that each one modifies.
 
         Watching is suspended between steps, because other clients may then block on keys.
@@ -201,14 +201,14 @@ class KeyspaceEvents:
             reply = self._machine.begin(request, stamp_ms)
         if isinstance(reply, Incremental):
             return Incremental(self._finish_in_steps(write, reply.steps))
-        self._record_write(write, reply)
+        self._queue_write_events(write, reply)
         self._publish_events()
         return reply
 
     def _finish_in_steps(self, write: _ObservedWrite | None, steps: Steps[Reply]) -> Steps[Reply]:
         """Run the remaining steps of a request, and then publish its events."""
-        reply = yield from (steps if write is None else write.watch_steps(steps))
-        self._record_write(write, reply)
+        reply = yield from (steps if write is None else write.run_steps_collecting_keys(steps))
+        self._queue_write_events(write, reply)
         self._publish_events()
         return reply
 
@@ -217,7 +217,7 @@ class KeyspaceEvents:
         write = self._observe(db_index, request)
         with nullcontext() if write is None else write.watching():
             reply = self._execute(db_index, request)
-        self._record_write(write, reply)
+        self._queue_write_events(write, reply)
         return reply
 
     def _observe(self, db_index: int, request: Request) -> _ObservedWrite | None:
@@ -233,7 +233,7 @@ class KeyspaceEvents:
         write = _ObservedWrite(db_index, self._machine.keyspace(db_index), command, request)
         return write if write.keys else None
 
-    def _record_write(self, write: _ObservedWrite | None, reply: Reply) -> None:
+    def _queue_write_events(self, write: _ObservedWrite | None, reply: Reply) -> None:
         """Queue the events of a write that has ended with this reply.
 
         `write` is None for a request that has no events. `t` is the event class for streams, and
@@ -244,13 +244,13 @@ class KeyspaceEvents:
         db_index, keyspace = write.db_index, write.keyspace
         for key, count in write.old_consumer_counts.items():
             if _consumer_count(keyspace, key) > count:
-                self._record_event(db_index, "t", "xgroup-createconsumer", key)
+                self._queue_event(db_index, "t", "xgroup-createconsumer", key)
         if write.command.name in _CONSUMER_ONLY_COMMANDS or not write.modified_keys:
             return
         old_event_count = len(self._pending_events)
         for key in write.modified_keys:
             if write.is_new.get(key) and keyspace.get(key) is not None:
-                self._record_event(db_index, "n", "new", key)
+                self._queue_event(db_index, "n", "new", key)
         self._record_command_events(write, reply)
         self._record_side_effects(write)
         if keyspace.undo is not None:
@@ -267,7 +267,7 @@ class KeyspaceEvents:
         if command.name in _FIELD_EXPIRY_COMMANDS:
             names = _field_event_names(command, request, reply, write.keyspace.get(keys[0]))
             while len(names) > 1:
-                self._record_event(write.db_index, "h", names.pop(0), keys[0])
+                self._queue_event(write.db_index, "h", names.pop(0), keys[0])
         names += names[-1:] * (len(keys) - len(names))
         key_events = list(zip(keys, names, strict=False))
         if command.name in _DESTINATION_FIRST_COMMANDS:
@@ -280,7 +280,7 @@ class KeyspaceEvents:
         """Queue an event if INCREX has changed the expiry time, or XADD has trimmed the stream."""
         name, keyspace, key = write.command.name, write.keyspace, write.keys[0]
         if name == "increx" and (expiry_ms := keyspace.expires_at_ms(key)) != write.old_expiry_ms:
-            self._record_event(
+            self._queue_event(
                 write.db_index, "g", "persist" if expiry_ms is None else "expire", key
             )
         if (
@@ -288,7 +288,7 @@ class KeyspaceEvents:
             and key in write.modified_keys
             and _stream_length(keyspace, key) <= write.old_stream_length
         ):
-            self._record_event(write.db_index, "t", "xtrim", key)
+            self._queue_event(write.db_index, "t", "xtrim", key)
 
     def _record_key_change(self, write: _ObservedWrite, name: str, key: bytes) -> None:
         """Queue the event `name` for a modified key, and the events that it implies.
@@ -310,19 +310,19 @@ class KeyspaceEvents:
                     "g",
                     "persist" if keyspace.expires_at_ms(key) is None else "expire",
                 )
-            self._record_event(db_index, event_class, name, key)
+            self._queue_event(db_index, event_class, name, key)
             expires = name == "set" and keyspace.expires_at_ms(key) is not None
             if expires and b"KEEPTTL" not in [arg.upper() for arg in request[3:]]:
-                self._record_event(db_index, "g", "expire", key)
+                self._queue_event(db_index, "g", "expire", key)
         else:
             if event_class in _COLLECTION_EVENT_CLASSES and not name.endswith("store"):
-                self._record_event(db_index, event_class, name, key)
-            self._record_event(db_index, "g", "del", key)
+                self._queue_event(db_index, event_class, name, key)
+            self._queue_event(db_index, "g", "del", key)
         if name == "move_from":
-            self._record_event(int(request[2]), "n", "new", key)
-            self._record_event(int(request[2]), "g", "move_to", key)
+            self._queue_event(int(request[2]), "n", "new", key)
+            self._queue_event(int(request[2]), "g", "move_to", key)
 
-    def _record_event(self, db_index: int, event_class: str, event: str, key: bytes) -> None:
+    def _queue_event(self, db_index: int, event_class: str, event: str, key: bytes) -> None:
         """Queue an event, unless its class is disabled or the key belongs to another shard."""
         key_filter = self._machine.keyspace(db_index).key_filter
         if event_class in self._enabled_classes and (key_filter is None or key_filter(key)):
@@ -332,11 +332,11 @@ class KeyspaceEvents:
         """Queue events for the keys and hash fields that will have expired at `unix_ms`."""
         for db_index, keyspace in self._machine.keyspaces():
             for key, value in keyspace.collections_with_expired_elements(unix_ms):
-                self._record_event(db_index, "h", "hexpired", key)
+                self._queue_event(db_index, "h", "hexpired", key)
                 if value.count_expired(unix_ms) == len(value):
-                    self._record_event(db_index, "g", "del", key)
+                    self._queue_event(db_index, "g", "del", key)
             for key in keyspace.keys_expiring_by(unix_ms):
-                self._record_event(db_index, "x", "expired", key)
+                self._queue_event(db_index, "x", "expired", key)
 
     def _truncate_events(self, count: int) -> None:
         """Drop all queued events after the first `count`, when their command is rolled back."""

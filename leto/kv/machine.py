@@ -133,7 +133,7 @@ class KeyValueMachine(KeyValueState):
         self._libraries = Libraries(self._databases, self.sandbox)
         self._read_prng = Prng()  # for random reads; not replicated
         self._events: KeyspaceEvents | None = None  # set while keyspace notifications are enabled
-        self._recorder: ScriptRecorder | None = None  # set on a fork
+        self._fork_recorder: ScriptRecorder | None = None  # set on a fork
 
     @property
     def needs_preparation(self) -> bool:
@@ -186,16 +186,16 @@ class KeyValueMachine(KeyValueState):
         except CommandError as error:
             reply = error.reply
         # A null reply is never delayed, because the applier looks for it: it marks an empty pop.
-        if self.meter.is_step_full and reply is not None and reply is not NULL_ARRAY:
-            return self._end_step(reply)
+        if self.meter.is_pause_due and reply is not None and reply is not NULL_ARRAY:
+            return self._pause_before_reply(reply)
         return reply
 
-    def _end_step(self, reply: Reply | Incremental[Reply]) -> Incremental[Reply]:
+    def _pause_before_reply(self, reply: Reply | Incremental[Reply]) -> Incremental[Reply]:
         """Return a reply as an `Incremental` that pauses first, and reset the work budget.
 
         The pause lets the caller serve other clients after much work has been done.
         """
-        self.meter.end_step()
+        self.meter.reset_work_since_pause()
         return reply if isinstance(reply, Incremental) else Incremental(_after_yield(reply))
 
     def _execute(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
@@ -228,9 +228,9 @@ class KeyValueMachine(KeyValueState):
         if command.function is not None:
             return chunked.execute(command, keyspace, request, self.unix_ms)
         if command.group == "scripting":
-            execute = self._build_nested_executor(prefixed_request)
+            execute = self._build_inner_command_executor(prefixed_request)
             # Only a fork has a recorder. Elsewhere, the script comes from an old log entry.
-            mode = ScriptMode.LEGACY if self._recorder is None else ScriptMode.RECORD
+            mode = ScriptMode.LEGACY if self._fork_recorder is None else ScriptMode.RECORD
             return self._run_script(db_index, command, request, self.unix_ms, execute, mode)
         if request[0].upper() in _PUBLISH_COMMANDS:
             self._publish(request)
@@ -245,13 +245,15 @@ class KeyValueMachine(KeyValueState):
             self.session_table(),
             strip_routing_key(request, self.command_level),
             partial(
-                _execute_without_pausing, self._build_nested_executor(prefixed_request), db_index
+                _execute_without_pausing,
+                self._build_inner_command_executor(prefixed_request),
+                db_index,
             ),
             sender_of(prefixed_request),
             self.command_level,
         )
 
-    def _build_nested_executor(self, request: Request) -> Execute:
+    def _build_inner_command_executor(self, request: Request) -> Execute:
         """Build the function that executes the commands inside a script or a SESSION request.
 
         `request` is that outer request, with the prefixes that the log puts before it. Plain
@@ -265,7 +267,7 @@ class KeyValueMachine(KeyValueState):
         From `SESSION_OWNERS_LEVEL` on, sessions belong to users, so inner requests name the sender
         too.
         """
-        execute = self._restricted_to_shard(self._execute_nested)
+        execute = self._restricted_to_shard(self._execute_inner_command)
         if self.command_level < REDIS_8_LEVEL:
             execute = partial(_execute_if_supported, execute)
         username = sender_of(request)
@@ -278,7 +280,7 @@ class KeyValueMachine(KeyValueState):
             acl_user = self.users[username] or User()
             # Without a recorder this is not a fork, so an old log entry is being applied. It must
             # get the same ACL check for SORT as in the release that wrote it.
-            if self._recorder is None and self.command_level < EXACT_SORT_CHECK_LEVEL:
+            if self._fork_recorder is None and self.command_level < EXACT_SORT_CHECK_LEVEL:
                 acl_user = acl_user.with_legacy_sort_check()
             execute = AsUser(acl_user, partial(_pass_user_to_scripts, username, execute))
         return execute
@@ -289,15 +291,15 @@ class KeyValueMachine(KeyValueState):
             return execute
         return partial(_execute_if_local, self.shard_map, execute)
 
-    def _execute_nested(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
+    def _execute_inner_command(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
         """Execute a request on behalf of a script or a session.
 
         A fork records the request as a script effect. Otherwise it produces keyspace notifications,
         if they are enabled.
         """
         # Only a fork has a recorder.
-        if self._recorder is not None:
-            return self._recorder.execute(self._execute_to_end, db_index, request)
+        if self._fork_recorder is not None:
+            return self._fork_recorder.execute(self._execute_to_end, db_index, request)
         if self._events is not None:
             return self._events.execute(db_index, request)
         return self._execute_to_end(db_index, request)
@@ -348,7 +350,7 @@ class KeyValueMachine(KeyValueState):
         """
         fork = KeyValueMachine(self._databases.fork(), self.users, self.sandbox)
         fork.correction_ms, fork.command_level = self.correction_ms, self.command_level
-        fork._recorder = ScriptRecorder(fork._databases, fork.script_record, self._read_prng)
+        fork._fork_recorder = ScriptRecorder(fork._databases, fork.script_record, self._read_prng)
         parent_sessions = self._parent_sessions  # set if this is a fork that has used no session
         fork._parent_sessions = self._sessions if parent_sessions is None else parent_sessions
         fork.shard_map = self.shard_map
@@ -367,7 +369,7 @@ class KeyValueMachine(KeyValueState):
         if db_index >= DATABASE_COUNT:
             self._execute_to_end(db_index, request)  # internal databases produce no events
         else:
-            self._execute_nested(db_index, request)
+            self._execute_inner_command(db_index, request)
 
     def _needs_acl_check(self, name: bytes, request: Request) -> bool:
         """Return whether the commands inside a request must be checked against user `name`'s ACL.
@@ -439,7 +441,7 @@ class KeyValueMachine(KeyValueState):
             reply = error.reply
         finally:
             meter.temporary_bytes_left = None
-        return self._end_step(reply) if meter.is_step_full else reply
+        return self._pause_before_reply(reply) if meter.is_pause_due else reply
 
     def _freeze_for_reads(self, unix_ms: int) -> Read:
         """Return a function that starts reads on the state as it is now, even after changes.

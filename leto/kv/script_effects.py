@@ -143,7 +143,7 @@ class ScriptEffects:
         for request in requests:
             self._guard.reset_reply_budget()
             self._may_postpone = may_postpone and self._bytes_left < self._bytes_max
-            resolved = yield from self._resolve_request(request, growth_error)
+            resolved = yield from self._rewrite_request(request, growth_error)
             if self.is_partial:
                 break
             rewritten.append(resolved)
@@ -154,7 +154,7 @@ class ScriptEffects:
         run_steps(self._catch_up())
         return self._fork.digest()
 
-    def _resolve_request(self, request: Request, growth_error: ErrorReply | None) -> Steps[Request]:
+    def _rewrite_request(self, request: Request, growth_error: ErrorReply | None) -> Steps[Request]:
         """Run one request on the fork, and return the request that the log gets in its place.
 
         A request without a script is returned unchanged, unless it fails its trial.
@@ -169,13 +169,13 @@ class ScriptEffects:
             # The fork skips user changes: later scripts in the entry obey the old ACL rules.
             if unwrap_envelope(request)[0] != CHANGE_USERS:
                 self._deferred_requests.append(request)
-            if self._count_work(0):
+            if self._count_work_and_should_yield(0):
                 yield
             return request
         if self._deferred_requests:
             yield from self._catch_up()
         if not is_script and unwrap_envelope(request)[0] != TRANSACTION:
-            return (yield from self._try_command(request))
+            return (yield from self._dry_run_command(request))
         db_index, inner = (request[1], request[2:]) if request[0] == DATABASE else (b"0", request)
         if inner[0] == FORWARDED:
             inner = inner[2:]
@@ -190,7 +190,7 @@ class ScriptEffects:
                 # The session is left out, because it must not remember this answer.
                 return _outcome_command(rejection)
         if inner[0] == TRANSACTION:
-            return (yield from self._resolve_transaction(inner, growth_error))
+            return (yield from self._rewrite_transaction(inner, growth_error))
         if inner[0] == DENY_GROWTH:
             if growth_error is None or not inner[1].startswith(b"OOM "):  # a full disk is stricter
                 growth_error = ErrorReply(inner[1].decode())
@@ -210,7 +210,7 @@ class ScriptEffects:
             return may_grow(request) or needs_trial(self._fork.meter, request, is_queued=True)
         return unwrap_envelope(request)[0] == TRANSACTION or needs_trial(self._fork.meter, request)
 
-    def _try_command(self, request: Request) -> Steps[Request]:
+    def _dry_run_command(self, request: Request) -> Steps[Request]:
         """Dry-run a command on the fork under memory limits, and return the request to log.
 
         That is the command itself if it fits, or else an OUTCOME request that holds only the error.
@@ -238,7 +238,7 @@ class ScriptEffects:
             self._applied_requests.append(request)
         else:
             self._abort_reason = rejection
-        if self._count_work(request_size_bytes(request) // _BYTES_PER_STEP):
+        if self._count_work_and_should_yield(request_size_bytes(request) // _BYTES_PER_STEP):
             yield
         return request if rejection is None else _outcome_command(rejection)
 
@@ -254,7 +254,7 @@ class ScriptEffects:
             yield from self._apply_to_fork(request)
         self._guard.count_work(self._fork.meter.work_done - old_work)
 
-    def _resolve_transaction(
+    def _rewrite_transaction(
         self, request: Request, growth_error: ErrorReply | None
     ) -> Steps[Request]:
         """Run a transaction with scripts or trials, and return the request to log in its place.
@@ -274,7 +274,7 @@ class ScriptEffects:
         self._take_abort_reason()  # clear a reason left by a script before the transaction
         rewritten: list[Request] = []
         for queued_request in decode_requests(commands):
-            resolved = yield from self._resolve_request(queued_request, growth_error)
+            resolved = yield from self._rewrite_request(queued_request, growth_error)
             rewritten.append(resolved)
             if self._is_aborted():
                 break
@@ -359,7 +359,7 @@ class ScriptEffects:
             yield from self._apply_to_fork(outcome)
         elif writes or session_args:  # other outcomes change nothing, so a new fork can skip them
             self._applied_requests.append(outcome)
-        if self._count_work(record.steps + size_bytes // _BYTES_PER_STEP):
+        if self._count_work_and_should_yield(record.steps + size_bytes // _BYTES_PER_STEP):
             yield
         return outcome
 
@@ -376,7 +376,7 @@ class ScriptEffects:
             return _outcome_command(error)  # is not logged, so it must not change a session
         return _outcome_command(error, (), session_args)
 
-    def _count_work(self, steps: int) -> bool:
+    def _count_work_and_should_yield(self, steps: int) -> bool:
         """Count one request and `steps` of further work; return whether it is time to yield.
 
         Work is measured in Lua steps, of about one Lua instruction each. Yielding lets the node
@@ -424,7 +424,7 @@ class ScriptEffects:
         reply = machine.begin(request, self._stamp_ms)
         if isinstance(reply, Incremental):
             yield from reply.steps
-        if self._count_work(request_size_bytes(request) // _BYTES_PER_STEP):
+        if self._count_work_and_should_yield(request_size_bytes(request) // _BYTES_PER_STEP):
             yield
 
 

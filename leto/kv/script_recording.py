@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 from leto.kv import errors
 from leto.kv.commands.table import Command, Kind, command_for
 from leto.kv.errors import CommandError, call_or_error_reply
-from leto.kv.generic.dumps import has_large_value
+from leto.kv.generic.dumps import is_too_large_for_script
 from leto.kv.requests.classify import runs_script
 from leto.kv.requests.envelope import unwrap_envelope
 from leto.kv.requests.sessions import apply_effects_in_session
@@ -71,7 +71,7 @@ class ScriptRecorder:
             return execute(db_index, request)  # a nested script records its own commands
         if command.kind is not Kind.WRITE:
             return self._read(execute, command, db_index, request)
-        if command.name == "restore" and has_large_value(request[3]):
+        if command.name == "restore" and is_too_large_for_script(request[3]):
             return errors.DUMP_TOO_BIG_FOR_SCRIPT
         if command.name == "session":
             return self._execute_session(execute, db_index, request)
@@ -155,7 +155,7 @@ def _replay_in_steps(
     for request in decode_requests(writes):
         replay(request)
         arg_count += len(request)
-        if arg_count >= _ARGS_PER_STEP or meter.is_step_full:
+        if arg_count >= _ARGS_PER_STEP or meter.is_pause_due:
             arg_count = 0
-            meter.end_step()
+            meter.reset_work_since_pause()
             yield

@@ -53,8 +53,8 @@ def execute_transaction(
                 on_progress(requests, len(replies))
             reply = begin(request, state.stamp_ms)
             replies.append((yield from reply.steps) if isinstance(reply, Incremental) else reply)
-            if len(replies) % _REQUESTS_PER_STEP == 0 or state.meter.is_step_full:
-                state.meter.end_step()
+            if len(replies) % _REQUESTS_PER_STEP == 0 or state.meter.is_pause_due:
+                state.meter.reset_work_since_pause()
                 yield
         if len(requests) > CHUNK_BYTES:
             yield
@@ -151,8 +151,8 @@ def _watch_tokens_in_steps(keyspace: Keyspace, keys: Request) -> Steps[Reply]:
     for count, key in enumerate(keys, 1):
         if key not in tokens:
             tokens[key] = watch_token_of(keyspace, key)
-        if count % ELEMENTS_AT_ONCE == 0 or keyspace.meter.is_step_full:
-            keyspace.meter.end_step()
+        if count % ELEMENTS_AT_ONCE == 0 or keyspace.meter.is_pause_due:
+            keyspace.meter.reset_work_since_pause()
             if not is_view:
                 keyspace, is_view = keyspace.view(), True
             yield

@@ -211,11 +211,11 @@ def _record_lagging_candidate(state: State) -> None:
     A voter with priority 0 uses that time to decide whether it must campaign after all.
     """
     role = state.role
-    if isinstance(role, Follower) and _ahead_since(role) is None:
+    if isinstance(role, Follower) and _log_ahead_since(role) is None:
         role.ahead_since = state.now
 
 
-def _ahead_since(role: Follower) -> Micros | None:
+def _log_ahead_since(role: Follower) -> Micros | None:
     """Return since when this follower has known that its log is ahead of a candidate's.
 
     Return None if it has rejected no such candidate since it last saw a leader.
@@ -396,8 +396,8 @@ def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> 
 
     That is possible only while the change to priority 0 may be uncommitted. The voter may then have
     the longest log, and be the only node that can win. It campaigns once a full election timeout
-    has passed since it rejected a candidate with an older log (`_ahead_since`), and no leader has
-    appeared.
+    has passed since it rejected a candidate with an older log (`_log_ahead_since`), and no leader
+    has appeared.
     """
     possible = state.configurations.possible(state.commit_index)
     members = [c.member(state.node_id) for c in possible if c.is_voter(state.node_id)]
@@ -405,7 +405,7 @@ def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> 
         return False
     if not isinstance(role, Follower):
         return True  # it already waited before its first attempt
-    since = _ahead_since(role)
+    since = _log_ahead_since(role)
     return since is not None and state.now - since >= state.config.election_timeout_max_us
 
 

@@ -73,7 +73,7 @@ class Log:
         if 0 <= position < len(self._entries):
             return self._entries[position].id.term
         if self.before_log.index <= index <= self.released_index:
-            return self._released_id(index).term
+            return self._released_entry_id(index).term
         return None
 
     def id_at(self, index: Index) -> EntryId:
@@ -84,7 +84,7 @@ class Log:
         position = index - self.released_index - 1
         if 0 <= position < len(self._entries):
             return self._entries[position].id
-        return self._released_id(index)
+        return self._released_entry_id(index)
 
     def contains(self, entry: EntryId) -> bool:
         """Return whether an entry with this index and term is in the log, or is `before_log`."""
@@ -112,7 +112,7 @@ class Log:
         only one.
         """
         assert self.before_log.index < index <= self.released_index, f"{index} is not released"
-        until = self._last_of_term(bisect_right(self._term_starts, index, key=_index))
+        until = self._last_index_before_term(bisect_right(self._term_starts, index, key=_index))
         return self._last_index_within(index, until=until, bytes_max=bytes_max)
 
     def size_of(self, index: Index, *, until: Index) -> int:
@@ -135,7 +135,7 @@ class Log:
         del self._entries[index - self.released_index - 1 :]
         del self._cumulative_bytes[index - self.before_log.index :]
         self.last = (
-            self._entries[-1].id if self._entries else self._released_id(self.released_index)
+            self._entries[-1].id if self._entries else self._released_entry_id(self.released_index)
         )
 
     def release(self, index: Index, *, bytes_max: int) -> None:
@@ -196,7 +196,9 @@ class Log:
         next_term_position = bisect_right(self._term_starts, entry.term, key=_term)
         if not next_term_position or entry.index <= self.before_log.index:
             return self.before_log
-        return self._released_id(min(entry.index, self._last_of_term(next_term_position)))
+        return self._released_entry_id(
+            min(entry.index, self._last_index_before_term(next_term_position))
+        )
 
     def trailing_start(self, entry: EntryId, *, entries_max: int, bytes_max: int) -> EntryId:
         """Return the last entry to discard after a snapshot at `entry`.
@@ -211,7 +213,7 @@ class Log:
         )
         return self.id_at(self.before_log.index + max(drop_count, length - entries_max))
 
-    def _released_id(self, index: Index) -> EntryId:
+    def _released_entry_id(self, index: Index) -> EntryId:
         """Return the id at `index`, which must be that of `before_log` or of an entry only on disk.
 
         The term is looked up in `_term_starts`, which has the first id of each term of those
@@ -223,7 +225,7 @@ class Log:
         term_start = self._term_starts[bisect_right(self._term_starts, index, key=_index) - 1]
         return term_start if term_start.index == index else EntryId(term_start.term, index)
 
-    def _last_of_term(self, next_term_position: int) -> Index:
+    def _last_index_before_term(self, next_term_position: int) -> Index:
         """Return the last released index before the term at `_term_starts[next_term_position]`.
 
         If that position is past the end of the list, return the last released index.

@@ -488,7 +488,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         _send_append_response(state, sender, role, message.round, conflict)
         return
     if not (state.has_disk_space or (message.frees_space and state.has_disk_reserve)):
-        entries = _without_new_commands(state, message)
+        entries = _entries_before_new_command(state, message)
     last_new_index = prev.index + len(entries)
     appended = bool(entries) and _append_missing(state, entries)
     role.matched_index = max(role.matched_index, last_new_index)
@@ -572,7 +572,7 @@ def _contradicts_committed(state: State, entries: tuple[Entry, ...]) -> bool:
     )
 
 
-def _without_new_commands(state: State, message: AppendEntries) -> tuple[Entry, ...]:
+def _entries_before_new_command(state: State, message: AppendEntries) -> tuple[Entry, ...]:
     """Return the message's entries up to the first new command, which a full disk cannot store.
 
     Entries that are compacted or already stored need no space. No-ops and configurations may use

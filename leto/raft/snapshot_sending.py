@@ -53,10 +53,10 @@ def _read_queued_chunks(state: State) -> None:
     leader = state.role
     assert isinstance(leader, Leader), "only a leader sends snapshots"
     transfers = [p.transfer for p in leader.progress.values() if p.transfer is not None]
-    in_flight_bytes = sum(_chunk_bytes(state, t) for t in transfers if not t.is_waiting)
+    in_flight_bytes = sum(_current_chunk_size(state, t) for t in transfers if not t.is_waiting)
     waiting = [t for t in transfers if t.is_waiting]
     for transfer in sorted(waiting, key=lambda t: (t.was_lost, t.requested_at)):
-        size_bytes = _chunk_bytes(state, transfer)
+        size_bytes = _current_chunk_size(state, transfer)
         if (
             in_flight_bytes
             and in_flight_bytes + size_bytes > state.config.snapshot_bytes_in_flight_max
@@ -66,7 +66,7 @@ def _read_queued_chunks(state: State) -> None:
         _read_chunk(state, transfer)
 
 
-def _chunk_bytes(state: State, transfer: SnapshotTransfer) -> int:
+def _current_chunk_size(state: State, transfer: SnapshotTransfer) -> int:
     """Return the size of the transfer's current chunk."""
     remaining = transfer.snapshot.size_bytes - transfer.offset
     return min(remaining, state.config.snapshot_chunk_bytes)
@@ -81,7 +81,7 @@ def _read_chunk(state: State, transfer: SnapshotTransfer) -> None:
             transfer=transfer.id,
             last_included=transfer.snapshot.last_included,
             offset=transfer.offset,
-            size_bytes=_chunk_bytes(state, transfer),
+            size_bytes=_current_chunk_size(state, transfer),
         )
     )
 
@@ -144,7 +144,8 @@ def resend_lost_chunks(state: State, leader: Leader) -> None:
         if transfer is None or transfer.is_reading:
             continue
         timeout_heartbeats = (
-            HEARTBEATS_BEFORE_RESENDING + _chunk_bytes(state, transfer) // BYTES_PER_HEARTBEAT
+            HEARTBEATS_BEFORE_RESENDING
+            + _current_chunk_size(state, transfer) // BYTES_PER_HEARTBEAT
         )
         if (
             state.now - transfer.requested_at

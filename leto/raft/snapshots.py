@@ -42,7 +42,7 @@ def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
     if snapshot_state.taking is not None or state.applying_index:
         # Share the snapshot in progress, or wait until the pending `Apply` is complete.
         snapshot_state.requested_by.append(request_id)
-    elif _is_busy(state):
+    elif _is_snapshot_in_progress(state):
         state.actions.append(Answer(request_id, Refused(Refusal.SNAPSHOT_PENDING, state.leader)))
     elif state.snapshot is not None and state.snapshot.last_included.index == state.last_applied:
         done = SnapshotDone(state.snapshot.last_included)
@@ -64,11 +64,11 @@ def take_snapshot_if_needed(state: State) -> None:
     has_enough_entries = state.last_applied - snapshot_index >= state.config.snapshot_after_entries
     has_enough_bytes = state.applied_bytes >= max(state.config.snapshot_after_bytes, snapshot_bytes)
     is_needed = has_enough_entries or has_enough_bytes or bool(state.snapshots.requested_by)
-    if is_needed and not _is_busy(state):
+    if is_needed and not _is_snapshot_in_progress(state):
         _take_snapshot(state)
 
 
-def _is_busy(state: State) -> bool:
+def _is_snapshot_in_progress(state: State) -> bool:
     """Return whether a snapshot is being taken, recorded or restored."""
     snapshot_state = state.snapshots
     return (

@@ -50,7 +50,7 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
     state.commit_index = state.last_applied = index
     if state.log.last.index > index:
         truncate_log(state, index + 1)
-    term, new_configuration = state.log.last.term, _new_configuration(old_configuration)
+    term, new_configuration = state.log.last.term, _new_shard_configuration(old_configuration)
     extend_log(
         state,
         (
@@ -69,7 +69,7 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
     )
 
 
-def _new_configuration(old_configuration: Configuration) -> Configuration:
+def _new_shard_configuration(old_configuration: Configuration) -> Configuration:
     """Return the new cluster's configuration, in which the splitting members are the voters.
 
     Each gets a priority of at least 1, so that the cluster can always elect a leader.

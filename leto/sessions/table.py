@@ -158,7 +158,7 @@ class SessionTable:
         self._stamp_ms = max(self._stamp_ms, stamp_ms)  # a new leader's clock may be behind
         if self._pending_free:
             for _ in range(_SWEPT_SESSIONS_MAX):
-                self._free_one()
+                self._free_one_discarded_session()
         for _ in range(_SWEPT_SESSIONS_MAX):
             if not self._sessions or not self._is_expired(next(iter(self._sessions.values()))):
                 break
@@ -295,7 +295,7 @@ class SessionTable:
             waiting_from: The lowest sequence number whose result the client still needs.
             owner: The only user who may use the session, or None to allow all users.
         """
-        self._free_one()
+        self._free_one_discarded_session()
         self._add(LiveSession(session_id, active_ms, self._generation, waiting_from, owner=owner))
 
     def restore_result(self, session_id: int, number: int, result: bytes) -> None:
@@ -343,7 +343,7 @@ class SessionTable:
             self._result_count -= 1
             self._result_bytes -= len(session.results.pop(sequence_number))
 
-    def _free_one(self) -> None:
+    def _free_one_discarded_session(self) -> None:
         """Free one session that `restore` discarded; freeing all at once would be slow."""
         if self._pending_free:
             sessions = self._pending_free[-1]

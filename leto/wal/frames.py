@@ -177,7 +177,7 @@ class SegmentReader:
                 break
             frames.append(frame)
             consumed = self._good_end_offset - self._buffer_start_offset
-        self._drop(consumed)
+        self._discard_bytes(consumed)
         if self.error is not None:
             self._scan_sync_marks()
         return frames
@@ -273,7 +273,7 @@ class SegmentReader:
         self._skip_bytes -= offset
         while (magic_offset := self._buffer.find(_MAGIC, offset)) >= 0:
             if len(self._buffer) - magic_offset < HEADER_BYTES:
-                self._drop(magic_offset)
+                self._discard_bytes(magic_offset)
                 return
             header = self._parse_header(magic_offset)
             if header is None:
@@ -287,9 +287,11 @@ class SegmentReader:
             offset = magic_offset + HEADER_BYTES + header.body_bytes
         self._skip_bytes += max(0, offset - len(self._buffer))
         # Keep the last bytes, which may be the start of the magic.
-        self._drop(min(len(self._buffer), max(offset, len(self._buffer) - len(_MAGIC) + 1)))
+        self._discard_bytes(
+            min(len(self._buffer), max(offset, len(self._buffer) - len(_MAGIC) + 1))
+        )
 
-    def _drop(self, count: int) -> None:
+    def _discard_bytes(self, count: int) -> None:
         """Remove the first `count` bytes from the buffer."""
         del self._buffer[:count]
         self._buffer_start_offset += count

@@ -250,7 +250,7 @@ class Recovery:
         snapshot = None if chain.image is None else chain.image.snapshot
         next_segment = max([chain.end.segment + 1, *self._segment_numbers])
         return self._check_snapshot_file(snapshot) or Recovered(
-            head=self._final_head(),
+            head=self._final_checkpoint(),
             entries=self.entries,
             end=chain.end,
             last_sequence=chain.last_sequence,
@@ -275,7 +275,7 @@ class Recovery:
         reason = f"the log went on here before {segment_name(newest)} was made, and cannot be read"
         return Damage(Position(newest - 1, 0), reason)
 
-    def _final_head(self) -> SegmentHead | None:
+    def _final_checkpoint(self) -> SegmentHead | None:
         """Return a checkpoint of the state at the end of the log, or None if there is no log.
 
         It is the last segment's first record, updated from `image`, the state after replaying all

@@ -95,11 +95,11 @@ class LockContext(LeaseContext[int]):
     async def _try_acquire(self) -> int | None:
         """Acquire or renew the lock; return its fencing token, or None if it has another holder.
 
-        `_lease_key` is the random id of this holder, and the key `NAME:tokens` counts the fencing
+        `_holder_id` is the random id of this holder, and the key `NAME:tokens` counts the fencing
         tokens. If the lock has another holder, the script returns the token 0 and that holder's
         remaining TTL.
         """
-        arguments = (self._lease_key, self._ttl_ms, self._holder)
+        arguments = (self._holder_id, self._ttl_ms, self._holder)
         keys = (self._name, f"{self._name}:tokens")
         token, self._remaining_ttl_ms = await self._session.write(
             "EVAL", scripts.ACQUIRE_LOCK, len(keys), *keys, *arguments
@@ -115,12 +115,12 @@ class LockContext(LeaseContext[int]):
         await asyncio.sleep(min(max(self._remaining_ttl_ms, 1) / 1000, POLL_INTERVAL_S))
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
-        """Delete the lock in the cluster, if this context (identified by `_lease_key`) holds it.
+        """Delete the lock in the cluster, if this context (identified by `_holder_id`) holds it.
 
         The lock is released whether or not the `with` block raised (`has_failed`). The `1` is
         EVAL's number of keys.
         """
-        await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._lease_key)
+        await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._holder_id)
 
 
 @attrs.frozen
@@ -192,12 +192,12 @@ class JobContext(LeaseContext[Job[T]]):
     async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - any reply
         """Run a Lua script on the queue's keys, and return its reply.
 
-        The script's ARGV is the random id of this worker's claim (`_lease_key`), followed by
+        The script's ARGV is the random id of this worker's claim (`_holder_id`), followed by
         `arguments`.
         """
         keys = self._keys
         return await self._session.write(
-            "EVAL", script, len(keys), *keys, self._lease_key, *arguments
+            "EVAL", script, len(keys), *keys, self._holder_id, *arguments
         )
 
     async def _try_acquire(self) -> Job[T] | None:
@@ -211,7 +211,7 @@ class JobContext(LeaseContext[Job[T]]):
         number, _, data = reply.partition(b" ")
         return Job(int(number), cast("T", self._codec.decode(from_bytes(data))))
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_lease_key` identifies it
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_holder_id` identifies it
         """Extend this worker's claim; return False if the job has returned to the queue."""
         return bool(await self._run_script(scripts.RENEW_JOB, self._ttl_ms))
 

@@ -66,7 +66,7 @@ class Session:
         self._shard_by_slot: dict[int, int] = {}  # learned from NOSESSION errors
         self._register_lock = asyncio.Lock()
         self._command_numbers = itertools.count(1)
-        self._pending_numbers: dict[int, None] = {}  # an ordered set, lowest first
+        self._unanswered_command_numbers: dict[int, None] = {}  # an ordered set, lowest first
         self._in_flight_limit = asyncio.Semaphore(COMMANDS_IN_FLIGHT_MAX)
 
     async def read(self, *command: Any) -> Any:  # noqa: ANN401 - untyped in redis-py
@@ -90,14 +90,18 @@ class Session:
             while True:
                 session_id = await self._ensure_session(redis_key)
                 command_number = next(self._command_numbers)
-                self._pending_numbers[command_number] = None
-                session_args = (session_id, command_number, next(iter(self._pending_numbers)))
+                self._unanswered_command_numbers[command_number] = None
+                session_args = (
+                    session_id,
+                    command_number,
+                    next(iter(self._unanswered_command_numbers)),
+                )
                 try:
                     reply, may_have_executed = await self._send_with_retry(
                         ("SESSION", "PERFORM", *session_args, *command)
                     )
                 finally:
-                    del self._pending_numbers[command_number]
+                    del self._unanswered_command_numbers[command_number]
                 if not _is_error_with_prefix(reply, "NOSESSION"):
                     return reply
                 await self._replace_session(session_id, redis_key)

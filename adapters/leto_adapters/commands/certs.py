@@ -29,9 +29,9 @@ try:
     )
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 except ImportError:  # an optional dependency
-    HAS_LIBRARY = False
+    HAS_CRYPTOGRAPHY = False
 else:
-    HAS_LIBRARY = True
+    HAS_CRYPTOGRAPHY = True
 
 _CA_NAME: Final = "Leto CA"
 _CA_VALIDITY: Final = timedelta(days=3650)
@@ -60,7 +60,7 @@ def main(arguments: Sequence[str]) -> int:
 
 def _create_and_print(directory: Path, names: Sequence[str]) -> int:
     """Create the certificates, print how to use them, and return exit code 0."""
-    if not HAS_LIBRARY:
+    if not HAS_CRYPTOGRAPHY:
         raise Failed(
             "the package cryptography is missing: in a checkout of Leto, run `pip install '.[certs]'`"
         )

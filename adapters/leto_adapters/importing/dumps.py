@@ -27,7 +27,7 @@ from leto.kv.types.streams.value import (
 )
 from leto.resp import Request
 from leto_adapters.commands.subcommand import make_request
-from leto_adapters.importing.report import NO_DATABASE, Report
+from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
 from leto_adapters.importing.target import Target
 
 STRING_BYTES: Final = 8 << 20  # the most data of a string or stream in one command
@@ -52,9 +52,9 @@ class DumpWriter:
     def write(self, item: Item) -> None:
         """Write a key, a batch of strings or a function library, or report it as skipped.
 
-        `NO_DATABASE` is the reason for skipping a key whose database number is too high for Leto. A
-        library has no database or key, so it is written to database 0 with a label for error
-        reports.
+        `DATABASE_TOO_HIGH_REASON` is the reason for skipping a key whose database number is too
+        high for Leto. A library has no database or key, so it is written to database 0 with a label
+        for error reports.
         """
         match item:
             case StringBatch(database=database, keys_and_values=keys_and_values) if (
@@ -64,9 +64,9 @@ class DumpWriter:
                 self._report.key_count += len(keys_and_values) // 2
             case StringBatch(database=database, keys_and_values=keys_and_values):
                 for name in keys_and_values[::2]:
-                    self._report.record_skipped(name, database, NO_DATABASE)
+                    self._report.record_skipped(name, database, DATABASE_TOO_HIGH_REASON)
             case Key() if item.database >= DATABASE_COUNT:
-                self._report.record_skipped(item.name, item.database, NO_DATABASE)
+                self._report.record_skipped(item.name, item.database, DATABASE_TOO_HIGH_REASON)
             case Key():
                 for request in commands_for(item):
                     self._target.write(item.database, item.name, request)

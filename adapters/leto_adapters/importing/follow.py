@@ -62,7 +62,7 @@ class LiveImport:
         self._lag_reported_at = 0.0
         self._layout_checked_at = 0.0
         self._sources: list[SourceServer] = []  # one per master; set by `_follow`
-        self._disconnect_count = 0
+        self._reported_disconnect_count = 0
         self._reported_remedies: set[str] = set()
 
     def run(self) -> None:
@@ -109,7 +109,7 @@ class LiveImport:
                     self._report.print_message(f"{error}: all is copied once more")
                     if len(self._sources) > 1:
                         return False
-                    self._disconnect_count = self._sources[0].link.disconnect_count
+                    self._reported_disconnect_count = self._sources[0].link.disconnect_count
 
     def _follow_until_switched(self, layout: Layout, switch_requested: Event) -> bool:
         """Apply writes until a switchover succeeds (True) or the layout changes (False).
@@ -129,7 +129,7 @@ class LiveImport:
                 return False
             if should_switch:
                 switch_requested.clear()
-                if self._switch():
+                if self._try_switchover():
                     return True
 
     def _poll_for_layout_change(self, layout: Layout, *, force: bool) -> bool:
@@ -201,7 +201,7 @@ class LiveImport:
 
     # --- switchover ----------------------------------------------------------------------
 
-    def _switch(self) -> bool:
+    def _try_switchover(self) -> bool:
         """Attempt the switchover, and return whether it succeeded.
 
         If it fails, the source servers resume their writes and the cluster keeps replicating.
@@ -218,7 +218,7 @@ class LiveImport:
                     ]
                 started_at = time.monotonic()
                 try:
-                    self._take_over(masters)
+                    self._hand_writes_to_cluster(masters)
                 except BaseException:
                     for master in masters:
                         master.resume_writes()
@@ -252,7 +252,7 @@ class LiveImport:
         )
         return False
 
-    def _take_over(self, masters: Sequence[Master]) -> None:
+    def _hand_writes_to_cluster(self, masters: Sequence[Master]) -> None:
         """Move the write traffic from the Redis masters to the cluster, without losing a write.
 
         Pause the masters, apply their last writes, make them reject writes, and resume key expiry
@@ -305,9 +305,9 @@ class LiveImport:
         applied.
         """
         disconnect_count = sum([source.link.disconnect_count for source in self._sources])
-        if disconnect_count > self._disconnect_count:
+        if disconnect_count > self._reported_disconnect_count:
             self._report.print_message("the link broke, and goes on where it stood")
-        self._disconnect_count = disconnect_count
+        self._reported_disconnect_count = disconnect_count
         oldest_unread_at = min([source.spool.oldest_unread_at for source in self._sources])
         behind_s = max(time.time() - oldest_unread_at, 0)
         backlog_bytes = sum([source.spool.unread_bytes for source in self._sources])

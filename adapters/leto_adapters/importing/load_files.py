@@ -16,7 +16,7 @@ from leto.resp.quoting import quote_arg
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.files import DataFiles, FileItem
-from leto_adapters.importing.report import NO_DATABASE, Report
+from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
 from leto_adapters.importing.target import Target
 from leto_adapters.importing.writes import WriteStream
 
@@ -56,17 +56,17 @@ def _find_unsupported(
     """Yield (key, database, reason) for each part of `item` that Leto cannot import.
 
     An item that is a tuple is an AOF command; `stream` tracks the database that it applies to. The
-    command is only checked, so it is translated with a dummy timestamp of 0. `NO_DATABASE` is the
-    reason for a database number that is too high for Leto.
+    command is only checked, so it is translated with a dummy timestamp of 0.
+    `DATABASE_TOO_HIGH_REASON` is the reason for a database number that is too high for Leto.
     """
     match item:
         case Unsupported():
             yield item.name, item.database, item.reason
         case StringBatch() if item.database >= DATABASE_COUNT:
             for name in item.keys_and_values[::2]:
-                yield name, item.database, NO_DATABASE
+                yield name, item.database, DATABASE_TOO_HIGH_REASON
         case Key() if item.database >= DATABASE_COUNT:
-            yield item.name, item.database, NO_DATABASE
+            yield item.name, item.database, DATABASE_TOO_HIGH_REASON
         case tuple():
             write = stream.translate(item, 0)
             if write is not None:
@@ -78,7 +78,7 @@ def _find_unsupported(
 def _check_write(write: Request, database: int) -> str | None:
     """Return why Leto would reject an AOF command, or None if it supports the command."""
     if database >= DATABASE_COUNT:
-        return NO_DATABASE
+        return DATABASE_TOO_HIGH_REASON
     command = command_for(write)
     return command.message if isinstance(command, ErrorReply) else None
 

@@ -52,13 +52,13 @@ class ReplicationLink:
             spool: The buffer file that receives the RDB snapshot and then the command stream.
         """
         self.applied_offset = 0  # the offset to acknowledge; set by the spool's reader
-        self.first_offset = 0  # the replication offset at which the stream starts
+        self.stream_start_offset = 0  # the replication offset at which the stream starts
         self.disconnect_count = 0
         self._connect = connect
         self._spool = spool
         self._replication_id = b""
         self._received_bytes = 0  # of the command stream, excluding the snapshot
-        self._has_dump = False  # whether the complete snapshot has been received
+        self._has_received_snapshot = False  # whether the complete snapshot has been received
         self._is_closing = Event()
         self._thread: Thread | None = None
 
@@ -110,9 +110,9 @@ class ReplicationLink:
     def _handshake(self, client: Client) -> None:
         """Send PSYNC: resume from the current offset if possible, otherwise start a full resync.
 
-        Resuming is possible once the whole RDB snapshot has been received (`_has_dump`); `PSYNC ?
-        -1` requests a new snapshot. A full resync after an earlier one discards the spool's
-        content.
+        Resuming is possible once the whole RDB snapshot has been received
+        (`_has_received_snapshot`); `PSYNC ? -1` requests a new snapshot. A full resync after an
+        earlier one discards the spool's content.
 
         Raises:
             PsyncRejected: The server does not allow replication.
@@ -120,9 +120,13 @@ class ReplicationLink:
         client.execute("REPLCONF", "listening-port", _NO_PORT)
         client.execute("REPLCONF", "capa", "eof", "capa", "psync2")
         while True:
-            offset = self.first_offset + self._received_bytes + 1 if self._has_dump else -1
+            offset = (
+                self.stream_start_offset + self._received_bytes + 1
+                if self._has_received_snapshot
+                else -1
+            )
             request = make_request(
-                "PSYNC", self._replication_id if self._has_dump else b"?", offset
+                "PSYNC", self._replication_id if self._has_received_snapshot else b"?", offset
             )
             client.socket.sendall(encode_request(request))
             line = _read_line(client)
@@ -137,8 +141,8 @@ class ReplicationLink:
         elif tokens[0] == "+FULLRESYNC":
             if self._replication_id:
                 self._spool.reset()
-            self._replication_id, self.first_offset = tokens[1].encode(), int(tokens[2])
-            self._received_bytes, self._has_dump = 0, False
+            self._replication_id, self.stream_start_offset = tokens[1].encode(), int(tokens[2])
+            self._received_bytes, self._has_received_snapshot = 0, False
         else:
             client.close()
             raise PsyncRejected(f"{client.address} lets nobody follow it: {line[1:]}")
@@ -152,7 +156,9 @@ class ReplicationLink:
         `dump_delimiter` finds its end, because only the command stream after it counts toward the
         replication offset.
         """
-        dump_delimiter = None if self._has_dump else _parse_dump_delimiter(_read_line(client))
+        dump_delimiter = (
+            None if self._has_received_snapshot else _parse_dump_delimiter(_read_line(client))
+        )
         client.socket.settimeout(_ACK_INTERVAL_S)
         last_received_at = acknowledged_at = time.monotonic()
         while not self._is_closing.is_set():
@@ -165,7 +171,7 @@ class ReplicationLink:
                     dump, data = dump_delimiter.split(data)
                     self._spool.write(dump)
                     dump_delimiter = None if dump_delimiter.is_reached else dump_delimiter
-                    self._has_dump = dump_delimiter is None
+                    self._has_received_snapshot = dump_delimiter is None
                 if data:
                     self._received_bytes += len(data)
                     self._spool.write(data)

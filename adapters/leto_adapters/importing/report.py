@@ -13,7 +13,7 @@ from leto.resp.quoting import escape_unprintable, quote_arg
 from leto_adapters.commands import subcommand
 
 LISTED_KEYS_MAX: Final = 1_000
-NO_DATABASE: Final = f"Leto has {DATABASE_COUNT} databases"
+DATABASE_TOO_HIGH_REASON: Final = f"Leto has {DATABASE_COUNT} databases"
 
 _CLEAR_LINE: Final = "\r\x1b[K"  # erases the terminal's current line
 _PROGRESS_INTERVAL_S: Final = 0.5
@@ -25,7 +25,7 @@ class Report:
     def __init__(self) -> None:
         self.key_count = 0
         self.write_count = 0  # commands replayed from an append-only file
-        self._skipped: dict[str, str] = {}
+        self._skip_reason_by_label: dict[str, str] = {}
         self._unlisted_count = 0
         self._progress_printed_at = 0.0
 
@@ -33,19 +33,19 @@ class Report:
         """Record that a key, or another item such as a user, was not imported completely."""
         database_text = "" if database is None else f" in database {database}"
         label = f"{quote_arg(key)}{database_text}"
-        if len(self._skipped) < LISTED_KEYS_MAX:
-            self._skipped.setdefault(label, reason)
-        elif label not in self._skipped:
+        if len(self._skip_reason_by_label) < LISTED_KEYS_MAX:
+            self._skip_reason_by_label.setdefault(label, reason)
+        elif label not in self._skip_reason_by_label:
             self._unlisted_count += 1
 
     def reset(self) -> None:
         """Clear the key count and the skipped keys before a full resync."""
         self.key_count = self._unlisted_count = 0
-        self._skipped.clear()
+        self._skip_reason_by_label.clear()
 
     def print_skipped(self) -> None:
         """Print the keys skipped so far, with their reasons."""
-        for label, reason in self._skipped.items():
+        for label, reason in self._skip_reason_by_label.items():
             self.print_message(f"not taken, or not all of it: {label}: {reason}")
         if self._unlisted_count:
             self.print_message(f"not taken, or not all of it: {self._unlisted_count} more")
@@ -72,7 +72,7 @@ class Report:
         if self._progress_printed_at:
             print(_CLEAR_LINE, end="", file=sys.stderr)
         self.print_skipped()
-        skipped_count = len(self._skipped) + self._unlisted_count
+        skipped_count = len(self._skip_reason_by_label) + self._unlisted_count
         writes = f" and {self.write_count} writes" if self.write_count else ""
         print(f"{self.key_count} keys{writes} read, {skipped_count} not taken or not whole")
         return subcommand.EXIT_FAILURE if skipped_count else 0

@@ -40,7 +40,7 @@ class SourceServer:
         self._has_all_keys = has_all_keys
         self.spool = Spool()
         self.link = ReplicationLink(server.connect, self.spool)
-        self._writes = WriteStream()
+        self._write_translator = WriteStream()
         self._parser = RequestParser()
         self._read_bytes = 0  # of the command stream, fed to the parser
 
@@ -52,7 +52,7 @@ class SourceServer:
     @property
     def offset(self) -> int:
         """The replication offset up to which commands have been passed to the target."""
-        return self.link.first_offset + self._read_bytes - self._parser.buffered_bytes
+        return self.link.stream_start_offset + self._read_bytes - self._parser.buffered_bytes
 
     # --- the snapshot --------------------------------------------------------------------
 
@@ -79,7 +79,7 @@ class SourceServer:
         rdb_input = RdbInput(self._read_chunks(), is_checksum_verified=True)
         yield from read_dump(rdb_input)
         # A replica forwards its master's stream, whose last SELECT came before the snapshot.
-        self._writes = WriteStream(int(rdb_input.aux_fields.get(b"repl-stream-db", b"0")))
+        self._write_translator = WriteStream(int(rdb_input.aux_fields.get(b"repl-stream-db", b"0")))
         self._parser = RequestParser()
         self._read_bytes = 0
         self._feed(rdb_input.read_buffered())
@@ -106,7 +106,7 @@ class SourceServer:
                 if not self._has_all_keys and request[0].upper() in _FLUSH_COMMANDS:
                     # Replaying it would also delete the other masters' keys.
                     raise FullResyncNeeded("a master has deleted its keys")
-                self._writes.replay(request, sent_ms, target, report)
+                self._write_translator.replay(request, sent_ms, target, report)
         if self._parser.error is not None:
             raise Failed(f"the server's writes cannot be read: {self._parser.error}")
         if not self.spool.unread_bytes:

@@ -26,7 +26,7 @@ class Spool:
 
     def __init__(self) -> None:
         self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - closed by `close`
-        self._changed = Condition()
+        self._state_changed = Condition()
         self._written_bytes = self._read_bytes = 0  # offsets in the current file
         self.retains_read_data = False  # set by the reader to allow `rewind`
         self._was_reset = False
@@ -45,7 +45,7 @@ class Spool:
         `_arrival_times` holds (end offset, Unix time) pairs, from which the reader computes its
         lag. Writes in quick succession share one pair.
         """
-        with self._changed:
+        with self._state_changed:
             os.pwrite(self._file.fileno(), data, self._written_bytes)
             self._written_bytes += len(data)
             now = time.time()
@@ -53,20 +53,20 @@ class Spool:
                 self._arrival_times.append((self._written_bytes, now))
             else:
                 self._arrival_times[-1] = self._written_bytes, self._arrival_times[-1][1]
-            self._changed.notify()
+            self._state_changed.notify()
 
     def reset(self) -> None:
         """Discard all data. The reader's next `read` raises `FullResyncNeeded`."""
-        with self._changed:
+        with self._state_changed:
             self._truncate()
             self._was_reset = True
-            self._changed.notify()
+            self._state_changed.notify()
 
     def fail(self, error: Exception) -> None:
         """Make the reader's next `read` raise `error`."""
-        with self._changed:
+        with self._state_changed:
             self._error = error
-            self._changed.notify()
+            self._state_changed.notify()
 
     # Called by the reader thread.
 
@@ -79,8 +79,8 @@ class Spool:
         Raises:
             FullResyncNeeded: The spool was reset. Later calls return the new data.
         """
-        with self._changed:
-            self._changed.wait_for(self._is_readable, timeout_s)
+        with self._state_changed:
+            self._state_changed.wait_for(self._is_readable, timeout_s)
             if self._error is not None:
                 raise self._error
             if self._was_reset:
@@ -96,7 +96,7 @@ class Spool:
 
     def rewind(self) -> None:
         """Restart reading at the first byte, and stop retaining data that has been read."""
-        with self._changed:
+        with self._state_changed:
             self._read_bytes, self.retains_read_data = 0, False
 
     @property
@@ -107,7 +107,7 @@ class Spool:
     @property
     def oldest_unread_at(self) -> float:
         """The Unix time at which the next unread bytes arrived, or now if there are none."""
-        with self._changed:
+        with self._state_changed:
             return self._arrival_times[0][1] if self._arrival_times else time.time()
 
     def _is_readable(self) -> bool:

@@ -65,7 +65,7 @@ class Target:
         """Connect, reject a sharded cluster, and register a session that deduplicates retries.
 
         `on_skipped` is called for each write that the cluster rejects. The INFO field `groups` is
-        the number of shards. `_expiry_paused_at` starts in the past, so that the first
+        the number of shards. `_expiry_pause_renewed_at` starts in the past, so that the first
         `pause_expiry` sends its command at once.
         """
         self._addresses = list(addresses)
@@ -78,10 +78,10 @@ class Target:
                 "the cluster has several shards: import into one shard, and split it afterwards"
             )
         self._last_command_number = 0  # the session's last sequence number
-        self._expiry_paused_at = -_EXPIRY_PAUSE_INTERVAL_S
+        self._expiry_pause_renewed_at = -_EXPIRY_PAUSE_INTERVAL_S
         self._batch = _Batch()
         self._in_flight: deque[_Batch] = deque()
-        self._last_completed_number = 0  # the last sequence number of a completed batch
+        self._last_completed_command_number = 0  # the last sequence number of a completed batch
         self._session = self._register_session()
 
     def close(self) -> None:
@@ -109,7 +109,7 @@ class Target:
             "SESSION", "PERFORM", str(self._session), self._last_command_number
         )
         batch.requests.append(
-            (*session_prefix, b"%d" % (self._last_completed_number + 1), *request)
+            (*session_prefix, b"%d" % (self._last_completed_command_number + 1), *request)
         )
         batch.keys.append(key)
         batch.size_bytes += sum(map(len, request))
@@ -122,8 +122,8 @@ class Target:
         HOLDEXPIRY pauses expiry for the given milliseconds. It has no database or key, so it is
         written to database 0 with the label `*` for error reports.
         """
-        if time.monotonic() - self._expiry_paused_at > _EXPIRY_PAUSE_INTERVAL_S:
-            self._expiry_paused_at = time.monotonic()
+        if time.monotonic() - self._expiry_pause_renewed_at > _EXPIRY_PAUSE_INTERVAL_S:
+            self._expiry_pause_renewed_at = time.monotonic()
             self.write(0, b"*", make_request("HOLDEXPIRY", EXPIRY_PAUSE_MS))
 
     def resume_expiry(self) -> None:
@@ -132,7 +132,7 @@ class Target:
         The command has no database or key, so it is written to database 0 with the label `*` for
         error reports.
         """
-        self._expiry_paused_at = -_EXPIRY_PAUSE_INTERVAL_S
+        self._expiry_pause_renewed_at = -_EXPIRY_PAUSE_INTERVAL_S
         self.write(0, b"*", make_request("HOLDEXPIRY", 0))
 
     def execute(self, *args: str | bytes) -> Reply:
@@ -206,7 +206,7 @@ class Target:
             if isinstance(reply, ErrorReply):
                 self._on_skipped(key, batch.database, reply.message)
         self._in_flight.popleft()
-        self._last_completed_number += len(batch.requests)
+        self._last_completed_command_number += len(batch.requests)
 
     def _resend_in_flight(self, last_error: Unreachable) -> None:
         """Find the new leader and resend all batches in flight, until they complete or time out."""

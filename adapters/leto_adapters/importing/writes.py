@@ -12,7 +12,7 @@ from leto.kv import DATABASE_COUNT, command_for
 from leto.resp import ErrorReply, Request, parse_integer
 from leto.resp.quoting import quote_arg
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.importing.report import NO_DATABASE, Report
+from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
 from leto_adapters.importing.target import Target
 
 # Redis replicates PFCOUNT only because it may update a cached count. Pub/Sub messages are dropped
@@ -43,7 +43,7 @@ class WriteStream:
         if self.database < DATABASE_COUNT:
             target.write(self.database, key, write)
         else:
-            report.record_skipped(key, self.database, NO_DATABASE)
+            report.record_skipped(key, self.database, DATABASE_TOO_HIGH_REASON)
 
     def translate(self, request: Request, sent_ms: int) -> Request | None:
         """Return the write for a command sent at Unix time `sent_ms`, or None if it needs none.

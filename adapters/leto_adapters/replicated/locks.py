@@ -40,11 +40,11 @@ class LockContext(LeaseContext[int]):
         """Acquire or renew the lock; return its fencing token, or None if it has another holder.
 
         `_take_lease` is a replicated command that returns the lock's current lease. This context
-        holds the lock if the lease has its random holder id (`_lease_key`).
+        holds the lock if the lease has its random holder id (`_holder_id`).
         """
         name, node_name = self._name, self._machine._caller.node.name  # noqa: SLF001
-        lease = await self._machine._take_lease(name, self._lease_key, node_name, self._ttl_ms)  # noqa: SLF001
-        self._other_lease = lease if lease.key != self._lease_key else None
+        lease = await self._machine._take_lease(name, self._holder_id, node_name, self._ttl_ms)  # noqa: SLF001
+        self._other_lease = lease if lease.key != self._holder_id else None
         return None if self._other_lease else lease.token
 
     async def _try_renew(self, held: int) -> bool:
@@ -61,4 +61,4 @@ class LockContext(LeaseContext[int]):
 
     async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
         """Release the lock if this context holds it, whether or not the `with` block raised."""
-        await self._machine._release_lease(self._name, self._lease_key)  # noqa: SLF001
+        await self._machine._release_lease(self._name, self._holder_id)  # noqa: SLF001

@@ -198,7 +198,7 @@ class Queue(Machine, Generic[T]):
         """
         for other_key, job in list(self.taken.items()):
             if job.until_ms <= self.now_ms:
-                self._put_back(other_key)
+                self._requeue_job(other_key)
         if not self.waiting:
             return None
         while self.lowest not in self.waiting:
@@ -221,9 +221,9 @@ class Queue(Machine, Generic[T]):
         if is_done:
             self.taken.pop(key, None)
         elif key in self.taken:
-            self._put_back(key)
+            self._requeue_job(key)
 
-    def _put_back(self, key: str) -> None:
+    def _requeue_job(self, key: str) -> None:
         """Return the job of the worker `key` to its original position in the queue.
 
         `taken` holds the claimed jobs and `waiting` the unclaimed items. `lowest` must remain a
@@ -248,11 +248,11 @@ class JobContext(LeaseContext[Job[T]]):
 
     async def _try_acquire(self) -> Job[T] | None:
         """Claim the oldest waiting job; return None if the queue is empty."""
-        return await self._queue._take_job(self._lease_key, self._ttl_ms)  # noqa: SLF001
+        return await self._queue._take_job(self._holder_id, self._ttl_ms)  # noqa: SLF001
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_lease_key` identifies it
+    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_holder_id` identifies it
         """Extend this worker's claim; return False if the job has returned to the queue."""
-        return await self._queue._keep_job(self._lease_key, self._ttl_ms)  # noqa: SLF001
+        return await self._queue._keep_job(self._holder_id, self._ttl_ms)  # noqa: SLF001
 
     async def _wait_until_free(self) -> None:
         """Wait until the queue has a waiting item, or the earliest claim expires.
@@ -267,4 +267,4 @@ class JobContext(LeaseContext[Job[T]]):
 
     async def _release(self, *, has_failed: bool) -> None:
         """End the claim: return the job to the queue if it has failed, else delete it."""
-        await self._queue._end_job(self._lease_key, not has_failed)  # noqa: SLF001
+        await self._queue._end_job(self._holder_id, not has_failed)  # noqa: SLF001

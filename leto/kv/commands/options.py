@@ -94,7 +94,9 @@ def read_at_least(text: bytes, minimum: int, too_small: ErrorReply) -> int:
     return number
 
 
-def read_count(text: bytes, minimum: int, error: ErrorReply, maximum: int = INTEGER_MAX) -> int:
+def read_integer_in_range(
+    text: bytes, minimum: int, error: ErrorReply, maximum: int = INTEGER_MAX
+) -> int:
     """Parse an integer from `minimum` to `maximum`. Raise `CommandError(error)` for other text."""
     number = parse_integer(text)
     if number is None or not minimum <= number <= maximum:
@@ -108,8 +110,8 @@ def at_least_parser(minimum: int, too_small: ErrorReply) -> NumberParser:
 
 
 def count_parser(minimum: int, error: ErrorReply, maximum: int = INTEGER_MAX) -> NumberParser:
-    """Return a number parser for `read_options` that calls `read_count`."""
-    return lambda text: read_count(text, minimum, error, maximum)
+    """Return a number parser for `read_options` that calls `read_integer_in_range`."""
+    return lambda text: read_integer_in_range(text, minimum, error, maximum)
 
 
 def read_options(request: Request, **parsers: NumberParser) -> Options:
@@ -135,7 +137,7 @@ def read_multi_pop(request: Request, ends: tuple[bytes, bytes]) -> tuple[Request
 
     `ends` are the two valid values for `end`, such as LEFT and RIGHT.
     """
-    key_count = read_count(request[1], 1, errors.KEY_COUNT_NOT_POSITIVE)
+    key_count = read_integer_in_range(request[1], 1, errors.KEY_COUNT_NOT_POSITIVE)
     keys, rest = request[2 : 2 + key_count], request[2 + key_count :]
     if not rest or rest[3:] or rest[0].upper() not in ends:  # COUNT may appear only once
         raise CommandError(errors.SYNTAX)

@@ -96,7 +96,7 @@ def _prepare_steps(keyspace: Keyspace, count: int) -> None:
     Values are copy-on-write: after `start_new_generation`, a write copies a value before it changes
     it.
     """
-    keyspace.check_input(_ELEMENT_BYTES * count)
+    keyspace.reject_excessive_input(_ELEMENT_BYTES * count)
     keyspace.start_new_generation()
 
 

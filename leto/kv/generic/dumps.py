@@ -308,7 +308,7 @@ def unpacked_size(payload: bytes, bytes_max: int) -> Steps[int]:
     return size_bytes
 
 
-def has_large_value(payload: bytes) -> bool:
+def is_too_large_for_script(payload: bytes) -> bool:
     """Return whether a dump's value is too large for a script to restore."""
     return run_steps(unpacked_size(payload, _SCRIPT_RESTORE_BYTES_MAX)) > _SCRIPT_RESTORE_BYTES_MAX
 

@@ -86,13 +86,16 @@ def filter_and_charge(
     """Return the keys that match a glob pattern, and report the estimated CPU time to `meter`.
 
     The meter adds up the work of commands, and the server pauses to serve other clients when the
-    total is high enough; `shorten_step` brings that pause forward. The estimate covers compiling
-    the pattern and matching every byte of the keys. A pattern that is too long matches nothing.
+    total is high enough; `count_work_towards_pause` brings that pause forward. The estimate covers
+    compiling the pattern and matching every byte of the keys. A pattern that is too long matches
+    nothing.
     """
     if len(pattern) <= PATTERN_BYTES_MAX:
         match_ns_per_byte = compile_glob(pattern).cost_per_byte
         match_ns = match_ns_per_byte * sum(map(len, keys)) if match_ns_per_byte else 0
-        meter.shorten_step(COMPILE_WORK_PER_BYTE * len(pattern) + match_ns // COST_PER_WORK_UNIT)
+        meter.count_work_towards_pause(
+            COMPILE_WORK_PER_BYTE * len(pattern) + match_ns // COST_PER_WORK_UNIT
+        )
     return filter_by_glob(pattern, keys)
 
 

@@ -23,7 +23,7 @@ from leto.kv.lua.scripts import (
     Execute,
     ScriptContext,
     account_for_work,
-    apply_flags,
+    executor_for_script_flags,
     read_key_count,
 )
 from leto.kv.storage.databases import LIBRARIES_DB, Databases
@@ -103,7 +103,7 @@ class Libraries:
         may_write = b"no-writes" not in function.flags
         if may_write and (command.name == "fcall_ro" or mode is ScriptMode.READ):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
-        execute = apply_flags(self._databases, execute, function.flags)
+        execute = executor_for_script_flags(self._databases, execute, function.flags)
         keys, function_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         context = ScriptContext(
             self._databases, db_index, stamp_ms, execute, mode, may_write=may_write

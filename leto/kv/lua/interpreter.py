@@ -164,7 +164,7 @@ class Interpreter:
 
         The entry points are the Lua functions that load bytecode (`_prepare`), run a script,
         library or function, and resume a paused script. `_lua_steps` counts Lua instructions, and
-        `_other_steps` the work of commands and libraries. A *guarded* engine limits Lua's
+        `_non_lua_steps` the work of commands and libraries. A *guarded* engine limits Lua's
         built-ins; only the engine for old logs does not.
         """
         assert clock is None or engine.is_guarded, "all nodes must agree on how a script ends"
@@ -187,7 +187,7 @@ class Interpreter:
         self._exceeded_limit: LimitExceeded | None = None
         # Raised by a command; raised again once Lua has returned.
         self._host_exception: BaseException | None = None
-        self._lua_steps = self._other_steps = 0  # since the last pause
+        self._lua_steps = self._non_lua_steps = 0  # since the last pause
         self._steps_before_pause = 0
         self._last_clock_us = 0  # the previous reading of the clock
         self._copied_bytes = 0
@@ -238,7 +238,7 @@ class Interpreter:
     @property
     def steps(self) -> int:
         """The steps that the current or last script has taken."""
-        return self._steps_before_pause + self._lua_steps + self._other_steps
+        return self._steps_before_pause + self._lua_steps + self._non_lua_steps
 
     def limit_memory(self, allowance: MemoryAllowance) -> None:
         """Set the memory limits for the following scripts."""
@@ -317,7 +317,7 @@ class Interpreter:
         """Reset the step counters, the protocol version and the random seed for a new script."""
         self._name, self._source_name = name, source_name
         self._host, self._exceeded_limit = host, None
-        self._lua_steps = self._other_steps = self._steps_before_pause = self._collision_count = 0
+        self._lua_steps = self._non_lua_steps = self._steps_before_pause = self._collision_count = 0
         self._collision_counter.clear()
         self._next_pause_steps = _STEPS_BETWEEN_PAUSES
         self._is_resp3 = False
@@ -394,8 +394,8 @@ class Interpreter:
         """Resume a paused script repeatedly until it ends, yielding at each pause."""
         while True:
             yield
-            self._steps_before_pause += self._lua_steps + self._other_steps
-            self._lua_steps = self._other_steps = 0
+            self._steps_before_pause += self._lua_steps + self._non_lua_steps
+            self._lua_steps = self._non_lua_steps = 0
             self._next_pause_steps = _STEPS_BETWEEN_PAUSES
             result = self._call_lua(self._resume)
             if not isinstance(result, Incremental):
@@ -479,13 +479,13 @@ class Interpreter:
         Return the reply as a Lua value, followed by a control code if the prelude must pause, wait
         or abort.
 
-        `_other_steps` is the work outside of Lua since the last pause. `_WAIT` makes the prelude
+        `_non_lua_steps` is the work outside of Lua since the last pause. `_WAIT` makes the prelude
         pause and then call `_resume_command`. `_is_guarded` is false only for the engine of old
         logs, which has no fast path.
         """
         if self._used_bytes() > self._bytes_max:
             return self._abort_script(TOO_MUCH_MEMORY)
-        if self._other_steps >= STEPS_MAX:  # the script was unable to pause
+        if self._non_lua_steps >= STEPS_MAX:  # the script was unable to pause
             return self._abort_script(TOO_MANY_STEPS)
         request = to_request(arguments)
         try:
@@ -497,9 +497,13 @@ class Interpreter:
                 reply = run_steps(reply.steps)
         except BaseException as exception:  # noqa: BLE001 - raised again once Lua has returned
             return self._abort_with_exception(exception)
-        return self._return_small_reply(reply) if self._is_guarded else self._return_reply(reply)
+        return (
+            self._return_reply_with_fast_path(reply)
+            if self._is_guarded
+            else self._return_reply(reply)
+        )
 
-    def _return_small_reply(self, reply: Reply) -> Value:
+    def _return_reply_with_fast_path(self, reply: Reply) -> Value:
         """Pass a command's reply to Lua, using a fast path for small replies.
 
         For OK and short flat arrays, return the parts and let the prelude build the table, which is
@@ -508,7 +512,7 @@ class Interpreter:
         `_OK` is the pair of the text `OK` and the code for a status reply. An array is passed as
         None, the code `_ARRAY`, and its members. As in Redis, a null becomes Lua's `false`.
         """
-        steps = self._other_steps + self._host.call_steps
+        steps = self._non_lua_steps + self._host.call_steps
         if self._lua_steps + steps >= self._next_pause_steps or self._is_resp3:
             return self._return_reply(reply)
         value: Value
@@ -527,7 +531,7 @@ class Interpreter:
             value = (None, _ARRAY, *[False if member is None else member for member in reply])
         else:
             return self._return_reply(reply)
-        self._other_steps = steps
+        self._non_lua_steps = steps
         return value
 
     def _resume_command(self) -> Value:
@@ -554,11 +558,12 @@ class Interpreter:
         A control code follows the value if the script must abort, should pause, or must fetch a
         long array in chunks.
 
-        `_other_steps` is the work outside of Lua since the last pause, and `call_steps` the work of
-        this command. `_is_guarded` is false only for the engine of old logs, which gets no chunks.
+        `_non_lua_steps` is the work outside of Lua since the last pause, and `call_steps` the work
+        of this command. `_is_guarded` is false only for the engine of old logs, which gets no
+        chunks.
         """
-        self._other_steps += self._host.call_steps
-        if self._other_steps >= STEPS_MAX and not self._host.may_pause:
+        self._non_lua_steps += self._host.call_steps
+        if self._non_lua_steps >= STEPS_MAX and not self._host.may_pause:
             return self._abort_script(TOO_MANY_STEPS)
         if type(reply) is tuple and len(reply) > ELEMENTS_AT_ONCE and self._is_guarded:
             if not self._has_memory_for_reply(reply):
@@ -572,7 +577,7 @@ class Interpreter:
         value = self._to_lua_within_limits(reply)
         if self._exceeded_limit is not None:
             return self._abort_script(self._exceeded_limit)
-        if self._host.may_pause and self._lua_steps + self._other_steps >= self._next_pause_steps:
+        if self._host.may_pause and self._lua_steps + self._non_lua_steps >= self._next_pause_steps:
             # Lua may be unable to pause now, so request it again later.
             self._next_pause_steps += _STEPS_BETWEEN_PAUSES
             return value, _PAUSE
@@ -828,8 +833,8 @@ class Interpreter:
         Raises:
             LibraryError: The script has exceeded the step limit.
         """
-        self._other_steps += VALUE_STEPS + size_bytes // _BYTES_PER_STEP
-        if self._other_steps >= STEPS_MAX:
+        self._non_lua_steps += VALUE_STEPS + size_bytes // _BYTES_PER_STEP
+        if self._non_lua_steps >= STEPS_MAX:
             self._exceeded_limit = TOO_MANY_STEPS
             raise LibraryError("ERR too many steps")
 

@@ -38,7 +38,7 @@ class SourceCache:
         To avoid a write on every use, do nothing while more than half of that duration remains.
         """
         keyspace = self._databases[self._db_index]
-        if self.is_stored_for(duration_ms, name):
+        if self.has_half_of_ttl_left(duration_ms, name):
             return
         expires_at_ms = b"%d" % (keyspace.stamp_ms + duration_ms)
         if self.get(name) is None:
@@ -46,7 +46,7 @@ class SourceCache:
         else:
             self._execute_and_record((b"PEXPIREAT", name, expires_at_ms))
 
-    def is_stored_for(self, duration_ms: int, name: bytes) -> bool:
+    def has_half_of_ttl_left(self, duration_ms: int, name: bytes) -> bool:
         """Return whether `name` is stored, and has more than half of `duration_ms` left to live."""
         keyspace = self._databases[self._db_index]
         expires_at_ms = keyspace.expires_at_ms(name)

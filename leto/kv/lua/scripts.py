@@ -120,7 +120,7 @@ class Scripts:
         if not is_read:
             self._sources.store_for(_EVAL_CACHE_TTL_MS, digest, source)
         if flags is not None:
-            execute = apply_flags(self._databases, execute, flags)
+            execute = executor_for_script_flags(self._databases, execute, flags)
         keys, script_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         context = ScriptContext(
             self._databases, db_index, stamp_ms, execute, mode, may_write=may_write
@@ -146,7 +146,7 @@ class Scripts:
         """Return whether the script of an EVAL or EVALSHA is cached and needs no expiry refresh."""
         is_digest = arguments[0].upper() == b"EVALSHA"
         digest = arguments[1].lower() if is_digest else _sha1_hex(arguments[1])
-        return self._sources.is_stored_for(_EVAL_CACHE_TTL_MS, digest)
+        return self._sources.has_half_of_ttl_left(_EVAL_CACHE_TTL_MS, digest)
 
     def _compile_with_flags(
         self, source: bytes, mode: ScriptMode
@@ -242,7 +242,9 @@ def read_key_count(arguments: Request, not_an_integer_error: ErrorReply) -> int:
     return key_count
 
 
-def apply_flags(databases: Databases, execute: Execute, flags: Sequence[bytes]) -> Execute:
+def executor_for_script_flags(
+    databases: Databases, execute: Execute, flags: Sequence[bytes]
+) -> Execute:
     """Check a script's flags against memory and disk limits, and return its command executor.
 
     Raises:

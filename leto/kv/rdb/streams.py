@@ -202,13 +202,15 @@ def write_stream(stream: Stream) -> Iterator[bytes]:
     nodes = list(_split_into_listpack_nodes(stream.entries))
     yield encode_length(len(nodes))
     for records in nodes:
-        yield encode_string(records[0][:ID_BYTES]) + encode_string(_write_entries(records))
+        yield encode_string(records[0][:ID_BYTES]) + encode_string(
+            _encode_entries_as_listpack(records)
+        )
     yield encode_length(len(stream))
     for stream_id in (stream.last_id, stream.entries.first_id, stream.max_deleted_id):
-        yield _write_id(stream_id)
+        yield _encode_id(stream_id)
     yield encode_length(stream.added_count) + encode_length(len(stream.groups))
     for name, group in stream.groups.items():
-        yield encode_string(name) + _write_id(group.last_id)
+        yield encode_string(name) + _encode_id(group.last_id)
         yield encode_length(group.entries_read % _UINT64_LIMIT) + encode_length(len(group.pending))
         for record in group.pending:
             delivery = Delivery.decode(record)
@@ -244,7 +246,7 @@ def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]
         yield node
 
 
-def _write_entries(records: list[bytes]) -> bytes:
+def _encode_entries_as_listpack(records: list[bytes]) -> bytes:
     """Encode entry records as one listpack, with the first record's id and fields as the master.
 
     The master entry holds the counts of live and deleted (0) entries, the field count, the field
@@ -272,7 +274,7 @@ def _write_entries(records: list[bytes]) -> bytes:
     return encode_listpack(elements)
 
 
-def _write_id(stream_id: StreamId) -> bytes:
+def _encode_id(stream_id: StreamId) -> bytes:
     """Encode a stream id as two RDB lengths: the milliseconds and the sequence number."""
     time_ms, sequence = _ID.unpack(stream_id)
     return encode_length(time_ms) + encode_length(sequence)

@@ -391,9 +391,9 @@ class Keyspace:
         """Count units of work of about 50 ns, which limit scripts and the length of a step."""
         self.meter.charge(count)
 
-    def check_input(self, size_bytes: int) -> None:
+    def reject_excessive_input(self, size_bytes: int) -> None:
         """Raise `CommandError` if a command would read far more than this database holds."""
-        self.meter.check_input(size_bytes, self.memory_bytes)
+        self.meter.reject_excessive_input(size_bytes, self.memory_bytes)
 
     def reserve_collection(self, size_bytes: int) -> None:
         """Reserve memory for elements that are copied from other keys, or raise `CommandError`.

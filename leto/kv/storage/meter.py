@@ -48,7 +48,8 @@ class ResourceMeter:
 
     Attributes:
         work_done: The units of work so far.
-        is_step_full: True if so much work was done since `end_step` that the caller must yield.
+        is_step_full: True if so much work was done since `reset_work_since_pause` that the caller
+            must yield.
         temporary_bytes_left: The limit for replies and temporary values, or None if there are no
             limits at all.
         data_bytes_max: The limit for all data.
@@ -59,7 +60,7 @@ class ResourceMeter:
 
     def __init__(self) -> None:
         self.work_done = 0
-        self.is_step_full = False
+        self.is_pause_due = False
         self._step_end_work = WORK_PER_STEP
         self.temporary_bytes_left: int | None = None
         self.data_bytes_max = 0
@@ -75,12 +76,12 @@ class ResourceMeter:
         return copy
 
     def charge(self, work: int) -> None:
-        """Add units of work (about 50 ns each), and set `is_step_full` if it is time to pause."""
+        """Add units of work (about 50 ns each), and set `is_pause_due` if it is time to pause."""
         self.work_done += work
         if self.work_done >= self._step_end_work:
-            self.is_step_full = True
+            self.is_pause_due = True
 
-    def shorten_step(self, work: int) -> None:
+    def count_work_towards_pause(self, work: int) -> None:
         """Bring the next pause forward by `work` units, without adding them to `work_done`.
 
         `work_done` also counts against the limit of a script. This method is for work that must not
@@ -88,11 +89,11 @@ class ResourceMeter:
         """
         self._step_end_work -= work
         if self.work_done >= self._step_end_work:
-            self.is_step_full = True
+            self.is_pause_due = True
 
-    def end_step(self) -> None:
+    def reset_work_since_pause(self) -> None:
         """Start to count the work of the next step. Call this before yielding."""
-        self.is_step_full, self._step_end_work = False, self.work_done + WORK_PER_STEP
+        self.is_pause_due, self._step_end_work = False, self.work_done + WORK_PER_STEP
 
     def update_data_size(self, data_bytes: int) -> None:
         """Recompute how much the data may still grow, and set `refusal` if it is over the limit."""
@@ -119,7 +120,7 @@ class ResourceMeter:
             self.reserve_temporary(size_bytes)
             self.temporary_bytes_left -= size_bytes
 
-    def check_input(self, size_bytes: int, database_bytes: int) -> None:
+    def reject_excessive_input(self, size_bytes: int, database_bytes: int) -> None:
         """Raise `CommandError` if a command would read far more than its database holds."""
         bytes_max = _INPUT_BYTES_MIN + _INPUT_REPEATS_MAX * database_bytes
         if self.temporary_bytes_left is not None and size_bytes > bytes_max:

@@ -47,7 +47,7 @@ _WORK_PER_FIELD: Final = 100
 )
 def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, offset_text, bit_text = arguments
-    offset = required(_read_offset(offset_text), errors.BIT_OFFSET)
+    offset = required(_parse_bit_offset(offset_text), errors.BIT_OFFSET)
     if bit_text not in {b"0", b"1"}:
         return errors.NOT_A_BIT
     value = keyspace.get_stored_string(key) or b""
@@ -60,7 +60,7 @@ def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 @command("GETBIT key offset", "readonly fast; 2.2.0", "Return a bit")
 def getbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    offset = required(_read_offset(arguments[2]), errors.BIT_OFFSET)
+    offset = required(_parse_bit_offset(arguments[2]), errors.BIT_OFFSET)
     value = keyspace.get_stored_string(arguments[1]) or b""
     return _read_byte(value, offset // 8) >> 7 - offset % 8 & 1
 
@@ -69,7 +69,7 @@ def _read_byte(value: String, index: int) -> int:
     return int.from_bytes(read_range(value, index, index + 1), "big")
 
 
-def _read_offset(text: bytes, unit_bits: int = 1) -> int | None:
+def _parse_bit_offset(text: bytes, unit_bits: int = 1) -> int | None:
     """Parse an offset in units of `unit_bits`; return it in bits, or None if it is invalid."""
     offset = parse_integer(text)
     if offset is None or not 0 <= offset * unit_bits < VALUE_BYTES_MAX * 8:
@@ -83,7 +83,7 @@ _Range: TypeAlias = tuple[int, int]
 """A half-open range of bit offsets. The empty range is (0, 0)."""
 
 
-def _read_range(args: Sequence[bytes], size_bytes: int) -> _Range:
+def _parse_bit_range(args: Sequence[bytes], size_bytes: int) -> _Range:
     """Parse `[start [end [BYTE | BIT]]]` into a bit range within a value of `size_bytes`.
 
     Both ends are inclusive, and negative ones count from the end of the value.
@@ -117,7 +117,7 @@ def _windows(bit_range: _Range) -> list[_Range]:
     return [(first, min(first + window_bits, stop)) for first in range(start, stop, window_bits)]
 
 
-def _run_over_bytes(
+def _run_now_or_incrementally(
     keyspace: Keyspace, steps: Steps[Reply], size_bytes: int
 ) -> Reply | Incremental[Reply]:
     """Run a command's generator `steps`, which processes `size_bytes` of string data.
@@ -135,14 +135,16 @@ def bitcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | 
     range_args = arguments[2:]
     if len(range_args) not in {0, 2, 3}:
         return errors.SYNTAX
-    _read_range(range_args, 0)  # report invalid arguments before looking at the key
+    _parse_bit_range(range_args, 0)  # report invalid arguments before looking at the key
     value = keyspace.get_stored_string(arguments[1])
     if value is None:
         return 0
     if range_args and int(range_args[1]) < int(range_args[0]) < 0:
         return 0  # even if both indices are before the first byte
-    start, stop = _read_range(range_args, len(value))
-    return _run_over_bytes(keyspace, _count_bits(value, (start, stop)), (stop - start) // 8)
+    start, stop = _parse_bit_range(range_args, len(value))
+    return _run_now_or_incrementally(
+        keyspace, _count_bits(value, (start, stop)), (stop - start) // 8
+    )
 
 
 def _count_bits(value: String, bit_range: _Range) -> Steps[Reply]:
@@ -162,15 +164,15 @@ def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
         return errors.NEITHER_0_NOR_1
     if len(range_args) > 3:  # noqa: PLR2004 - start, end and unit
         return errors.SYNTAX
-    _read_range(range_args, 0)  # report invalid arguments before looking at the key
+    _parse_bit_range(range_args, 0)  # report invalid arguments before looking at the key
     value = keyspace.get_stored_string(key)
     if value is None:
         return -1 if bit else 0
-    start, stop = _read_range(range_args, len(value))
+    start, stop = _parse_bit_range(range_args, len(value))
     # A string counts as padded with zeros, unless the client has given an explicit end.
     default = -1 if bit or len(range_args) > 1 or start == stop else stop
     steps = _find_bit(value, (start, stop), bit, default)
-    return _run_over_bytes(keyspace, steps, (stop - start) // 8)
+    return _run_now_or_incrementally(keyspace, steps, (stop - start) // 8)
 
 
 def _find_bit(value: String, bit_range: _Range, bit: int, default: int) -> Steps[Reply]:
@@ -220,8 +222,8 @@ def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
     """Combine the source strings bit by bit, store the result, and return its length.
 
     Newer operations are a syntax error until the cluster's feature version (`command_level`)
-    supports them. `check_input` and `reserve_growth` reject the command if its input or its result
-    is too large.
+    supports them. `reject_excessive_input` and `reserve_growth` reject the command if its input or
+    its result is too large.
     """
     _, operation, destination, *keys = arguments
     name = operation.upper()
@@ -237,10 +239,12 @@ def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
     if not length:
         keyspace.remove(destination)
         return 0
-    keyspace.check_input(len(values) * length // 16)  # far faster than the bytes of a collection
+    keyspace.reject_excessive_input(
+        len(values) * length // 16
+    )  # far faster than the bytes of a collection
     keyspace.meter.reserve_growth(length)
     steps = _combine_and_store(keyspace, name, destination, values, length)
-    return _run_over_bytes(keyspace, steps, len(values) * length)
+    return _run_now_or_incrementally(keyspace, steps, len(values) * length)
 
 
 def _combine_and_store(
@@ -416,6 +420,8 @@ def _read_bitfield_operation(
         raise CommandError(errors.BITFIELD_TYPE)
     # An offset with the prefix # counts fields instead of bits.
     unit_bits = bits if offset_text[:1] == b"#" else 1
-    offset = required(_read_offset(offset_text.removeprefix(b"#"), unit_bits), errors.BIT_OFFSET)
+    offset = required(
+        _parse_bit_offset(offset_text.removeprefix(b"#"), unit_bits), errors.BIT_OFFSET
+    )
     number = read_integer(number_text)
     return _BitfieldOperation(name, _Bitfield(is_signed, bits, offset), number, overflow)

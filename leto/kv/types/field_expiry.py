@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import read_at_least, read_count
+from leto.kv.commands.options import read_at_least, read_integer_in_range
 from leto.kv.commands.stepwise import build_reply
 from leto.kv.commands.table import CommandGroup
 from leto.kv.commands.times import (
@@ -151,7 +151,7 @@ class _Syntax:
                 if self.non_time_expiry_option
                 else errors.TOO_FEW_FIELDS
             )
-        count = read_count(following[0], 1, self.invalid_count_error, _INT32_MAX)
+        count = read_integer_in_range(following[0], 1, self.invalid_count_error, _INT32_MAX)
         end = 1 + count * self.args_per_field
         if end > len(following):
             raise CommandError(errors.WRONG_ARGUMENT_COUNT)
@@ -267,7 +267,7 @@ def _read_field_names(args: Request) -> Request:
     keyword, count_text, *names = args
     if keyword.upper() != b"FIELDS":
         raise CommandError(errors.MISPLACED_FIELDS)
-    count = read_count(count_text, 1, errors.FIELD_COUNT_NOT_POSITIVE)
+    count = read_integer_in_range(count_text, 1, errors.FIELD_COUNT_NOT_POSITIVE)
     if count != len(names):
         raise CommandError(errors.WRONG_FIELD_COUNT)
     return tuple(names)

@@ -14,8 +14,8 @@ from typing import ClassVar, Final, Self
 from leto.kv import errors
 from leto.kv.commands.options import (
     count_parser,
-    read_count,
     read_integer,
+    read_integer_in_range,
     read_multi_pop,
     read_options,
 )
@@ -157,7 +157,7 @@ def _pop(
             popped = pop_elements(keyspace, key, 1, left=left)
             return None if popped is None else popped[0]
         case (key, count_text):
-            count = read_count(count_text, 0, errors.NOT_POSITIVE)
+            count = read_integer_in_range(count_text, 0, errors.NOT_POSITIVE)
             if count > ELEMENTS_AT_ONCE:
                 pop_steps = _pop_many(keyspace, key, count, left=left)
                 if pop_steps is not None:

@@ -8,7 +8,7 @@ from itertools import chain
 from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
-from leto.kv.commands.options import count_parser, read_count, read_options
+from leto.kv.commands.options import count_parser, read_integer_in_range, read_options
 from leto.kv.commands.stepwise import (
     build_reply,
     build_reply_from_parts,
@@ -166,7 +166,7 @@ def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     _, key, *options = arguments
     if len(options) > 1:
         return errors.SYNTAX
-    count = read_count(options[0], 0, errors.NOT_POSITIVE) if options else 1
+    count = read_integer_in_range(options[0], 0, errors.NOT_POSITIVE) if options else 1
     existing = keyspace.get_collection(key, Set)
 
     def pop_in_steps() -> "Steps[Reply]":
@@ -328,7 +328,7 @@ def _get_sets(keyspace: Keyspace, keys: Request) -> tuple[list[Members], int]:
 def _get_sets_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Members], int]]:
     """Return the sets at `keys` and their total number of members, yielding between batches.
 
-    `check_input` rejects the command if it would read far more than the database holds.
+    `reject_excessive_input` rejects the command if it would read far more than the database holds.
     """
     sets: list[Members] = []
     for done_count, key in enumerate(keys, 1):
@@ -336,11 +336,11 @@ def _get_sets_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Me
         if done_count % ELEMENTS_AT_ONCE == 0:
             yield
     count = sum(map(len, sets))
-    keyspace.check_input(count * ELEMENT_OVERHEAD_BYTES)
+    keyspace.reject_excessive_input(count * ELEMENT_OVERHEAD_BYTES)
     return sets, count
 
 
-def _reserve_for(combine: _Combine, keyspace: Keyspace, count: int) -> None:
+def _reserve_temporary_memory(combine: _Combine, keyspace: Keyspace, count: int) -> None:
     """Reserve the temporary memory of a set operation on `count` members. Only a union has any."""
     if combine is _union:
         reserve_elements(keyspace, count, _SEEN_MEMBER_BYTES)
@@ -352,7 +352,7 @@ def _combine_many_sets(keyspace: Keyspace, keys: Request, combine: _Combine) -> 
     `keyspace` must be a view that does not change between steps.
     """
     sets, count = yield from _get_sets_in_steps(keyspace, keys)
-    _reserve_for(combine, keyspace, count)
+    _reserve_temporary_memory(combine, keyspace, count)
     result: list[bytes] = untrack_gc([])
     for members in combine(sets):
         result += members
@@ -374,7 +374,7 @@ def reply_with_combined(
     if len(arguments) > ELEMENTS_AT_ONCE:
         return Incremental(_combine_many_sets(keyspace.view(), arguments[1:], combine))
     sets, count = _get_sets(keyspace, arguments[1:])
-    _reserve_for(combine, keyspace, count)
+    _reserve_temporary_memory(combine, keyspace, count)
     return build_reply_from_parts(keyspace, combine(sets), count, _reply_builder_for(count))
 
 
@@ -434,7 +434,7 @@ def sintercard(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
     """Count the members common to `numkeys` sets, up to LIMIT (0 means no limit)."""
-    key_count = read_count(arguments[1], 1, errors.KEY_COUNT_NOT_POSITIVE)
+    key_count = read_integer_in_range(arguments[1], 1, errors.KEY_COUNT_NOT_POSITIVE)
     if key_count > len(arguments) - 2:
         return errors.TOO_MANY_KEYS
     options = read_options(arguments, LIMIT=count_parser(0, errors.NEGATIVE_LIMIT))

@@ -11,7 +11,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
-from leto.kv.commands.options import read_at_least, read_count, read_integer
+from leto.kv.commands.options import read_at_least, read_integer, read_integer_in_range
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.commands.times import MILLIS, SECONDS, TIME_OPTIONS, TimeFormat
 from leto.kv.errors import CommandError, required
@@ -419,7 +419,7 @@ def msetnx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
 )
 def msetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     """Set `numkeys` key-value pairs and their expiry; return 1, or 0 if NX or XX prevents it."""
-    count = read_count(arguments[1], 1, errors.INVALID_KEY_COUNT, _KEYS_MAX)
+    count = read_integer_in_range(arguments[1], 1, errors.INVALID_KEY_COUNT, _KEYS_MAX)
     pairs_end = 2 + 2 * count
     if pairs_end > len(arguments):
         return errors.WRONG_PAIR_COUNT

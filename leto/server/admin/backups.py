@@ -75,7 +75,7 @@ class BackupCommands:
                 # The state machine is not at an entry boundary, so retry shortly.
                 self._timers.call_in(_RETRY_US, start_backup)
                 return
-            chunks = self._freeze(is_dump=args[0] == b"SYNC" or args[-1] == b"RDB")
+            chunks = self._freeze_into_chunks(is_dump=args[0] == b"SYNC" or args[-1] == b"RDB")
             if chunks is None:
                 pending.reply(errors.NO_KEYSPACE)
                 return
@@ -110,7 +110,7 @@ class BackupCommands:
             case _:
                 pending.reply(wrong_arity("raft|backup"))
 
-    def _freeze(self, *, is_dump: bool) -> Iterator[bytes] | None:
+    def _freeze_into_chunks(self, *, is_dump: bool) -> Iterator[bytes] | None:
         """Freeze the state machine, and return the chunks of a snapshot or of an RDB dump.
 
         Return None for a dump of a state machine that is not a key-value store.

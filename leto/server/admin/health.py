@@ -95,10 +95,10 @@ def _cluster_warnings(server: ServerStatus) -> dict[str, str]:
 def _upgrade_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
     """Return a warning if all nodes run the new release, but RAFT UPGRADE has not been sent.
 
-    `COMMAND_LEVEL` is the highest level of this release, and `members_below` lists the members that
-    do not support it yet.
+    `COMMAND_LEVEL` is the highest level of this release, and `members_below_level` lists the
+    members that do not support it yet.
     """
-    if not is_half_upgraded(server) or cluster_view.members_below(COMMAND_LEVEL):
+    if not is_half_upgraded(server) or cluster_view.members_below_level(COMMAND_LEVEL):
         return {}
     return {
         "half_upgraded": (

@@ -45,14 +45,14 @@ class Backpressure:
     def update(self) -> None:
         """Pause or resume reading from the client, according to its backlog."""
         if self.is_paused:
-            if self._is_below_half():
+            if self._is_within_half_of_limits():
                 self.is_paused = False
                 self._connection_table.resume_reading(self._connection_id)
         elif self.is_backlogged():
             self.is_paused = True
             self._connection_table.pause_reading(self._connection_id)
 
-    def _is_below_half(self) -> bool:
+    def _is_within_half_of_limits(self) -> bool:
         """Return whether the backlog is at most half of each soft limit."""
         replies, limits = self._replies, self._limits
         return (

@@ -80,7 +80,7 @@ class ClientMemory:
     @property
     def free_bytes(self) -> int:
         """How much the buffers may still grow; negative if a limit is exceeded."""
-        return min(self._configured_bytes - self.variable_bytes, self.free_budget_bytes)
+        return min(self._configured_limit_bytes - self.variable_bytes, self.free_budget_bytes)
 
     @property
     def free_budget_bytes(self) -> int:
@@ -95,7 +95,7 @@ class ClientMemory:
     @property
     def must_evict_tracked_keys(self) -> bool:
         """True if there is so much state that the tracking table must not grow."""
-        return not self._has_space_for_state(0, _TRACKING_SHARE)
+        return not self._fits_in_share_of_limits(0, _TRACKING_SHARE)
 
     def set_budget(self, budget_bytes: int) -> None:
         """Set the limit on `total_bytes`."""
@@ -103,15 +103,15 @@ class ClientMemory:
 
     def has_space_for_state(self, size_bytes: int) -> bool:
         """Return whether the clients may keep this much more state."""
-        return self._has_space_for_state(size_bytes, _STATE_SHARE)
+        return self._fits_in_share_of_limits(size_bytes, _STATE_SHARE)
 
-    def _has_space_for_state(self, size_bytes: int, share: float) -> bool:
+    def _fits_in_share_of_limits(self, size_bytes: int, share: float) -> bool:
         """Return whether state could grow by `size_bytes` within this share of each limit."""
-        limit_bytes = min(self._configured_bytes, self.budget_bytes - self.connection_bytes)
+        limit_bytes = min(self._configured_limit_bytes, self.budget_bytes - self.connection_bytes)
         return self.state_bytes + size_bytes <= share * limit_bytes
 
     @property
-    def _configured_bytes(self) -> int:
+    def _configured_limit_bytes(self) -> int:
         """The operator's `maxmemory-clients` limit; practically unlimited if that is 0."""
         return self._runtime_config.client_memory_max_bytes or _UNLIMITED_BYTES
 

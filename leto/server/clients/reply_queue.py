@@ -190,7 +190,7 @@ class ReplyQueue:
                 break
             reply = head.encoded_reply
             if not isinstance(reply, bytes) or len(reply) >= _LARGE_REPLY_BYTES:
-                reply = self._take_large(head, ready)
+                reply = self._advance_large_reply(head, ready)
                 if reply is None:
                     break
             self.command_count -= len(head.requests)
@@ -253,7 +253,7 @@ class ReplyQueue:
             unbatched_reads.appendleft(read.remainder)
             read.remainder = None
 
-    def _take_large(self, pending: PendingReply, ready: list[bytes]) -> bytes | None:
+    def _advance_large_reply(self, pending: PendingReply, ready: list[bytes]) -> bytes | None:
         """Return the last part of a large reply, or None if more of it remains for a later turn.
 
         In that case the next chunk, if the client can take one, is appended to `ready`. A read's

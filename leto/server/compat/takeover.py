@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _RETRY_US: Final = 500_000
 
 
-class Takeover:
+class LeadershipRequester:
     """The sender of `RAFT TRANSFER` requests, with at most one in flight."""
 
     def __init__(self, host: Host) -> None:

@@ -136,7 +136,7 @@ class PeerDialer:
         is_dead = self._is_suspect(route) and failure.refused
         if is_dead:
             route.suspect_until = None
-        self.postpone(route, failure.reason)
+        self.schedule_redial(route, failure.reason)
         return is_dead
 
     def on_wrong_peer(self, route: Route, name: str) -> None:
@@ -145,9 +145,9 @@ class PeerDialer:
         The member that has moved away will dial this node.
         """
         route.suspect_until = None
-        self.postpone(route, f"{name} is there now")
+        self.schedule_redial(route, f"{name} is there now")
 
-    def postpone(self, route: Route, reason: str) -> None:
+    def schedule_redial(self, route: Route, reason: str) -> None:
         """Schedule the next dial with exponential backoff, and log `reason` if it is new.
 
         A suspect member is retried after a short fixed delay instead. `reason` says why the last

@@ -128,8 +128,9 @@ class Links(LinkOwner):
     def __init__(self, host: Host) -> None:
         """Create the link tables and the dialer. No peer is contacted until `open` is called.
 
-        `_newest_links` maps each connected peer to the link on which this node sends. `_moved_at`
-        concerns shard splits, in which some members leave to form a new Raft group.
+        `_newest_links` maps each connected peer to the link on which this node sends.
+        `_seen_in_new_shard_at` concerns shard splits, in which some members leave to form a new
+        Raft group.
         """
         self._cluster_secret = host.cluster_secret
         self.turn = host.turn
@@ -156,7 +157,7 @@ class Links(LinkOwner):
         self._ping_timer = Timer(host.timers, self._on_ping_timer)
         self._is_open = False
         # The last time at which each splitting member identified itself as part of its new shard.
-        self._moved_at: dict[NodeId, Micros] = {}
+        self._seen_in_new_shard_at: dict[NodeId, Micros] = {}
 
     def open(
         self, identity: NodeIdentity, listener: LinkListener, emit_event: Callable[[Event], None]
@@ -189,7 +190,7 @@ class Links(LinkOwner):
             node_id: reason for node_id, reason in reasons if configuration.member(node_id)
         }
         if not configuration.splitting:
-            self._moved_at.clear()
+            self._seen_in_new_shard_at.clear()
         self._ever_members.update(member.node_id for member in configuration.members)
         self._dialer.set_members(configuration.members, self._identity.node_id)
         self.client_addresses.set_configuration(configuration)
@@ -274,7 +275,7 @@ class Links(LinkOwner):
         In a shard split, some members move to a new Raft group and close their links. Such a member
         still counts as alive for a while after it has identified itself in a handshake.
         """
-        moved_at = self._moved_at.get(node_id)
+        moved_at = self._seen_in_new_shard_at.get(node_id)
         has_moved = moved_at is not None and self.turn.now - moved_at < _RECENTLY_MOVED_US
         return has_moved or self.is_up(node_id)
 
@@ -370,7 +371,7 @@ class Links(LinkOwner):
             )
         route = self._route_of(link)
         if route is not None:
-            self._dialer.postpone(route, reason if link.hello is None else "")
+            self._dialer.schedule_redial(route, reason if link.hello is None else "")
 
     # --- dialling ----------------------------------------------------------------
 
@@ -472,8 +473,8 @@ class Links(LinkOwner):
         """Establish or reject a link after its handshake, based on the peer's `Hello`.
 
         A former member that a split has moved to another shard is disconnected without an error,
-        and `_moved_at` records that it is alive. Other unacceptable peers, and removed members, are
-        sent the reason in a `Goodbye`.
+        and `_seen_in_new_shard_at` records that it is alive. Other unacceptable peers, and removed
+        members, are sent the reason in a `Goodbye`.
         """
         our_hello = self._build_own_hello()
         if (our_hello.node_id, our_hello.incarnation) == (
@@ -491,9 +492,9 @@ class Links(LinkOwner):
         if rejection is not None:
             if self._configuration.member(peer_hello.node_id) is not None:
                 self.rejection_reasons[peer_hello.node_id] = rejection
-            if self._is_split_from(link, our_hello, peer_hello):
+            if self._has_moved_to_other_shard(link, our_hello, peer_hello):
                 if peer_hello.node_id in self._configuration.splitting:
-                    self._moved_at[peer_hello.node_id] = self.turn.now
+                    self._seen_in_new_shard_at[peer_hello.node_id] = self.turn.now
                 self.drop(link, f"{peer_hello.name} belongs to another shard")
                 return
             self._detect_cluster_mismatch(link, peer_hello)
@@ -505,7 +506,7 @@ class Links(LinkOwner):
         else:
             self._establish(link, peer_hello)
 
-    def _is_split_from(self, link: Link, our_hello: Hello, peer_hello: Hello) -> bool:
+    def _has_moved_to_other_shard(self, link: Link, our_hello: Hello, peer_hello: Hello) -> bool:
         """Return whether the peer is a former member that a split has put in another shard.
 
         Each shard has its own cluster id. `Hello.sought` is the id of the member that the sender

@@ -45,7 +45,7 @@ class PeerVersions:
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _WITHDRAWAL_MINOR_VERSION
 
-    def members_below(
+    def members_below_level(
         self, level: int, configuration: Configuration, own_id: NodeId, unknown_level: int = 1
     ) -> list[str]:
         """Return the names of the other members whose command level is below `level`.

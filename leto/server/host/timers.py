@@ -97,7 +97,7 @@ class Timer:
             self._scheduled_at = time
             self._timers.schedule(time, self)
 
-    def set_earlier(self, time: Micros) -> None:
+    def set_if_earlier(self, time: Micros) -> None:
         """Set the deadline to `time`, unless the timer already has an earlier one."""
         if self.deadline is None or time < self.deadline:
             self.set(time)

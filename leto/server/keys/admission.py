@@ -188,7 +188,7 @@ class RequestAdmission:
         )
         if rejection is not None:
             return rejection, request
-        return command, self._with_user(connection, command, request)
+        return command, self._prefix_user_if_needed(connection, command, request)
 
     def _authorize(
         self,
@@ -261,7 +261,7 @@ class RequestAdmission:
             return rejection
         return Detour.PROXY if connection.transaction is None else None
 
-    def _with_user(
+    def _prefix_user_if_needed(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Request:
         """Prefix a SESSION request, or a script that may call SESSION, with its user's name.

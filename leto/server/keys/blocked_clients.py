@@ -228,7 +228,7 @@ class BlockedClients:
                 for blocked in self._queues.get((db_index, key), ()):
                     if blocked.is_attempt_pending:
                         blocked.changed_during_attempt[key] = None
-                self._offer_key(db_index, key)
+                self._schedule_attempt_on_key(db_index, key)
             self._ready_keys = []
 
     def on_remote_empty_pop(self, request: Request) -> None:
@@ -304,7 +304,7 @@ class BlockedClients:
             if not queue and self._queues.pop((blocked.db_index, key), None) is not None:
                 self._machine.remove_blocking_key(blocked.db_index, key)
 
-    def _offer_key(self, db_index: int, key: bytes) -> None:
+    def _schedule_attempt_on_key(self, db_index: int, key: bytes) -> None:
         """Start the next attempt on a key, after a delay if other nodes' clients should go first.
 
         The fairness debt of a key is the number of their attempts that this node has beaten.
@@ -354,13 +354,13 @@ class BlockedClients:
         groups also modify the stream.
         """
         if blocked.command.is_stream_read:
-            last_id = self._last_id_of(blocked, key)
+            last_id = self._last_stream_id_for(blocked, key)
             if last_id is None and blocked.command.group is None:
                 return False  # the key is missing; keep waiting until it is a stream again
             return key not in blocked.last_ids or last_id != blocked.last_ids[key]
         return self._machine.type_of(blocked.db_index, key) == blocked.command.type_name
 
-    def _last_id_of(self, blocked: BlockedClient, key: bytes) -> bytes | None:
+    def _last_stream_id_for(self, blocked: BlockedClient, key: bytes) -> bytes | None:
         """Return the last id of a stream for this client's command, or None if there is none."""
         return self._machine.last_stream_id(blocked.db_index, key, blocked.command.group)
 
@@ -409,13 +409,15 @@ class BlockedClients:
             if blocked.fallback_reply not in (None, NULL_ARRAY) and blocked.encoded_reply is None:
                 self.reply_and_unblock(blocked, blocked.fallback_reply)
             # Use one timer for all rejections, because `retry_attempt` may start two attempts.
-            blocked.retry_timer.set_earlier(self.timers.now + _FAIRNESS_DELAY_US)
+            blocked.retry_timer.set_if_earlier(self.timers.now + _FAIRNESS_DELAY_US)
             return reply
         if reply is None or reply is NULL_ARRAY:
             for key in blocked.attempted_keys:
                 self._fairness_debts.pop((blocked.db_index, key), None)  # another node won
         if blocked.command.is_stream_read:
-            blocked.last_ids = {key: self._last_id_of(blocked, key) for key in blocked.command.keys}
+            blocked.last_ids = {
+                key: self._last_stream_id_for(blocked, key) for key in blocked.command.keys
+            }
         ready_keys = [
             key for key in blocked.changed_during_attempt if self._may_have_element(blocked, key)
         ]
@@ -441,7 +443,7 @@ class BlockedClients:
         is_error = isinstance(reply, ErrorReply)
         if is_error or len(blocked.attempted_keys) > 1:
             for key in blocked.command.keys if is_error else blocked.attempted_keys:
-                self._offer_key(blocked.db_index, key)
+                self._schedule_attempt_on_key(blocked.db_index, key)
 
     def retry_attempt(self, blocked: BlockedClient) -> None:
         """Retry after a rejected attempt: offer its keys again, to this client or the next one.

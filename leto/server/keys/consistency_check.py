@@ -152,7 +152,7 @@ class ConsistencyCheck:
         The start is postponed until this node can write as the leader (`log_clock.is_leading`), and
         until the log's feature level has reached `SCRIPT_EFFECTS_LEVEL`, which introduced checks.
         """
-        if not self._log.log_clock.is_leading:
+        if not self._log.log_clock.is_leader_clock_running:
             self._start_timer.set_in(_SHORT_DELAY_US)
             on_reply(errors.LOADING)
             return

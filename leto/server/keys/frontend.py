@@ -89,7 +89,7 @@ class KeyValueFrontend(AdminFrontend):
         )
         runtime_config = RuntimeConfig.from_limits(limits)
         connected: dict[ConnectionId, ClientConnection] = {}
-        pubsub = PubSub(machine.meter.shorten_step)
+        pubsub = PubSub(machine.meter.count_work_towards_pause)
         statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
         leader_proxy = LeaderProxy(host, log, shard_manager.proxy)

@@ -19,7 +19,7 @@ class KeyspaceInfo:
         """Restart the counters of expired keys and lazily freed values from zero."""
         self._expired_at_reset, self._freed_at_reset = (
             self._machine.expired_count,
-            self._freed_count,
+            self._lazily_freed_count,
         )
 
     def info_fields(self, section: str) -> InfoFields:
@@ -32,7 +32,7 @@ class KeyspaceInfo:
                     "lazyfree_pending_objects",
                     sum([keyspace.unfreed_count for keyspace in keyspaces]),
                 )
-                yield "lazyfreed_objects", self._freed_count - self._freed_at_reset
+                yield "lazyfreed_objects", self._lazily_freed_count - self._freed_at_reset
                 yield "used_memory_scripts", machine.keyspace(SCRIPTS_DB).memory_bytes
                 yield "used_memory_lua", machine.sandbox.memory_bytes
                 yield from machine.script_counts().items()
@@ -46,6 +46,6 @@ class KeyspaceInfo:
                         yield f"db{db_index}", f"keys={keyspace.key_count},{expires}"
 
     @property
-    def _freed_count(self) -> int:
+    def _lazily_freed_count(self) -> int:
         """The number of large values that have been freed lazily, in all databases."""
         return sum([keyspace.freed_count for _, keyspace in self._machine.keyspaces()])

@@ -53,7 +53,7 @@ class LargeWrites:
 
         `may_grow` says whether the write may add data, so that it needs free memory and disk space.
         """
-        self._register_and_suspend(connection, write)
+        self._queue_reply_and_suspend_client(connection, write)
         self._background.add(self._submit_and_resume(connection, write, may_grow=may_grow))
 
     def add_restore(
@@ -72,7 +72,7 @@ class LargeWrites:
             return reply if inner_transform is None else inner_transform(reply)
 
         write.transform = resume_and_transform
-        self._register_and_suspend(connection, write)
+        self._queue_reply_and_suspend_client(connection, write)
         self._background.add(self._check_size_and_submit(write, requests), write.is_unresolved)
 
     def reserve_or_require_size_check(self, requests: Sequence[Request]) -> bool:
@@ -117,7 +117,9 @@ class LargeWrites:
         self._batches.open_batch.unpacked_bytes_max += growth_bytes
         return None
 
-    def _register_and_suspend(self, connection: ClientConnection, write: PendingWrite) -> None:
+    def _queue_reply_and_suspend_client(
+        self, connection: ClientConnection, write: PendingWrite
+    ) -> None:
         """Queue the write's pending reply, start its deadline, and suspend the client."""
         connection.add_pending(write)
         self._deadlines.add_pending(write)

@@ -117,12 +117,12 @@ class Router(CommandDispatcher):
 
         On the fast path, all requests have the same command and need no individual checks, so they
         are submitted as one run; scripts count as reads if all of them are read-only. Otherwise
-        `_serve_each` checks them one by one. Afterwards `has_passed_barrier` returns to its
-        default, in which an ACL denial is final.
+        `_check_and_group_into_runs` checks them one by one. Afterwards `has_passed_barrier` returns
+        to its default, in which an ACL denial is final.
         """
-        command = _common_command(requests) if connection.can_use_fast_path else None
+        command = _shared_fast_path_command(requests) if connection.can_use_fast_path else None
         if command is None or not self._checks.can_skip_checks(connection, command, requests):
-            self._serve_each(connection, iter(requests))
+            self._check_and_group_into_runs(connection, iter(requests))
             connection.has_passed_barrier = True
             return
         self.statistics.calls[command.name] += len(requests)
@@ -132,7 +132,9 @@ class Router(CommandDispatcher):
             kind = Kind.READ if kinds == {Kind.READ} else kind
         self._submitter.submit_run(connection, kind, requests)
 
-    def _serve_each(self, connection: ClientConnection, remaining: Iterator[Request]) -> None:
+    def _check_and_group_into_runs(
+        self, connection: ClientConnection, remaining: Iterator[Request]
+    ) -> None:
         """Check requests one by one, collecting consecutive reads or writes into runs.
 
         A request that cannot join a run first submits the current one, to keep the order. If a
@@ -179,7 +181,7 @@ class Router(CommandDispatcher):
                 continue
             else:
                 run.submit()
-                if not self._serve_singly(connection, verdict, request):
+                if not self._try_serve_outside_run(connection, verdict, request):
                     self._checks.retry_after_barrier(connection, [original, *remaining])
                     return
             if connection.close_after_reply:
@@ -189,7 +191,7 @@ class Router(CommandDispatcher):
                 return
         run.submit()
 
-    def _serve_singly(
+    def _try_serve_outside_run(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> bool:
         """Serve a request that is not part of a run; return False if it needs a read barrier."""
@@ -267,7 +269,7 @@ def _can_join_run(command: Command, request: Request) -> bool:
     return command.runs_in_machine and not command.is_blocking and len(request) <= ELEMENTS_AT_ONCE
 
 
-def _common_command(requests: list[Request]) -> Command | None:
+def _shared_fast_path_command(requests: list[Request]) -> Command | None:
     """Return the command shared by all requests if they can take the fast path, or else None.
 
     The requests must have the same name and length, and be simple state machine commands: not

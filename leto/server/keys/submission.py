@@ -108,10 +108,10 @@ class Submitter:
         if rejection is not None:
             connection.reply(transform(connection.translate_error(rejection, request)))
             return
-        is_local = self._reads_locally_for(connection)
+        is_local = self._skips_read_barrier(connection)
         read = PendingRead(connection, [request], self._turn.now, is_local=is_local)
         read.transform, read.is_tracked = transform, is_tracked
-        self._add_read(connection, read)
+        self._enqueue_read(connection, read)
 
     def submit_write(
         self,
@@ -162,7 +162,7 @@ class Submitter:
             return
         # If there is no space, `Transactions` has already rejected commands that may add data.
         adds_data = admission.check_space() is None and any(map(may_grow, inner_requests))
-        self._add_write(connection, write, body, may_grow=adds_data)
+        self._enqueue_write(connection, write, body, may_grow=adds_data)
 
     def kind_of(self, connection: ClientConnection, command: Command, request: Request) -> Kind:
         """Classify a request, usually as a read or a write.
@@ -236,7 +236,7 @@ class Submitter:
         """
         client_mode = connection.client_mode
         if client_mode in _REDIRECTABLE_MODES and self._admission.is_not_leader:
-            redirect = self._admission.redirect_to_leader()
+            redirect = self._admission.not_leader_error()
             # Cluster clients follow MOVED, so redirect them instead of forwarding, if a leader is
             # known.
             if client_mode is ClientMode.NODE or redirect != errors.NO_LEADER:
@@ -366,7 +366,7 @@ class Submitter:
         body = connection.encode_for_log(run)
         if len(body) <= self._write_bytes_max:
             write = self._new_pending_write(connection, run)
-            self._add_write(connection, write, body, may_grow=may_grow)
+            self._enqueue_write(connection, write, body, may_grow=may_grow)
         elif len(run) == 1:
             connection.reply(errors.too_large(len(body), self._write_bytes_max))
         else:
@@ -379,7 +379,7 @@ class Submitter:
         if rejection is not None:
             _reject_all(connection, run, rejection)
             return
-        tracking, is_local = connection.tracking, self._reads_locally_for(connection)
+        tracking, is_local = connection.tracking, self._skips_read_barrier(connection)
         if (
             self._admission.is_disk_full_follower
             and not is_local
@@ -393,7 +393,7 @@ class Submitter:
             run = run[1:]
         read = PendingRead(connection, run, self._turn.now, is_local=is_local)
         read.is_tracked = tracking is not None and tracking.consume_tracking_decision()
-        self._add_read(connection, read)
+        self._enqueue_read(connection, read)
 
     def block_client(self, connection: ClientConnection, request: Request) -> None:
         """Start a blocking command, or reject it if the client cannot write here."""
@@ -411,7 +411,7 @@ class Submitter:
         else:
             self._blocked_clients.block(connection, request)
 
-    def _reads_locally_for(self, connection: ClientConnection) -> bool:
+    def _skips_read_barrier(self, connection: ClientConnection) -> bool:
         """Return whether this client's reads skip the read barrier, and so may be stale.
 
         That holds for all clients with `-reads local`, and for a client that has sent READONLY,
@@ -419,7 +419,7 @@ class Submitter:
         """
         return self._reads_locally or (connection.reads_locally and not connection.is_ahead_of_node)
 
-    def _add_write(
+    def _enqueue_write(
         self, connection: ClientConnection, write: PendingWrite, body: Body, *, may_grow: bool
     ) -> None:
         """Queue a write's pending reply, add its `body` to a batch, and start its deadline.
@@ -430,7 +430,7 @@ class Submitter:
         self._batches.add(write, body, may_grow=may_grow)
         self._deadlines.add_pending(write)
 
-    def _add_read(self, connection: ClientConnection, read: PendingRead) -> None:
+    def _enqueue_read(self, connection: ClientConnection, read: PendingRead) -> None:
         """Queue a read, request a read barrier unless it is local, and start its deadline.
 
         The read is listed in `unbatched_reads`, so that the client's next write cannot overtake it.

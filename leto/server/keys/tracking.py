@@ -92,7 +92,7 @@ class ClientTracking:
             return
         scripts_have_read = self._machine.pop_script_read_flag()
         added_bytes = 0
-        for request in _commands_in(requests):
+        for request in _unwrap_commands(requests):
             command = command_for(request)
             if isinstance(command, Command) and (
                 scripts_have_read if command.group == "scripting" else command.kind is Kind.READ
@@ -190,7 +190,7 @@ class ClientTracking:
             )
 
 
-def _commands_in(requests: Sequence[Request]) -> Iterator[Request]:
+def _unwrap_commands(requests: Sequence[Request]) -> Iterator[Request]:
     """Yield the commands without their envelopes, including those inside transactions.
 
     A transaction is the single request `TRANSACTION watched_keys encoded_commands`.

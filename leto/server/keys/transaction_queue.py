@@ -58,7 +58,7 @@ class TransactionQueuer:
         rejection = (
             command
             if isinstance(command, ErrorReply)
-            else self._check(connection, command, request)
+            else self._check_can_queue(connection, command, request)
         )
         if rejection is None and not queue.is_aborted:
             memory_bytes = size_bytes + _COMMAND_BYTES + len(request) * _ARGUMENT_BYTES
@@ -76,7 +76,7 @@ class TransactionQueuer:
             queue.commands.append((command, request))
         connection.reply(_QUEUED)
 
-    def _check(
+    def _check_can_queue(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> ErrorReply | None:
         """Return the error if a command cannot be queued in a transaction now, or else None."""

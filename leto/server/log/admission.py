@@ -92,7 +92,7 @@ class AdmissionControl:
 
     def check_leader_command(self) -> ErrorReply | None:
         """Return the error for a leader-only command if it cannot run here now, otherwise None."""
-        return self.redirect_to_leader() if self.is_not_leader else self.check_write()
+        return self.not_leader_error() if self.is_not_leader else self.check_write()
 
     @property
     def is_not_leader(self) -> bool:
@@ -106,7 +106,7 @@ class AdmissionControl:
         raft = self.cluster_view.raft if self.cluster_view is not None else None
         return raft is not None and not raft.has_disk_space and raft.role is not RoleName.LEADER
 
-    def redirect_to_leader(self) -> ErrorReply:
+    def not_leader_error(self) -> ErrorReply:
         """Return the error that redirects a client to the leader, or says that there is none."""
         return errors.not_leader(self.cluster_view.leader_address if self.cluster_view else None)
 
@@ -123,7 +123,7 @@ class AdmissionControl:
             return errors.STOPPING if self.is_stopping else errors.LOADING
         raft = view.raft
         if raft.role is not RoleName.LEADER and not (self.forwards_writes or force_forward):
-            return self.redirect_to_leader()
+            return self.not_leader_error()
         if self.is_stopping:
             return errors.STOPPING
         if self._turn.now < self._stall_recovery_until:
@@ -170,7 +170,7 @@ class AdmissionControl:
         if view.raft.configuration.member(sender) is None:
             return BatchRejected(batch_id, RejectionCode.FINAL, errors.NOT_A_MEMBER.message)
         if not all_support_tickets(self._machine, view):
-            return BatchRejected(batch_id, RejectionCode.FINAL, self.redirect_to_leader().message)
+            return BatchRejected(batch_id, RejectionCode.FINAL, self.not_leader_error().message)
         rejection = self.check_write()
         if rejection is not None:
             is_final = view.identity.other_cluster_id != NO_CLUSTER
@@ -183,7 +183,7 @@ class AdmissionControl:
             return None
         return BatchRejected(batch_id, RejectionCode.GROWTH, rejection.message)
 
-    def on_leader_full(self, error: ErrorReply) -> None:
+    def on_leader_out_of_space(self, error: ErrorReply) -> None:
         """Reject writes that add data for a while, because the leader is out of space."""
         self._leader_full_error, self._leader_full_until = (
             error,

@@ -82,7 +82,9 @@ class Applier:
         self._skipped_indexes = skipped_indexes
         self.reply_bytes_max = 1 << 62  # the memory for the replies to a batch; set by the frontend
         self.commands_applied = 0  # since startup; reported by INFO
-        self._remaining_steps: Steps[None] | None = None  # the remaining work of the current entry
+        self._entry_in_progress: Steps[None] | None = (
+            None  # the remaining work of the current entry
+        )
         self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
         self.running_index: Index | None = None  # set while a step runs, for the watchdog
         self.is_paused = False  # the current entry is waiting for another node; see `pause`
@@ -136,14 +138,14 @@ class Applier:
         Raises:
             CannotApply: The state machine raised an unexpected exception.
         """
-        if self._remaining_steps is None:  # this is the first call for the entry
+        if self._entry_in_progress is None:  # this is the first call for the entry
             if not isinstance(entry.payload, Command) or entry.id.index in self._skipped_indexes:
                 return True
             self._machine.begin_entry(entry.id.index)
-            self._remaining_steps = self._apply_entry(entry.id.term, entry.payload.data)
+            self._entry_in_progress = self._apply_entry(entry.id.term, entry.payload.data)
         self.running_index = entry.id.index
         try:
-            for _ in self._remaining_steps:
+            for _ in self._entry_in_progress:
                 self.is_mid_entry = True
                 return False
         except LetoError:
@@ -152,7 +154,7 @@ class Applier:
             raise CannotApply(entry.id.index, error) from error
         finally:
             self.running_index = None
-        self._remaining_steps, self.is_mid_entry = None, False
+        self._entry_in_progress, self.is_mid_entry = None, False
         return True
 
     def _apply_entry(self, term: Term, data: bytes) -> Steps[None]:
@@ -177,7 +179,7 @@ class Applier:
             else:
                 batch = None if incarnation else self.unticketed_batches.take_committed(term)
             if batch is None:
-                yield from self._apply_encoded_batch(data, start, end, stamp_ms)
+                yield from self._apply_foreign_batch(data, start, end, stamp_ms)
                 continue
             logged_requests = decode_requests(data, start, end) if batch.needs_preparation else None
             yield from self._apply_own_batch(batch, logged_requests, stamp_ms)
@@ -239,7 +241,7 @@ class Applier:
         self.current_requester = None
         self.commands_applied += batch.command_count
 
-    def _apply_encoded_batch(self, data: bytes, start: int, end: int, stamp_ms: int) -> Steps[None]:
+    def _apply_foreign_batch(self, data: bytes, start: int, end: int, stamp_ms: int) -> Steps[None]:
         """Parse and execute the requests in `data[start:end]`, for which no local client waits.
 
         This generator yields between chunks of the data. The replies are discarded, but a null

@@ -193,7 +193,7 @@ class WriteBatcher:
         self.open_batch = Batch()
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
         self._last_batch_id = 0  # the id of the last sealed batch
-        self._last_batch_id_of_old_acl = 0  # batches up to this id predate the last ACL change
+        self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
         self._linger = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to wait for more
@@ -348,7 +348,7 @@ class WriteBatcher:
         batch = self._in_flight.pop(batch_id, None)
         if batch is not None and partial_count is not None:
             batch, rest = batch.split_at(partial_count)
-            is_acl_current = batch_id > self._last_batch_id_of_old_acl
+            is_acl_current = batch_id > self._last_id_before_acl_change
             check: WriteCheck = _accept_all if is_acl_current else check_current_permissions
             self._rebuild_open_batch(check, rest, self.open_batch)
         if batch is not None:
@@ -398,7 +398,7 @@ class WriteBatcher:
 
     def on_users_changed(self) -> None:
         """Reject the writes in the open batch that the new ACL rules no longer allow."""
-        self._last_batch_id_of_old_acl = self._last_batch_id
+        self._last_id_before_acl_change = self._last_batch_id
         self._rebuild_open_batch(check_current_permissions, self.open_batch)
 
     def _rebuild_open_batch(self, check: WriteCheck, *batches: Batch) -> None:
@@ -422,10 +422,10 @@ class WriteBatcher:
                 else:
                     rebuilt.append(pending, body)
             check = _accept_all
-        self._release_reads()
+        self._unbatch_trailing_reads()
         self.open_batch.unpacked_bytes_max = sum([batch.unpacked_bytes_max for batch in batches])
 
-    def _release_reads(self) -> None:
+    def _unbatch_trailing_reads(self) -> None:
         """Return the reads in the open batch to their connections if no write follows them.
 
         A read is batched only so that it runs before a later write of the same connection.

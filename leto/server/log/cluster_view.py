@@ -65,13 +65,15 @@ class ClusterView:
             return str(self.identity.announced_address) if self.is_master else None
         return self.links.client_addresses.public_address(leader) if leader is not None else None
 
-    def members_below(self, level: int, *, unknown_level: int = 1) -> list[str]:
+    def members_below_level(self, level: int, *, unknown_level: int = 1) -> list[str]:
         """Return the names of the other members whose command level is below `level`.
 
         A member that has not connected to this process is assumed to have `unknown_level`.
         """
         configuration, own_id = self.raft.configuration, self.identity.node_id
-        return self.links.peer_versions.members_below(level, configuration, own_id, unknown_level)
+        return self.links.peer_versions.members_below_level(
+            level, configuration, own_id, unknown_level
+        )
 
     @property
     def program_versions(self) -> dict[str, int | None]:

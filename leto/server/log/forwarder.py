@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto.checksums import Checksummed
 from leto.resp import ErrorReply
-from leto.server.compat.takeover import Takeover
+from leto.server.compat.takeover import LeadershipRequester
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.batches import APPEND_TIMEOUT_MS, check_current_permissions
@@ -59,13 +59,13 @@ class Forwarder:
         self._status = status
         self._links = links
         self._admission = log.admission
-        self._takeover = Takeover(host)
+        self._leadership_requester = LeadershipRequester(host)
         self._retry_timer = Timer(host.timers, self.run)
         # Triggers a turn when the open batch has lingered long enough.
         self._linger_timer = Timer(host.timers, lambda: None)
-        self._background = host.background
-        self._batch_id = 0  # the id of the last sent batch
-        self._users_fingerprint = 0  # a hash of the ACL rules that authorised that batch
+        self._background_jobs = host.background
+        self._last_sent_batch_id = 0  # the id of the last sent batch
+        self._acl_fingerprint = 0  # a hash of the ACL rules that authorised that batch
         self._append_deadline_ms = 0  # the log time by which the leader must propose it
         self._sent_on_connection: ConnectionId | None = None
 
@@ -91,17 +91,17 @@ class Forwarder:
             if not (self._may_send() and self._ensure_leader_supports_forwarding(leader)):
                 return
             if (linger_until := batches.linger_deadline(self._turn.now)) is not None:
-                self._linger_timer.set_earlier(linger_until)
+                self._linger_timer.set_if_earlier(linger_until)
                 return
-            self._batch_id, self._sent_on_connection = (
+            self._last_sent_batch_id, self._sent_on_connection = (
                 batches.seal(status.current_term).batch_id,
                 None,
             )
-            self._users_fingerprint = self._admission.users_fingerprint()
+            self._acl_fingerprint = self._admission.users_fingerprint()
             self._append_deadline_ms = self._log_clock.log_time_ms() + APPEND_TIMEOUT_MS
         if (
             connection != self._sent_on_connection
-            and (batch := batches.find_in_flight(self._batch_id)) is not None
+            and (batch := batches.find_in_flight(self._last_sent_batch_id)) is not None
         ):
             is_first_send, self._sent_on_connection = self._sent_on_connection is None, connection
             if not is_first_send and self._must_withdraw(leader, batch):
@@ -109,7 +109,7 @@ class Forwarder:
                 return
             data = batches.encode(batch)
             if data.is_long:
-                self._background.add(self._send_large_batch(leader, connection, batch, data))
+                self._background_jobs.add(self._send_large_batch(leader, connection, batch, data))
             else:
                 self._links.send(leader, self._build_message(batch, data.joined()))
 
@@ -142,7 +142,7 @@ class Forwarder:
         batches.reject_unsent(errors.NO_LEADER, now - self._leader_wait_us)
         batches.time_out_in_flight(now - self._reply_timeout_us)
         if batches.open_batch.command_count or batches.has_in_flight:
-            self._retry_timer.set_earlier(now + _LEADER_POLL_US)
+            self._retry_timer.set_if_earlier(now + _LEADER_POLL_US)
 
     def _ensure_leader_supports_forwarding(self, leader: NodeId) -> bool:
         """Return whether the leader accepts forwarded writes.
@@ -153,7 +153,7 @@ class Forwarder:
             return True
         address = self._links.client_addresses.internal_address(leader)
         if address is not None:
-            self._takeover.request_transfer(address)
+            self._leadership_requester.request_transfer(address)
         return False
 
     def on_batch_rejected(self, rejection: BatchRejected) -> None:
@@ -173,7 +173,7 @@ class Forwarder:
                 self._retry_timer.set_in(_RETRY_US)
                 self._batches.requeue(batch, check_current_permissions)
             case RejectionCode.GROWTH:
-                self._admission.on_leader_full(error)
+                self._admission.on_leader_out_of_space(error)
                 self._batches.requeue(batch, lambda pending: error if pending.may_grow else None)
 
     def _may_send(self) -> bool:
@@ -199,7 +199,7 @@ class Forwarder:
             term=batch.term,
             incarnation=self._batches.incarnation,
             batch_id=batch.batch_id,
-            acl_fingerprint=self._users_fingerprint,
+            acl_fingerprint=self._acl_fingerprint,
             may_grow=batch.may_grow,
             has_scripts=batch.needs_preparation,
             until_ms=self._append_deadline_ms,

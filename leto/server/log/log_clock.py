@@ -93,15 +93,15 @@ class LogClock:
     def __init__(self, turn: Turn, timers: Timers, machine: LoggedMachine, limits: Limits) -> None:
         """Start as a follower that has not received the leader's time yet."""
         self.peer_clocks = PeerClocks(turn)
-        self.is_leading = False  # true while this node's clock defines the log time
+        self.is_leader_clock_running = False  # true while this node's clock defines the log time
         self.needs_time_entry = False  # a key has expired, and no write is there to carry the time
         self._turn = turn
         self._machine = machine
         self._last_proposed_stamp_ms = 0  # the stamp of the last proposed entry; 0 if that was lost
         self._time_entry_interval_us = limits.time_entry_interval_us
-        self._clock: StampClock | None = None
-        self._term: Term = 0  # the term to which `_clock` belongs
-        self._leader_clock = LeaderClockEstimate()
+        self._own_leader_clock: StampClock | None = None
+        self._term: Term = 0  # the term to which `_own_leader_clock` belongs
+        self._leader_estimate = LeaderClockEstimate()
         self._awaited_term: Term = 0  # the term whose leader is expected to report its time
         self.on_leader_time: Callable[[], None] = lambda: None
         self._expiry_timer = Timer(timers, self._request_time_entry)
@@ -127,33 +127,33 @@ class LogClock:
 
         Call this once all entries of earlier terms have been applied.
 
-        `_leader_clock.term` is 0 if no leader has reported its time to this process. The clock then
-        starts no earlier than the time on which a majority of the members' wall clocks agrees.
+        `_leader_estimate.term` is 0 if no leader has reported its time to this process. The clock
+        then starts no earlier than the time on which a majority of the members' wall clocks agrees.
         """
         initial_stamp_us = self._estimate_leader_time_us()
-        if not self._leader_clock.term:
+        if not self._leader_estimate.term:
             correction_ms = self._machine.correction_ms
             unix_ms = self._majority_time_ms(initial_stamp_us // 1000 + correction_ms)
             initial_stamp_us = max(initial_stamp_us, (unix_ms - correction_ms) * 1000)
-        self._clock, self._term = StampClock(initial_stamp_us, self._turn.now), term
+        self._own_leader_clock, self._term = StampClock(initial_stamp_us, self._turn.now), term
         self._is_expiry_cache_stale = True
         self._skewed_since = None
         self._correction_pending_until = self._turn.now
         self._next_warning_at.clear()
-        self.is_leading = True
+        self.is_leader_clock_running = True
         self._schedule_next_expiry()
 
     def end_term(self) -> None:
         """Stop the stamp clock on losing leadership, and keep its time as the leader estimate."""
         self.record_leader_time(*self.term_and_stamp())
-        self._clock = None
-        self.is_leading = self.needs_time_entry = False
+        self._own_leader_clock = None
+        self.is_leader_clock_running = self.needs_time_entry = False
         self._expiry_timer.set(None)
 
     def stamp_ms(self) -> int:
         """Return the stamp for an entry proposed now. Only the leader may call this."""
-        assert self._clock is not None, "only a leader assigns timestamps"
-        return self._clock.stamp_ms(self._turn.now)
+        assert self._own_leader_clock is not None, "only a leader assigns timestamps"
+        return self._own_leader_clock.stamp_ms(self._turn.now)
 
     def begin_entry(self) -> int:
         """Return the stamp for a new entry, and record that the entry is being proposed."""
@@ -173,19 +173,25 @@ class LogClock:
     def log_time_ms(self) -> int:
         """Return the current log time. A follower's estimate may lag, but is never ahead."""
         return (
-            self.stamp_ms() if self._clock is not None else self._estimate_leader_time_us() // 1000
+            self.stamp_ms()
+            if self._own_leader_clock is not None
+            else self._estimate_leader_time_us() // 1000
         )
 
     def term_and_stamp(self) -> tuple[Term, int]:
         """Return this leader's term and time in microseconds, or `(0, 0)` if not leading."""
-        return (0, 0) if self._clock is None else (self._term, self._clock.stamp_us(self._turn.now))
+        return (
+            (0, 0)
+            if self._own_leader_clock is None
+            else (self._term, self._own_leader_clock.stamp_us(self._turn.now))
+        )
 
     def record_leader_time(self, term: Term, stamp_us: int) -> None:
         """Update the estimate of the leader's clock, and wake the reads that wait for it."""
-        self._leader_clock.update(term, stamp_us, self._turn.now)
+        self._leader_estimate.update(term, stamp_us, self._turn.now)
         self.on_leader_time()
 
-    def await_leader(self, term: Term) -> None:
+    def expect_time_from_leader(self, term: Term) -> None:
         """Record that the leader of `term` will report its time, so that reads can wait for it."""
         self._awaited_term = term
 
@@ -195,18 +201,18 @@ class LogClock:
         The new shard's log continues from `term`. Higher terms of the old shard would otherwise
         make this node ignore the time reported by the new shard's leaders.
         """
-        self._leader_clock.term = min(self._leader_clock.term, term)
+        self._leader_estimate.term = min(self._leader_estimate.term, term)
         self._awaited_term = 0
 
     def _estimate_leader_time_us(self) -> int:
         """Estimate the last leader's clock from its pings, or else from the last applied entry.
 
-        `_leader_clock.term` is 0 if no leader has reported its time yet. The result is never below
-        the stamp of the last applied entry.
+        `_leader_estimate.term` is 0 if no leader has reported its time yet. The result is never
+        below the stamp of the last applied entry.
         """
         now, stamp_us = self._turn.now, self._machine.stamp_ms * 1000
-        if self._leader_clock.term:
-            return max(stamp_us, self._leader_clock.stamp_us(now))
+        if self._leader_estimate.term:
+            return max(stamp_us, self._leader_estimate.stamp_us(now))
         if self._machine.stamp_ms != self._applied_stamp_ms:
             return stamp_us  # the stamp came from a snapshot, so its age is unknown
         return stamp_us + now - self._applied_at
@@ -216,7 +222,7 @@ class LogClock:
         agreed_ms = self.peer_clocks.clamp_to_majority(unix_ms)
         return self._turn.unix_ms if agreed_ms is None else agreed_ms
 
-    def check_clocks(self) -> int | None:
+    def slew_and_find_correction(self) -> int | None:
         """Slew the leader's clock towards the members' wall clocks, and detect large errors.
 
         The leader calls this every `CLOCK_CHECK_INTERVAL_US`.
@@ -229,7 +235,7 @@ class LogClock:
             A new correction to write to the log if the error is too large to slew, otherwise None.
         """
         now = self._turn.now
-        if self._clock is None:  # this node is not the leader
+        if self._own_leader_clock is None:  # this node is not the leader
             return None
         correction_ms = self._machine.correction_ms
         if correction_ms != self._proposed_correction_ms and now < self._correction_pending_until:
@@ -238,7 +244,7 @@ class LogClock:
         agreed_ms = self.peer_clocks.clamp_to_majority(unix_ms)
         if agreed_ms is None:
             return None
-        self._clock.slew(agreed_ms - correction_ms, now)
+        self._own_leader_clock.slew(agreed_ms - correction_ms, now)
         self._schedule_next_expiry()
         self._warn_of_skewed_clocks(agreed_ms)
         error_ms = abs(agreed_ms - unix_ms)
@@ -289,19 +295,19 @@ class LogClock:
     def on_entries_applied(self) -> None:
         """Record the state machine's new stamp, and reschedule key expiry on the leader."""
         self._applied_at, self._applied_stamp_ms = self._turn.now, self._machine.stamp_ms
-        if self._clock is not None:  # this node is the leader
+        if self._own_leader_clock is not None:  # this node is the leader
             self._schedule_next_expiry()
 
     def unix_time_ms(self) -> int:
         """Return the current Unix time according to the log, for reads such as TTL.
 
-        The leader has its own `_clock`, and a follower estimates the leader's. `_leader_clock.term`
-        is 0 if no leader has reported its time yet.
+        The leader has its own `_own_leader_clock`, and a follower estimates the leader's.
+        `_leader_estimate.term` is 0 if no leader has reported its time yet.
         """
-        if self._clock is not None:  # this node is the leader
+        if self._own_leader_clock is not None:  # this node is the leader
             return self.stamp_ms() + self._machine.correction_ms
         unix_ms = self._estimate_leader_time_us() // 1000 + self._machine.correction_ms
-        if self._leader_clock.term:
+        if self._leader_estimate.term:
             return unix_ms
         if self._machine.stamp_ms + self._machine.correction_ms < self._started_at_ms:
             # The last stamp predates this process, so its age is unknown: use the wall clocks.
@@ -312,11 +318,13 @@ class LogClock:
         """Set the leader's timer for the next key expiry, unless a proposed entry covers it."""
         expiry_ms, deadline = self._next_expiry_ms(), None
         if (
-            self._clock is not None
+            self._own_leader_clock is not None
             and expiry_ms is not None
             and self._last_proposed_stamp_ms < expiry_ms
         ):
-            deadline = max(self._clock.monotonic_time_of(expiry_ms), self._next_time_entry_at)
+            deadline = max(
+                self._own_leader_clock.monotonic_time_of(expiry_ms), self._next_time_entry_at
+            )
         if deadline != self._expiry_timer.deadline:
             self._expiry_timer.set(deadline)
 
@@ -340,7 +348,7 @@ class LogClock:
         """
         if self._next_expiry_ms() is None:
             return False
-        if self._clock is None and self._awaited_term > self._leader_clock.term:
+        if self._own_leader_clock is None and self._awaited_term > self._leader_estimate.term:
             return True  # the new leader's time is unknown, and may be much later
         if pending.first_ready_ms == 0:
             pending.first_ready_ms = self.log_time_ms()

@@ -215,7 +215,7 @@ class LocalMember(LinkListener):
                     self._adopt_configuration()
                 # A leadership transfer for a full disk starts and ends on the core's timer.
                 if driver.has_timer_fired:
-                    self._log_full_disk_transfer()
+                    self._warn_of_full_disk_transfer()
                 is_state_partial = storage.is_restoring or applier.is_mid_entry
                 if is_state_partial != reads.is_suspended:
                     reads.set_suspended(is_suspended=is_state_partial)
@@ -265,7 +265,7 @@ class LocalMember(LinkListener):
 
     def upgrade(self, on_reply: Callable[[Reply], None]) -> None:
         """Handle RAFT UPGRADE: raise the log to the newest command level if all members have it."""
-        self._log.upgrade.raise_to_newest(on_reply)
+        self._log.upgrade.raise_to_newest_level(on_reply)
 
     # --- shard splits ------------------------------------------------------------
 
@@ -315,8 +315,8 @@ class LocalMember(LinkListener):
         If the log's Unix time is far from a majority's wall clocks, a new offset is proposed.
         """
         log_clock = self._log.log_clock
-        if log_clock.is_leading:
-            correction_ms = log_clock.check_clocks()
+        if log_clock.is_leader_clock_running:
+            correction_ms = log_clock.slew_and_find_correction()
             if correction_ms is not None:
                 self._correct_time(correction_ms)
             self._clock_check_timer.set_in(CLOCK_CHECK_INTERVAL_US)
@@ -358,7 +358,7 @@ class LocalMember(LinkListener):
             self._enter_new_shard(self._next_cluster_id)
         self.on_configuration_change()
 
-    def _log_full_disk_transfer(self) -> None:
+    def _warn_of_full_disk_transfer(self) -> None:
         """Log a warning when this leader starts a leadership transfer because of full disks.
 
         The log line calls the transfer "handing over". Each transfer is logged once.
@@ -385,7 +385,11 @@ class LocalMember(LinkListener):
         log_clock, batches, term = self._log.log_clock, self._log.batches, entries[-1].id.term
         log_clock.on_entries_applied()
         is_leading = self.raft_driver.is_leading
-        if term == self.raft_driver.status.current_term and is_leading and not log_clock.is_leading:
+        if (
+            term == self.raft_driver.status.current_term
+            and is_leading
+            and not log_clock.is_leader_clock_running
+        ):
             log_clock.begin_term(term)
             self.links.broadcast_ping()
             self._clock_check_timer.set_in(0)
@@ -393,8 +397,8 @@ class LocalMember(LinkListener):
             batches.on_term_applied(term)
             if not (is_leading or self._admission.forwards_writes):
                 # Writes requeued after a loss of leadership cannot be forwarded.
-                batches.reject_unsent(self._admission.redirect_to_leader())
-        self._log.reads.on_log_time_advanced()
+                batches.reject_unsent(self._admission.not_leader_error())
+        self._log.reads.retry_waiting_reads()
         self._listener.on_applied(entries)
         for entry in entries:
             if isinstance(entry.payload, Configuration):
@@ -422,7 +426,7 @@ class LocalMember(LinkListener):
             log.log_clock.end_term()
             self._proposer.end_term()
             if not self._admission.forwards_writes:
-                log.batches.reject_unsent(self._admission.redirect_to_leader())
+                log.batches.reject_unsent(self._admission.not_leader_error())
             if announcement.leader:  # a new cluster's first term has the placeholder leader 0
                 self._turn.log_info(
                     "following", leader=self._name_of(announcement.leader), term=announcement.term
@@ -436,7 +440,7 @@ class LocalMember(LinkListener):
         ):
             # Reads may wait for the new leader's time only if its pings carry it. That feature came
             # in the same wire version as the withdrawal of forwarded writes.
-            log.log_clock.await_leader(announcement.term)
+            log.log_clock.expect_time_from_leader(announcement.term)
         log.reads.cancel_retry_delay()
         self._address_changes.schedule_poll()
         self._discovery.on_cluster_change()

@@ -36,7 +36,7 @@ class PeerClocks:
         """Record the wall-clock time that a peer has just reported."""
         self._offsets_ms[node_id] = unix_ms - self._turn.now // 1000
 
-    def time_of(self, node_id: NodeId) -> int | None:
+    def wall_clock_ms_of(self, node_id: NodeId) -> int | None:
         """Estimate a member's current wall-clock time; return None if it has never reported one."""
         if node_id == self._own_id:
             return self._turn.unix_ms
@@ -53,8 +53,10 @@ class PeerClocks:
         upper bound.
         """
         quorum_value = self._configuration.quorum_value
-        lower_bound = quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter)))
-        upper_bound = -quorum_value(lambda voter: _signed_or_unknown(self.time_of(voter), sign=-1))
+        lower_bound = quorum_value(lambda voter: _signed_or_unknown(self.wall_clock_ms_of(voter)))
+        upper_bound = -quorum_value(
+            lambda voter: _signed_or_unknown(self.wall_clock_ms_of(voter), sign=-1)
+        )
         if not self._configuration.voters or _UNKNOWN in {lower_bound, -upper_bound}:
             return None
         return min(max(unix_ms, lower_bound), upper_bound)
@@ -62,7 +64,7 @@ class PeerClocks:
     def member_times(self) -> Iterator[tuple[str, int]]:
         """Yield the name and current wall-clock time of each member whose clock is known."""
         for member in self._configuration.members:
-            unix_ms = self.time_of(member.node_id)
+            unix_ms = self.wall_clock_ms_of(member.node_id)
             if unix_ms is not None:
                 yield member.name, unix_ms
 

@@ -436,7 +436,7 @@ class PendingRead(PendingReply):
         """Return whether the reads are resolved or dropped. Reads have no effect to wait for."""
         return self.encoded_reply is not None
 
-    def fix_result(self) -> None:
+    def mark_result_final(self) -> None:
         """Mark the result as determined, so that the read is not run again while it is encoded.
 
         Clearing `is_ready` is what keeps the connection from running it again.

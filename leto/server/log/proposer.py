@@ -95,7 +95,9 @@ class Proposer:
         storage: Storage,
         links: Links,
     ) -> None:
-        """Start with no queued batches. `_forwarded` queues the followers' batches for an entry."""
+        """Start with no queued batches. `_forwarded_queue` queues the followers' batches for an
+        entry.
+        """
         self._turn = host.turn
         self._machine = log.machine
         self._limits = host.settings.limits
@@ -108,7 +110,7 @@ class Proposer:
         self._admission = log.admission
         self._upgrade = log.upgrade
         self._unticketed_batches = log.applier.unticketed_batches
-        self._forwarded: deque[tuple[NodeId, ForwardedBatch]] = deque()
+        self._forwarded_queue: deque[tuple[NodeId, ForwardedBatch]] = deque()
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
         self._is_own_batch_partial = False  # the last entry held only the start of our own batch
         # For detecting duplicates: the sender's process id (incarnation), the batch id and any
@@ -125,7 +127,7 @@ class Proposer:
         """Drop the forwarded batches and any partly built entry on losing leadership."""
         self._build_steps = None
         self._step_timer.set(None)
-        self._forwarded.clear()
+        self._forwarded_queue.clear()
         self._last_batch_by_node.clear()
 
     def on_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> None:
@@ -150,7 +152,7 @@ class Proposer:
             return
         rejection = self._admission.check_forwarded_batch(sender, batch)
         if rejection is None:
-            self._forwarded.append((sender, batch))
+            self._forwarded_queue.append((sender, batch))
         else:
             self._reject_forwarded(sender, batch, rejection)
 
@@ -159,8 +161,8 @@ class Proposer:
 
         A large entry is built by the generator `_build_steps`, one slice per iteration of the event
         loop. A time entry may have no writes, and only advances the log's clock so that keys
-        expire. To linger is to wait briefly for more clients' writes. `raise_if_automatic` may put
-        a switch to the newest command level (feature version) ahead of the writes.
+        expire. To linger is to wait briefly for more clients' writes. `raise_level_if_automatic`
+        may put a switch to the newest command level (feature version) ahead of the writes.
         """
         if self._build_steps is not None:
             if self._step_timer.deadline is None:  # the pause after the last step is over
@@ -168,13 +170,13 @@ class Proposer:
             return
         if not (
             self._batches.open_batch.command_count
-            or self._forwarded
+            or self._forwarded_queue
             or self._log_clock.needs_time_entry
         ):
             return  # the common case
-        if not self._log_clock.is_leading:
+        if not self._log_clock.is_leader_clock_running:
             return  # the log time is unknown until the entries of earlier terms are applied
-        if self._forwarded:
+        if self._forwarded_queue:
             self._reject_overdue()
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # leadership is being transferred; the next leader will propose the batches
@@ -184,11 +186,13 @@ class Proposer:
             # Wait until the whole log is applied. Scripts must see all earlier entries, and the
             # rest of a partly logged batch is requeued only when its first part is applied.
             return
-        has_batches = self._batches.open_batch.command_count or self._forwarded
-        if (has_batches and self._may_propose() and not self._linger_if_useful()) or (
+        has_batches = self._batches.open_batch.command_count or self._forwarded_queue
+        if (has_batches and self._should_propose_now() and not self._linger_if_useful()) or (
             self._log_clock.needs_time_entry
         ):
-            self._propose(raises_level=bool(has_batches) and self._upgrade.raise_if_automatic())
+            self._propose(
+                raises_level=bool(has_batches) and self._upgrade.raise_level_if_automatic()
+            )
 
     def _reject_overdue(self) -> None:
         """Reject the queued batches that are past their deadline or come from splitting members.
@@ -197,25 +201,27 @@ class Proposer:
         """
         now_ms = self._log_clock.stamp_ms()
         splitting = self._raft_driver.status.configuration.splitting
-        if splitting or any(_append_deadline_ms(batch) < now_ms for _, batch in self._forwarded):
-            queued, self._forwarded = self._forwarded, deque()
+        if splitting or any(
+            _append_deadline_ms(batch) < now_ms for _, batch in self._forwarded_queue
+        ):
+            queued, self._forwarded_queue = self._forwarded_queue, deque()
             for sender, batch in queued:
                 if _append_deadline_ms(batch) < now_ms or sender in splitting:
                     self._reject_forwarded(sender, batch, _too_late_rejection(batch))
                 else:
-                    self._forwarded.append((sender, batch))
+                    self._forwarded_queue.append((sender, batch))
 
     @property
     def _has_batch_to_prepare(self) -> bool:
         """True if the leader must execute a queued batch, such as a script, before proposing it."""
         if self._batches.open_batch.needs_preparation or (
-            self._forwarded and any(batch.has_scripts for _, batch in self._forwarded)
+            self._forwarded_queue and any(batch.has_scripts for _, batch in self._forwarded_queue)
         ):
             # A stamp of 0 means a new log, whose first entry may enable this by raising the level.
             return self._machine.needs_preparation or not self._machine.stamp_ms
         return False
 
-    def _may_propose(self) -> bool:
+    def _should_propose_now(self) -> bool:
         """Return whether to propose now, instead of letting the batch grow during a disk write.
 
         While the disk is busy, only a full batch is proposed, and only if less than one batch's
@@ -231,9 +237,9 @@ class Proposer:
 
     def _linger_if_useful(self) -> bool:
         """Return whether to delay the entry for more clients' writes, and set the timer if so."""
-        deadline = None if self._forwarded else self._batches.linger_deadline(self._turn.now)
+        deadline = None if self._forwarded_queue else self._batches.linger_deadline(self._turn.now)
         if deadline is not None:
-            self._linger_timer.set_earlier(deadline)
+            self._linger_timer.set_if_earlier(deadline)
         return deadline is not None
 
     def _propose(self, *, raises_level: bool) -> None:
@@ -279,9 +285,9 @@ class Proposer:
         if bytes_max > 0 and self._batches.open_batch.command_count:
             own_batch = self._batches.seal(term)
             bytes_max -= own_batch.size_bytes
-        if self._forwarded:
+        if self._forwarded_queue:
             self._take_forwarded(forwarded, bytes_max)
-        self._forwarded_first = bool(self._forwarded)
+        self._forwarded_first = bool(self._forwarded_queue)
         return EntryDraft(term, own_batch, forwarded)
 
     def _prepare_and_propose(
@@ -403,8 +409,8 @@ class Proposer:
     def _take_forwarded(self, selected: list[tuple[NodeId, ForwardedBatch]], bytes_max: int) -> int:
         """Move forwarded batches to `selected` until they reach `bytes_max`; return their size."""
         size_bytes = 0
-        while self._forwarded and size_bytes < bytes_max:
-            selected.append(self._forwarded.popleft())
+        while self._forwarded_queue and size_bytes < bytes_max:
+            selected.append(self._forwarded_queue.popleft())
             size_bytes += len(selected[-1][1].data)
         return size_bytes
 

@@ -60,9 +60,9 @@ class ReadBatcher:
         self.reply_bytes_max = 1 << 62  # the memory for one large reply; set by the frontend
         self._turn = turn
         self._read, self._read_stale = machine.begin_read, machine.begin_stale_read
-        self._background = background
+        self._background_jobs = background
         self._log_clock = log_clock
-        log_clock.on_leader_time = self.on_log_time_advanced
+        log_clock.on_leader_time = self.retry_waiting_reads
         self._stale_reads_until: Micros = 0  # stale reads are expected until then
         self.on_stale_reads_expected: Callable[[], None] = lambda: None
         self._policy = policy
@@ -198,7 +198,9 @@ class ReadBatcher:
             # The state machine may have returned `Incremental` only to end a long turn, and would
             # not do so a second time. The remaining reads therefore wait for a later turn.
             pending.remainder.is_ready = False
-            self._background.add(_make_ready(pending.remainder), pending.remainder.is_unresolved)
+            self._background_jobs.add(
+                _make_ready(pending.remainder), pending.remainder.is_unresolved
+            )
         pending.resolve(replies)
         return pending.encoded_reply is not None  # None if proxied to another shard
 
@@ -207,23 +209,23 @@ class ReadBatcher:
 
         Reads that are batched with a later write are left alone, because the applier answers them.
 
-        `fix_result` keeps the read from being run again while its reply is encoded.
+        `mark_result_final` keeps the read from being run again while its reply is encoded.
         """
         if _is_in_write_batch(pending):
             return
         if len(pending.requests) > 1:
             pending.split_off(1, self._turn.now)
-        pending.fix_result()
+        pending.mark_result_final()
         steps = _resolve_in_steps(pending, reply, self.reply_bytes_max)
-        self._background.add(steps, pending.is_unresolved)
+        self._background_jobs.add(steps, pending.is_unresolved)
 
     def set_suspended(self, *, is_suspended: bool) -> None:
         """Suspend or resume all reads. They must not run while the state is partly updated."""
         self.is_suspended = is_suspended
         if not is_suspended:
-            self.on_log_time_advanced()
+            self.retry_waiting_reads()
 
-    def on_log_time_advanced(self) -> None:
+    def retry_waiting_reads(self) -> None:
         """Retry the reads that were waiting for the log time to advance.
 
         Flushing a connection runs its next reads again.

@@ -92,12 +92,12 @@ class Upgrade:
         """
         view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
         assert view is not None, "the caller is the leader, so the node has booted"
-        if self._machine.command_level < level and view.members_below(level):
+        if self._machine.command_level < level and view.members_below_level(level):
             return None
         can_start_at_newest = self._can_start_at_newest_level(view)
         return level_command(self._machine.newest_level if can_start_at_newest else level)
 
-    def raise_if_automatic(self) -> bool:
+    def raise_level_if_automatic(self) -> bool:
         """Put a switch to the newest level ahead of the queued writes, if it needs no operator.
 
         The leader calls this before it proposes an entry, because the nodes may not have known that
@@ -113,13 +113,13 @@ class Upgrade:
         if view is None or machine.command_level >= machine.newest_level:
             return False
         if self._can_start_at_newest_level(view) or (
-            self._upgrades_itself and not view.members_below(machine.newest_level)
+            self._upgrades_itself and not view.members_below_level(machine.newest_level)
         ):
             self._batches.submit([level_command(machine.newest_level)], first=True)
             return True
         return False
 
-    def raise_to_newest(self, on_reply: Callable[[Reply], None]) -> None:
+    def raise_to_newest_level(self, on_reply: Callable[[Reply], None]) -> None:
         """Serve RAFT UPGRADE: raise the log to the newest level if all members support it.
 
         A state machine without levels has nothing to raise, so the reply is OK.
@@ -128,7 +128,7 @@ class Upgrade:
         assert view is not None, "the caller is the leader, so the node has booted"
         if not self._machine.supports_levels:
             on_reply(OK)
-        elif outdated := view.members_below(level):
+        elif outdated := view.members_below_level(level):
             names = ", ".join(outdated)
             on_reply(ErrorReply(f"ERR upgrade or start {names} first; nothing was changed"))
         else:
@@ -141,7 +141,9 @@ class Upgrade:
             machine.stamp_ms == 0
             and view.has_replayed_log
             and machine.supports_levels
-            and not view.members_below(machine.newest_level, unknown_level=machine.newest_level)
+            and not view.members_below_level(
+                machine.newest_level, unknown_level=machine.newest_level
+            )
         )
 
 
@@ -151,12 +153,12 @@ def _check_members(view: ClusterView, level: int, command_name: str) -> ErrorRep
     A member that has not connected yet may or may not support it. The error says so, unless some
     member is known to be too old.
     """
-    outdated_or_unknown = view.members_below(level)
+    outdated_or_unknown = view.members_below_level(level)
     if not outdated_or_unknown:
         return None
     if not view.has_replayed_log:
         return errors.LOADING  # the unreplayed part of the log may raise the level
-    outdated = view.members_below(level, unknown_level=level)
+    outdated = view.members_below_level(level, unknown_level=level)
     if outdated:
         return errors.needs_upgrade(command_name, level, outdated)
     return errors.peer_versions_unknown(outdated_or_unknown)

@@ -99,7 +99,9 @@ class CallSubmitter:
 
         def submit() -> None:
             if self._ensure_version(call, on_result):
-                self._submit_named((NAMED, name.encode(*_TEXT_CODEC), call.body), on_result)
+                self._submit_with_idempotency_key(
+                    (NAMED, name.encode(*_TEXT_CODEC), call.body), on_result
+                )
 
         self._log_access.schedule(submit)
 
@@ -109,7 +111,9 @@ class CallSubmitter:
         A call that has not run yet is cancelled, so that it can never run later.
         """
         self._log_access.schedule(
-            lambda: self._submit_named((SETTLE, name.encode(*_TEXT_CODEC)), on_result)
+            lambda: self._submit_with_idempotency_key(
+                (SETTLE, name.encode(*_TEXT_CODEC)), on_result
+            )
         )
 
     # --- program versions ----------------------------------------------------------------
@@ -255,7 +259,7 @@ class CallSubmitter:
         pending.on_result(result)
         self._send_queued()
 
-    def _submit_named(self, request: Request, on_result: ResultCallback) -> None:
+    def _submit_with_idempotency_key(self, request: Request, on_result: ResultCallback) -> None:
         """Submit a request with an idempotency key: NAMED (execute) or SETTLE (fetch or cancel).
 
         A null reply means that the call was cancelled.

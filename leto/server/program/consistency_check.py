@@ -118,7 +118,7 @@ class ResultChecksum:
         self.add(type(error).__name__.encode())
         self._checks_until_verified = _CHECKS_TO_VERIFY
 
-    def after_verified(self, callback: Callable[[], None]) -> None:
+    def call_when_verified(self, callback: Callable[[], None]) -> None:
         """Call `callback` once all errors have been compared and no mismatch is unresolved."""
         if self._checks_until_verified or self.has_unresolved_mismatch:
             self._verified_callbacks.append(callback)
@@ -220,7 +220,9 @@ class ResultChecksum:
         self._run_callbacks_if_verified()
 
     def _run_callbacks_if_verified(self) -> None:
-        """Run the callbacks of `after_verified`, unless a check or a vote is still outstanding."""
+        """Run the callbacks of `call_when_verified`, unless a check or a vote is still
+        outstanding.
+        """
         if self._checks_until_verified or self.has_unresolved_mismatch:
             return
         callbacks, self._verified_callbacks = self._verified_callbacks, []
@@ -253,7 +255,7 @@ def is_check_supported(cluster_view: ClusterView | None, checksum: ResultChecksu
     """Return whether all members support COMPARE, according to the log or their handshakes."""
     if checksum.has_seen_check:
         return True
-    return cluster_view is not None and not cluster_view.members_below(COMPARE_LEVEL)
+    return cluster_view is not None and not cluster_view.members_below_level(COMPARE_LEVEL)
 
 
 class ChecksumExchange:
@@ -300,7 +302,7 @@ class ChecksumExchange:
     def _may_propose_check(self) -> bool:
         """True if this node leads, its last check has finished, and all members support checks."""
         return (
-            self._status.log_clock.is_leading
+            self._status.log_clock.is_leader_clock_running
             and (self._last_check is None or self._last_check.encoded_reply is not None)
             and is_check_supported(self._status.cluster_view, self._checksum)
         )
@@ -309,15 +311,15 @@ class ChecksumExchange:
         """Build a COMPARE command with a new, unique name."""
         self._check_count += 1
         check_name = b"%x.%d" % (self._batches.incarnation, self._check_count)
-        return self._checksum.build_check_command(check_name, self._quorum)
+        return self._checksum.build_check_command(check_name, self._votes_to_outvote_leader)
 
     @property
-    def _quorum(self) -> int:
+    def _votes_to_outvote_leader(self) -> int:
         """The votes needed to outvote the leader; 0 with one voter or if a node lacks DIFFER."""
         cluster_view, checksum = self._status.cluster_view, self._checksum
         assert cluster_view is not None, "this node leads"
         voters = cluster_view.raft.configuration.voters
-        supports_voting = checksum.uses_voting or not cluster_view.members_below(VOTING_LEVEL)
+        supports_voting = checksum.uses_voting or not cluster_view.members_below_level(VOTING_LEVEL)
         return len(voters) // 2 + 1 if supports_voting and len(voters) > 1 else 0
 
     def _schedule_vote(self, name: bytes, own_sum: int, quorum: bytes) -> None:
@@ -339,14 +341,14 @@ class ChecksumExchange:
             self._vote_timer.set_in(_VOTE_TIMEOUT_US)
             return
         request = DIFFER, name, b"%d" % own_id, b"%d" % own_sum, quorum
-        self._timers.call_in(0, lambda: self._vote(request))
+        self._timers.call_in(0, lambda: self._submit_differ_vote(request))
 
-    def _vote(self, request: Request) -> None:
+    def _submit_differ_vote(self, request: Request) -> None:
         """Submit a DIFFER vote, retrying on errors, and start the timeout once it is applied."""
 
         def on_reply(reply: Reply) -> None:
             if isinstance(reply, ErrorReply):
-                self._timers.call_in(CHECK_INTERVAL_US, lambda: self._vote(request))
+                self._timers.call_in(CHECK_INTERVAL_US, lambda: self._submit_differ_vote(request))
             elif self._vote_timer.deadline is None:
                 self._vote_timer.set_in(_VOTE_TIMEOUT_US)
 

@@ -132,7 +132,7 @@ class Program:
             elif self._checksum is not None and is_check_supported(
                 member.cluster_view, self._checksum
             ):
-                self._checksum.after_verified(lambda: on_readable(outcome))
+                self._checksum.call_when_verified(lambda: on_readable(outcome))
             else:
                 on_readable(outcome)
 

@@ -120,7 +120,7 @@ class ShardManager:
         member, shard_map = self._member, self._machine.shard_map
         assert member is not None, "the node applies entries only after its boot"
         if args and args[0] == changes.SPLIT and shard_map is not None:
-            self._move_if_named(member, shard_map, shard_map.owner_of(int(args[2])))
+            self._move_if_initial_node(member, shard_map, shard_map.owner_of(int(args[2])))
         elif self.gossip.serves_shard(member.identity.cluster_id):
             self._is_moving = False
         self.gossip.refresh()
@@ -132,7 +132,9 @@ class ShardManager:
                 0, lambda: member.raft_driver.request_snapshot(lambda _: None)
             )
 
-    def _move_if_named(self, member: LocalMember, shard_map: ShardMap, new_shard: Shard) -> None:
+    def _move_if_initial_node(
+        self, member: LocalMember, shard_map: ShardMap, new_shard: Shard
+    ) -> None:
         """Move this node to the new shard if it is one of that shard's initial nodes.
 
         After a restart the split entry is replayed, but the node has already moved, so nothing
@@ -180,7 +182,7 @@ class ShardManager:
 
         Messages from earlier terms are not relayed, because the previous leader may have done so.
         """
-        if self._log.log_clock.is_leading:
+        if self._log.log_clock.is_leader_clock_running:
             self.gossip.relay(request)
 
     # --- commands from other shards ---
@@ -292,14 +294,14 @@ class ShardManager:
         splitter, subcommand, args = self._splitter, request[1].upper(), request[2:]
         assert splitter is not None, "the node has booted"
         first_slot = parse_integer(args[0]) if args else None
-        if not self._log.log_clock.is_leading:
+        if not self._log.log_clock.is_leader_clock_running:
             on_reply(errors.LOADING)  # this leader may not have applied the last split yet
         elif subcommand == b"WEIGH" and not args:
             self._host.background.add(
                 self._reply_with_split_point(splitter.shard_map.own_slots, on_reply)
             )
         elif subcommand == b"MEET" and len(args) == 1:
-            self._meet(splitter, decode_arg(args[0]), on_reply)
+            self._serve_meet(splitter, decode_arg(args[0]), on_reply)
         elif subcommand not in {b"SPLIT", b"DIVIDE"} or not args:
             on_reply(help_or_error(request))
         elif [arg.upper() for arg in args] == [b"CANCEL"]:
@@ -317,7 +319,9 @@ class ShardManager:
         """Serve RAFT WEIGH as a background job: find the slot that halves this shard's data."""
         on_reply((yield from find_split_point(self._machine, slots)))
 
-    def _meet(self, splitter: ShardSplitter, address_text: str, on_reply: ReplyCallback) -> None:
+    def _serve_meet(
+        self, splitter: ShardSplitter, address_text: str, on_reply: ReplyCallback
+    ) -> None:
         """Serve RAFT MEET: add this shard, restored from a backup, to the cluster at an address.
 
         Fetch a gossip report from that address, and then merge the two shard maps.

@@ -217,7 +217,7 @@ class _ProxySession:
             self._client, request.commands
         ):
             redirect = moved_error(request.slot, remote.likely_leader.address)
-            self._finish(encode_reply(redirect, request.protocol))
+            self._complete_first_request(encode_reply(redirect, request.protocol))
             return
         node, connection = remote.likely_leader, self._connection_to(remote, request)
         is_watch_connection = connection is self._watch_connection
@@ -225,7 +225,7 @@ class _ProxySession:
             token != self._watch_token or not is_watch_connection for token in request.watch_tokens
         ):
             # The keys were watched on a connection that is gone, so EXEC must fail.
-            self._finish(encode_reply(NULL_ARRAY, request.protocol))
+            self._complete_first_request(encode_reply(NULL_ARRAY, request.protocol))
             return
         self._in_flight, self._check_count, self._other_leader_count = (
             (remote, node, connection),
@@ -294,7 +294,7 @@ class _ProxySession:
         request = self._queue[0]
         self._unknown_users[shard_id] = name
         if self._proxy.needs_session_owner(request.commands):
-            self._finish(_encode_unknown_owner_error(request, name))
+            self._complete_first_request(_encode_unknown_owner_error(request, name))
         else:
             self._send_or_check_first_request()
 
@@ -396,7 +396,7 @@ class _ProxySession:
         else:
             if request.commands[0][0] == WATCH and not replies[-1].startswith(b"-"):
                 self._record_watched_keys(request)
-            self._finish(replies[-1])
+            self._complete_first_request(replies[-1])
 
     def _on_failure(self, remote: RemoteShard, node: ShardNode, failure: ConnectionFailure) -> None:
         """Handle a failed connection: retry the request in flight if that is safe.
@@ -416,7 +416,7 @@ class _ProxySession:
         remote.on_node_failure(node)
         if failure.was_sent and not request.is_read:
             # A write must not run twice.
-            self._finish(encode_reply(errors.UNKNOWN, request.protocol))
+            self._complete_first_request(encode_reply(errors.UNKNOWN, request.protocol))
         else:
             self._retry_or_fail(_encode_unreachable_error(request, node, failure.reason))
 
@@ -451,9 +451,9 @@ class _ProxySession:
         if self._host.turn.now + _RETRY_US < self._queue[0].deadline:
             self._timer.set_in(_RETRY_US)
         else:
-            self._finish(error)
+            self._complete_first_request(error)
 
-    def _finish(self, reply: bytes) -> None:
+    def _complete_first_request(self, reply: bytes) -> None:
         """Complete the first request with an encoded reply, and schedule the next request."""
         request = self._queue.popleft()
         self._timer.set(self._host.turn.now if self._queue else None)
@@ -586,8 +586,8 @@ class ShardProxy:
         `replies` are the local results of `pending.requests`. Return whether any request was
         proxied; if so, `pending` is resolved when all proxied replies have arrived. Until then it
         is listed in `_rerouted`, and empty bytes mark the missing replies. A reply that needs
-        post-processing (a `transform`) is never proxied. `fix_result` keeps a read from being
-        executed again here.
+        post-processing (a `transform`) is never proxied. `mark_result_final` keeps a read from
+        being executed again here.
         """
         # Gossip may be ahead of the log.
         shard_map = self.gossip.shard_map or self._machine.shard_map
@@ -620,7 +620,7 @@ class ShardProxy:
         self._rerouted = {other: None for other in self._rerouted if other.encoded_reply is None}
         self._rerouted[pending] = None
         if isinstance(pending, PendingRead):
-            pending.fix_result()
+            pending.mark_result_final()
         for proxy_request in proxy_requests:
             self.session_for(client).add(proxy_request)
         return True

@@ -249,9 +249,9 @@ class ShardSplitter:
         """
         cluster_view, machine = self._member.cluster_view, self._machine
         # Only a leader that has applied all earlier terms knows the latest shard map.
-        if not self._log.log_clock.is_leading:
+        if not self._log.log_clock.is_leader_clock_running:
             return errors.LOADING
-        lagging = cluster_view.members_below(SHARDING_LEVEL)
+        lagging = cluster_view.members_below_level(SHARDING_LEVEL)
         if lagging and machine.command_level < SHARDING_LEVEL:
             return admin_error(
                 f"not all members support splitting: upgrade or start {', '.join(lagging)}"
@@ -382,7 +382,7 @@ class ShardSplitter:
         """Perform the next step of a split or of shard map maintenance, on the leader."""
         if not self._member.raft_driver.is_leading:
             return
-        if not self._log.log_clock.is_leading:
+        if not self._log.log_clock.is_leader_clock_running:
             self._timer.set_in(_SHORT_DELAY_US * 5)  # earlier terms are not applied yet
             return
         if self._pending_writes or self._is_membership_change_pending:
@@ -459,7 +459,7 @@ class ShardSplitter:
             elif all(node.node_id != node_id for node in row.nodes):
                 # A quorum of the new shard has removed the node, or named it in a further split.
                 member_changes.append(RemoveMember(node_id))
-            elif self._is_overdue(row) and self._may_remove_splitting_member(node_id):
+            elif self._should_stop_waiting_for(row) and self._may_remove_splitting_member(node_id):
                 name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
                 self._host.turn.log_warning(
                     "giving up a node that has not moved to its new shard", node=name
@@ -470,7 +470,7 @@ class ShardSplitter:
         if member_changes:
             self._change_members(member_changes)
 
-    def _is_overdue(self, row: Shard) -> bool:
+    def _should_stop_waiting_for(self, row: Shard) -> bool:
         """Return whether to give up on a new shard's nodes: time is up or the disk is full."""
         waited_ms = self._log.log_clock.unix_time_ms() - row.created_at_ms
         return waited_ms >= GIVE_UP_AFTER_MS or not self._host.disk_space.has_space

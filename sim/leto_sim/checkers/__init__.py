@@ -79,7 +79,7 @@ class _PreviousState:
 
     summary: "StatusSummary"  # as of the end of the previous event
     configuration: Configuration
-    has_rewritten: bool = False  # the event wrote entries, a truncation or a snapshot
+    has_log_changed: bool = False  # the event wrote entries, a truncation or a snapshot
     truncated_from: Index | None = None  # the first index that the event truncated
 
 
@@ -207,7 +207,7 @@ class Checkers:
 
     def on_node_ended(self, node: ObservedNode) -> None:
         """Forget the volatile state of a node that has crashed or stopped."""
-        self._terms.on_leader_lost(node)
+        self._terms.forget_leader_contact(node)
         self.requests.on_node_ended(node)
         self.coverage.on_node_ended(node)
 
@@ -219,7 +219,7 @@ class Checkers:
         """Check a storage write that the node has issued, before it changes `node.memory_log`.
 
         Check a new term or vote, a truncation, and any configuration entry that a leader or a
-        forced recovery appends. `has_rewritten` tells `check_state_change` that the log has
+        forced recovery appends. `has_log_changed` tells `check_state_change` that the log has
         changed.
         """
         if write.hard_state is not None:
@@ -241,7 +241,7 @@ class Checkers:
                 elif node.status.role is _LEADER:
                     self.configurations.check_promoted(node, entry.payload, self._durable_states)
         if truncates or has_snapshot or write.entries:
-            self._previous[node.node_id].has_rewritten = True
+            self._previous[node.node_id].has_log_changed = True
             self.configurations.on_write_issued(node, write)
 
     def _on_forced_entry(
@@ -346,7 +346,7 @@ class Checkers:
             self._terms.on_leader_timer(node, node_time)
             self.leases.on_leader_timer(node)
         elif type(event) is PeerGone:
-            self._terms.on_leader_lost(node)
+            self._terms.forget_leader_contact(node)
         elif type(event) is ConfigurationForced:
             self.forced_recoveries.after_request(node, self._leader_before)
 
@@ -380,10 +380,10 @@ class Checkers:
         """
         before = self._previous[node.node_id]
         summary = node.status.summary
-        if summary == before.summary and not before.has_rewritten:
+        if summary == before.summary and not before.has_log_changed:
             return
         check_monotonic(node, before.summary, before.truncated_from)
-        if before.has_rewritten:
+        if before.has_log_changed:
             self.configurations.check_active_configuration(node)
         if summary[2] != before.summary[2]:
             self._on_commit_advanced(node, before)
@@ -393,7 +393,7 @@ class Checkers:
             elif summary[0] is _CANDIDATE and not self.forced_recoveries.has_request(node):
                 self._elections.on_became_candidate(node, before.configuration)
         before.summary, before.configuration = summary, node.status.configuration
-        before.has_rewritten, before.truncated_from = False, None
+        before.has_log_changed, before.truncated_from = False, None
         if self.on_change is not None:
             self.on_change()
 

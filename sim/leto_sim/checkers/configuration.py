@@ -161,7 +161,9 @@ class ConfigurationChecker:
             )
             _check_members(node, configuration, previous)
             if node.status.role is _LEADER and not configuration.is_forced:
-                self._check_change(node, entry.id, after=history[-1][0] if history else 0)
+                self._check_one_change_at_a_time(
+                    node, entry.id, after=history[-1][0] if history else 0
+                )
             history.append((index, configuration))
             self.issued[entry.id] = configuration
             if entry.id > self._latest_id:
@@ -202,7 +204,9 @@ class ConfigurationChecker:
                 explanation = f"gives {member.name} a vote, whose log ends at {durable_state.last}, before {added_index}"
                 raise node_violation(PROMOTED_WHEN_CAUGHT_UP, node, explanation)
 
-    def _check_change(self, node: ObservedNode, change: EntryId, *, after: Index) -> None:
+    def _check_one_change_at_a_time(
+        self, node: ObservedNode, change: EntryId, *, after: Index
+    ) -> None:
         """Check that a leader does not append a configuration change too early.
 
         The previous configuration, at index `after`, must be committed, and so must an entry of the

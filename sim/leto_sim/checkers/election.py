@@ -276,7 +276,7 @@ class TermChecker:
         self._state_before = _capture_state(node) if is_stale_response else {}
         self._term_and_leader_before = node.status.current_term, node.status.leader
 
-    def on_leader_lost(self, node: ObservedNode) -> None:
+    def forget_leader_contact(self, node: ObservedNode) -> None:
         """Forget a node's last contact with its leader, so that it may vote again at once.
 
         Called when the node has stopped, or has learned that a peer's process died.

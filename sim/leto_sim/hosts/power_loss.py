@@ -57,7 +57,7 @@ class PowerLoss:
         durable = bytes(file.durable_content)
         if current == durable or path in self._spared:
             return current
-        content = self._tear(durable, current, stream(self._seed, path))
+        content = self._tear_write(durable, current, stream(self._seed, path))
         if content != current:
             opened = f", opened {file.opener}" if file.opener else ""
             self._record(path, _describe_damage(current, content), file, f"the file{opened}")
@@ -91,7 +91,7 @@ class PowerLoss:
         )
         self.losses.append(Loss(path=path, description=description, remedy=remedy))
 
-    def _tear(self, durable: bytes, current: bytes, rng: Random) -> bytes:
+    def _tear_write(self, durable: bytes, current: bytes, rng: Random) -> bytes:
         """Simulate a torn write: return `current` with random sectors reverted to `durable`.
 
         The length is that of either version, or lies in between.

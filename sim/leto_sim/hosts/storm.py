@@ -92,22 +92,22 @@ class Storms:
             self._planned_count += 1
             inject = partial(self._inject, self._planned_count, rng.choice(faults), hosts)
             if selected is None or self._planned_count in selected:
-                self._after(delay_us, inject)
+                self._schedule_after(delay_us, inject)
             delay_us += rng.randint(1, 2 * every_us)
-        self._after(for_us, self._end)
+        self._schedule_after(for_us, self._end_storm)
 
     def cancel(self) -> None:
         """Drop all faults that are planned, and the ends of those that have begun."""
         self._epoch += 1
         self.active_count = 0
 
-    def _end(self) -> None:
+    def _end_storm(self) -> None:
         """End one storm, and heal all faults if no other storm is active."""
         self.active_count -= 1
         if not self.active_count:
             self._world.heal()
 
-    def _after(self, delay_us: Micros, action: Callable[[], None]) -> None:
+    def _schedule_after(self, delay_us: Micros, action: Callable[[], None]) -> None:
         """Schedule `action` after a delay. It is skipped if `cancel` is called in the meantime."""
         self._scheduler.after(delay_us, self._unless_cancelled, self._epoch, action)
 
@@ -127,7 +127,7 @@ class Storms:
         match fault:
             case "kill":
                 host.kill()
-                self._after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
+                self._schedule_after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
             case "power":
                 self._cut_power([host], rng)
             case "power_in_sync":
@@ -137,21 +137,21 @@ class Storms:
                 self._cut_power(hosts, rng)
             case "pause":
                 host.pause()
-                self._after(duration_us, host.resume)
+                self._schedule_after(duration_us, host.resume)
             case "partition":
-                self._after(duration_us, self._partition(hosts, rng))
+                self._schedule_after(duration_us, self._partition(hosts, rng))
             case "packet_loss":
                 self._lose_packets(host, rng)
-                self._after(duration_us, self._stop_losing_packets)
+                self._schedule_after(duration_us, self._stop_losing_packets)
             case _:
                 host.fill_disk() if fault == "full_disk" else host.break_disk()
-                self._after(duration_us, host.repair_disk)
+                self._schedule_after(duration_us, host.repair_disk)
 
     def _cut_power(self, hosts: Collection[Host], rng: Random) -> None:
         """Cut the power of each host, and schedule its restart after a random downtime."""
         for host in hosts:
             host._cut_power(rng.getrandbits(64))
-            self._after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
+            self._schedule_after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
 
     def _partition(self, hosts: Sequence[Host], rng: Random) -> Callable[[], None]:
         """Cut up to half of the hosts off from the others; return the function that undoes it."""

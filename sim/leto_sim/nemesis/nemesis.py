@@ -78,13 +78,13 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             ):
                 self._inject_on_links(fault)
             case f.Freeze(node_mask, for_us):
-                for name in _select_by_mask(self._names, node_mask):
+                for name in _select_by_mask(self._node_names, node_mask):
                     self._inject_on_node(f.Pause(0, for_us), name)
             case f.IsolateLeaderAndRestart(node_mask, for_us):
                 leader = self.resolve_victim(f.LEADER)
                 if leader is not None:
                     self._partition_for([leader], for_us)
-                    for name in _select_by_mask(self._names, node_mask):
+                    for name in _select_by_mask(self._node_names, node_mask):
                         if name != leader:
                             self._crash_and_restart(name, _IMMEDIATE_US)
             case f.AddNode():
@@ -110,16 +110,18 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         match fault:
             case f.CutLinks(source_mask, target_mask, one_way, for_us):
                 links = self._links_between(source_mask, target_mask)
-                self._cut_for(links if one_way else _both_ways(links), for_us)
+                self._cut_links_for(links if one_way else _with_reverse_links(links), for_us)
             case f.CutRing(for_us):
-                names = self._names
+                names = self._node_names
                 non_adjacent_distances = range(2, len(names) - 1)
                 non_adjacent_pairs = [
                     (source, (position + distance) % len(names))
                     for position, source in enumerate(names)
                     for distance in non_adjacent_distances
                 ]
-                self._cut_for([(name, names[index]) for name, index in non_adjacent_pairs], for_us)
+                self._cut_links_for(
+                    [(name, names[index]) for name, index in non_adjacent_pairs], for_us
+                )
             case f.FlapLinks(source_mask, target_mask, one_way, period_us, times):
                 cut = f.CutLinks(source_mask, target_mask, one_way, period_us)
                 for index in range(times):
@@ -134,7 +136,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.ClogLinks(source_mask, target_mask, mean_us):
                 draws = Draws(self.cluster.scenario.seed, "clog", self.now_us)
                 for index, link in enumerate(
-                    _both_ways(self._links_between(source_mask, target_mask))
+                    _with_reverse_links(self._links_between(source_mask, target_mask))
                 ):
                     self.clog(*link, exponential_us(mean_us, draws.roll(index)[0]))
             case f.SlowLinks(source_mask, target_mask, factor, for_us):
@@ -195,8 +197,8 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.AttemptNeedlessRecovery():
                 self.attempt_needless_recovery(name)
             case f.Isolate(_, direction, for_us):
-                others = [other for other in self._names if other != name]
-                self._cut_for(_links_of(name, others, direction), for_us)
+                others = [other for other in self._node_names if other != name]
+                self._cut_links_for(_links_of(name, others, direction), for_us)
             case _:
                 assert_never(fault)
 
@@ -253,7 +255,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
 
     def _call_if_present(self, callback: Callable[[str], None], name: str) -> None:
         """Call `callback` with the node's name, unless the node has been removed meanwhile."""
-        if name in self._names:
+        if name in self._node_names:
             callback(name)
 
     def _crash_and_restart(self, name: str, down_us: Micros, *, with_power: bool = False) -> None:
@@ -265,14 +267,14 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             self.crash(name, with_power=with_power)
             self.cluster.scheduler.after(down_us, self._call_if_present, self.start, name)
 
-    def _cut_for(self, links: Iterable[Link], for_us: Micros) -> None:
+    def _cut_links_for(self, links: Iterable[Link], for_us: Micros) -> None:
         """Cut the links now, and restore them after `for_us`."""
         restore_links = self.sever(links)
         self.after(for_us, restore_links)
 
     def _partition_for(self, side: Collection[str], for_us: Micros) -> None:
         """Cut all links between the nodes in `side` and the other nodes for `for_us`."""
-        names = self._names
+        names = self._node_names
         links = [
             (inside, outside)
             for inside in names
@@ -280,7 +282,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             for outside in names
             if outside not in side
         ]
-        self._cut_for(_both_ways(links), for_us)
+        self._cut_links_for(_with_reverse_links(links), for_us)
 
     # --- Ending the fault phase ---
 
@@ -307,7 +309,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             self.heal_node(name)
         leader, others = (
             self.resolve_victim(f.LEADER),
-            [name for name in self._names if name not in quorum],
+            [name for name in self._node_names if name not in quorum],
         )
         if leader in others and not self.is_changing and rng.random() < _STARVED_LEADER_PROBABILITY:
             # The leader reaches only followers with full disks and one healed node. It cannot
@@ -358,20 +360,20 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         """The machines of all nodes that have not been permanently removed, in creation order."""
 
     @property
-    def _names(self) -> Sequence[str]:
+    def _node_names(self) -> Sequence[str]:
         return [machine.name for machine in self.machines]
 
     @property
     def endpoint_names(self) -> Sequence[str]:
         """The names of all link endpoints: the nodes, and any clients that have their own links."""
-        return self._names
+        return self._node_names
 
     def machine(self, name: str) -> MachineT:
         """Return the machine of the named node, or raise `KeyError`."""
         for machine in self.machines:
             if machine.name == name:
                 return machine
-        raise KeyError(f"no node {name}; there are {', '.join(self._names)}")
+        raise KeyError(f"no node {name}; there are {', '.join(self._node_names)}")
 
     def node(self, name: str) -> NodeView:
         return NodeView(name, partial(self.operator.machine_state, self.machine(name)))
@@ -399,7 +401,7 @@ def _select_by_mask(names: Iterable[str], mask: int) -> Sequence[str]:
     return [name for index, name in enumerate(names) if mask >> index & 1]
 
 
-def _both_ways(links: Iterable[Link]) -> Sequence[Link]:
+def _with_reverse_links(links: Iterable[Link]) -> Sequence[Link]:
     return [link for source, target in links for link in ((source, target), (target, source))]
 
 

@@ -103,7 +103,7 @@ class Operator(ABC, Generic[MachineT]):
         """Create an operator that advances a quorum loss or recovery once every `round_us`.
 
         It sometimes makes a deliberate mistake in a recovery request, and counts these mistakes.
-        The checkers call `_on_forced` when a node adopts a forced configuration.
+        The checkers call `_on_configuration_forced` when a node adopts a forced configuration.
         """
         self.has_lost_quorum = False  # True until the survivors have a working quorum again
         self._world = world
@@ -114,7 +114,7 @@ class Operator(ABC, Generic[MachineT]):
         self._longest_logs_first = False  # ignore that order, and destroy the longest logs first
         self._rounds_left = 0
         self._is_round_scheduled = False
-        world.checker_set.on_forced = self._on_forced
+        world.checker_set.on_forced = self._on_configuration_forced
 
     # --- Implemented by each level ---
 
@@ -187,7 +187,7 @@ class Operator(ABC, Generic[MachineT]):
 
     def remove_node(self, machine: MachineT) -> None:
         """Remove a node from the cluster, if that is safe and no change is pending."""
-        if self.is_idle and self.may_lose(machine):
+        if self.is_idle and self.may_lose_disk(machine):
             self._remove(machine)
 
     def lose_disk(self, machine: MachineT, *, at_once: bool = False) -> None:
@@ -195,10 +195,10 @@ class Operator(ABC, Generic[MachineT]):
 
         With `at_once`, use one membership change for both steps if the level supports that.
         """
-        if self.may_lose(machine):
+        if self.may_lose_disk(machine):
             self._replace_disk(machine, at_once=at_once)
 
-    def may_lose(self, machine: MachineT) -> bool:
+    def may_lose_disk(self, machine: MachineT) -> bool:
         """Return whether a quorum of the voters would keep its data without this machine's disk."""
         configuration, intact_ids, node_id = (
             self.stable_configuration,
@@ -332,7 +332,7 @@ class Operator(ABC, Generic[MachineT]):
             candidate_lists = (lost, lost[1:], [*lost, self._mistake_rng.choice(survivor.members)])
             self._request_recovery(survivor.name, self._mistake_rng.choice(candidate_lists))
 
-    def _on_forced(self, forced: Configuration) -> None:
+    def _on_configuration_forced(self, forced: Configuration) -> None:
         """Destroy the nodes that are not in a forced configuration, so that they cannot return.
 
         Also resume the recovery rounds: a power cut may still lose the forced entry, and then the

@@ -46,7 +46,7 @@ class Host:
     incarnation: int = 0
     is_gone: bool = False  # wiped or retired: the host never starts again
     is_corrupt: bool = False  # synced data on its disk is damaged
-    starts_to_fail: int = 0  # how many more starts fail with a read error
+    failing_startup_count: int = 0  # how many more starts fail with a read error
 
     @property
     def live_process(self) -> Process | None:
@@ -134,8 +134,8 @@ class Cluster:
             self.log_event(f"{host.name} refuses to start: what was synced is damaged")
             self.checker_set.coverage.record(CoveragePoint.DAMAGE_NOTICED)
             self.on_start_refused(host)
-        elif host.starts_to_fail:
-            host.starts_to_fail -= 1
+        elif host.failing_startup_count:
+            host.failing_startup_count -= 1
             self.log_event(f"{host.name} cannot read its disk")
             self.scheduler.after(RESTART_DELAY_US, self.start, host)
         else:

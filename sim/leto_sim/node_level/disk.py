@@ -53,9 +53,9 @@ class Disk:
     _outstanding: deque[Write] = attrs.field(factory=deque[Write])
     _last_submitted: Seq = 0
     _is_syncing: bool = False  # ignored if writes complete separately
-    _roll_count: int = 0
-    _completed: set[Seq] = attrs.field(factory=set[Seq])  # may follow an incomplete write
-    _trap: Callable[[], None] | None = None
+    _draw_count: int = 0
+    _completed_seqs: set[Seq] = attrs.field(factory=set[Seq])  # may follow an incomplete write
+    _fault_on_next_write: Callable[[], None] | None = None
     _stalled_until: Micros = 0
     _is_failing: bool = False
     _has_crashed: bool = False
@@ -63,15 +63,15 @@ class Disk:
     def submit(self, write: Write) -> None:
         """Queue a write, which becomes durable after all earlier writes.
 
-        If a fault is waiting for a write (`_trap`), trigger it now.
+        If a fault is waiting for a write (`_fault_on_next_write`), trigger it now.
         """
         if write.seq != self._last_submitted + 1:
             raise ImpossibleWrite(f"write {write.seq} follows write {self._last_submitted}")
         self._last_submitted = write.seq
         self._outstanding.append(write)
-        if self._trap is not None:
-            self._scheduler.after(0, self._trap)
-            self._trap = None
+        if self._fault_on_next_write is not None:
+            self._scheduler.after(0, self._fault_on_next_write)
+            self._fault_on_next_write = None
         if self.speed.completes_separately or not self._is_syncing:
             self._start_sync(write.seq)
 
@@ -86,7 +86,7 @@ class Disk:
         if self._outstanding:
             trigger()
         else:
-            self._trap = trigger
+            self._fault_on_next_write = trigger
 
     def fail(self) -> None:
         """Make the next sync fail, with an arbitrary prefix of the outstanding writes durable."""
@@ -95,7 +95,7 @@ class Disk:
     def heal(self) -> None:
         """Cancel any failure, stall or waiting fault (`set_trap`) that has not taken effect yet."""
         self._is_failing = False
-        self._trap = None
+        self._fault_on_next_write = None
         self._stalled_until = 0
 
     def crash(self) -> None:
@@ -107,10 +107,10 @@ class Disk:
         if self._has_crashed:
             return
         self._has_crashed = True
-        random_bits, kept_write_count = self._roll()[1], len(self._outstanding)
+        random_bits, kept_write_count = self._draw_random_integers()[1], len(self._outstanding)
         if self.speed.completes_separately:  # each incomplete write has a 50% chance
             is_lost = (
-                write.seq not in self._completed and random_bits >> write.seq % DRAW_BITS & 1
+                write.seq not in self._completed_seqs and random_bits >> write.seq % DRAW_BITS & 1
                 for write in self._outstanding
             )
             kept_write_count = next(
@@ -121,15 +121,15 @@ class Disk:
         for _ in range(kept_write_count):
             self._make_oldest_durable()
 
-    def _roll(self) -> Roll:
+    def _draw_random_integers(self) -> Roll:
         """Draw the next tuple of random integers."""
-        self._roll_count += 1
-        return self._draws.roll(self._roll_count)
+        self._draw_count += 1
+        return self._draws.roll(self._draw_count)
 
     def _start_sync(self, first_seq: Seq) -> None:
         """Start a sync of the writes from `first_seq` to the last one submitted."""
         self._is_syncing = True
-        sync_us = self.speed.sync_us(self._roll())
+        sync_us = self.speed.sync_us(self._draw_random_integers())
         self._scheduler.after(sync_us, self._finish_sync, first_seq, self._last_submitted)
 
     def _finish_sync(self, first_seq: Seq, last_seq: Seq) -> None:
@@ -145,11 +145,11 @@ class Disk:
             self.crash()
             self._on_failed()
             return
-        self._completed.update(range(first_seq, last_seq + 1))
+        self._completed_seqs.update(range(first_seq, last_seq + 1))
         durable_seqs: list[Seq] = []
-        while self._outstanding and self._outstanding[0].seq in self._completed:
+        while self._outstanding and self._outstanding[0].seq in self._completed_seqs:
             durable_seqs.append(self._make_oldest_durable())
-        self._completed.difference_update(durable_seqs)
+        self._completed_seqs.difference_update(durable_seqs)
         if not self.speed.completes_separately:
             del durable_seqs[:-1]  # one `Written` event covers all earlier writes
             self._is_syncing = False

@@ -304,7 +304,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             process.disk.fail()
 
     def fail_reads(self, name: str, starts: int) -> None:
-        self.machine(name).starts_to_fail += starts
+        self.machine(name).failing_startup_count += starts
 
     def stall_disk(self, name: str, for_us: Micros) -> None:
         if process := self.process(name):
@@ -325,7 +325,7 @@ class Nemesis(nemesis.Nemesis[Host]):
     def heal_node(self, name: str) -> None:
         """Undo all faults of the named node, and start it if it is down."""
         host = self.machine(name)
-        host.starts_to_fail = 0
+        host.failing_startup_count = 0
         if host.live_process is not None:
             self.cluster.traps.pop(host.node_id, None)
             self.cluster.muted_nodes.discard(host.node_id)

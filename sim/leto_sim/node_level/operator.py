@@ -103,17 +103,17 @@ class NodeOperator(Operator[Host]):
     def machine_states(self) -> Sequence[MachineState]:
         return [self.machine_state(host) for host in self._cluster.hosts if not host.is_gone]
 
-    def may_lose(self, machine: Host) -> bool:
+    def may_lose_disk(self, machine: Host) -> bool:
         """Return whether it is safe to destroy this host's disk.
 
         No membership change may be queued, except those that replace other lost disks.
         """
         has_only_replacements = self._queued_replacement_count == len(self._queue)
-        return has_only_replacements and not self.has_lost_quorum and super().may_lose(machine)
+        return has_only_replacements and not self.has_lost_quorum and super().may_lose_disk(machine)
 
     def corrupt_disk(self, host: Host) -> None:
         """Mark a host's disk as corrupt, if the cluster can afford to lose its data."""
-        if self.may_lose(host):
+        if self.may_lose_disk(host):
             host.is_corrupt = True
             self._cluster.log_event(f"{host.name}'s disk is damaged")
 

@@ -141,8 +141,8 @@ class Process:
             act.FailStop: lambda _: self.end(),
             act.Trace: self._record_decision,
         }
-        self._dispatch = self._handle_traced if cluster.journal.is_traced else self._handle
-        self.processor = Processor(cluster.scheduler, self._dispatch)
+        self._handle_now = self._handle_traced if cluster.journal.is_traced else self._handle
+        self.processor = Processor(cluster.scheduler, self._handle_now)
         self._checkers.on_node_started(self)
         self._checkers.attach_clock(self, self.clock, lambda: cluster.scheduler.now)
         self._arm_timer()
@@ -166,7 +166,7 @@ class Process:
         if self.has_ended:
             return
         if not self.processor.is_deferring:
-            self._dispatch(event)
+            self._handle_now(event)
             return
         waiting = self.processor.waiting
         is_full = type(event) is MessageReceived and len(waiting) >= BACKLOG_MAX
@@ -329,10 +329,10 @@ class MachineRunner:
     def __init__(self, process: "Process", cluster: Environment, draws: Draws) -> None:
         """Create a new state machine for `process`. `draws` supplies the random delays.
 
-        Each command starts with a workload header of `_command_offset` bytes, which is not applied.
-        With `_compares_every_content`, the nodes' whole states are compared after every command.
-        `results` has each command's result by log index, and `_free_at` is when the last queued job
-        ends.
+        Each command starts with a workload header of `_workload_header_bytes` bytes, which is not
+        applied. With `_compares_every_content`, the nodes' whole states are compared after every
+        command. `results` has each command's result by log index, and `_last_job_ends_at` is when
+        the last queued job ends.
         """
         system, scenario = cluster.system, cluster.scenario
         self.machine: StateMachine = system.new_machine()
@@ -344,17 +344,17 @@ class MachineRunner:
             cluster.checker_set,
             cluster.scheduler,
         )
-        self._command_offset = system.workload.header_bytes
+        self._workload_header_bytes = system.workload.header_bytes
         self._compares_every_content = system.compares_every_content
         self._draws = draws
         self._journal = cluster.journal
         self._journal.restored_at_event.pop(process.name, None)
-        self._mean_us, self._snapshot_us = scenario.machine_us, scenario.snapshot_us
+        self._mean_job_us, self._snapshot_us = scenario.machine_us, scenario.snapshot_us
         self.results: dict[Index, bytes] = {}
         self._is_busy = False  # applying entries or restoring a snapshot
         self.trap: Callable[[], None] | None = None  # called at the next job; set by the nemesis
         self._job_count = 0  # selects the random value for each job's delay
-        self._free_at: Micros = 0
+        self._last_job_ends_at: Micros = 0
         self._stalled_until: Micros = 0  # the end of an injected stall
         self._stalled_jobs: list[Callable[[], None]] = []  # jobs submitted during a stall
 
@@ -384,17 +384,19 @@ class MachineRunner:
         self._check_idle("a snapshot")
         content = self._snapshot()
         self._checkers.safety.check_content(self._process, action.last_included.index, content)
-        self._schedule(
+        self._schedule_unqueued(
             partial(self._store_snapshot, action.last_included, content), self._snapshot_us
         )
 
     def read_chunk(self, action: act.ReadSnapshotChunk) -> None:
         """Schedule the read of a snapshot chunk. The first read of every other transfer is slow."""
         is_slow = action.transfer % 2 and not action.offset  # simulates a page cache miss
-        self._schedule(partial(self._read_chunk, action), self._snapshot_us if is_slow else 0)
+        self._schedule_unqueued(
+            partial(self._read_chunk, action), self._snapshot_us if is_slow else 0
+        )
 
     def read_entries(self, action: act.ReadEntries) -> None:
-        self._schedule(partial(self._read_entries, action))
+        self._schedule_unqueued(partial(self._read_entries, action))
 
     def _begin_job(self, description: str) -> None:
         """Mark the machine as busy with an apply or restore job, and inject any waiting fault."""
@@ -414,7 +416,9 @@ class MachineRunner:
         """Apply the commands in `entries`, and report that to the checkers and to the node."""
         for entry in entries:
             if type(entry.payload) is Command:
-                self._apply_command(entry.id.index, entry.payload.data[self._command_offset :])
+                self._apply_command(
+                    entry.id.index, entry.payload.data[self._workload_header_bytes :]
+                )
         self.last_applied = entries[-1].id.index
         self._checkers.on_applied(self._process, entries)
         self._is_busy = False
@@ -485,10 +489,12 @@ class MachineRunner:
         if self._scheduler.now < self._stalled_until:
             self._stalled_jobs.append(job)
             return
-        self._free_at = max(self._free_at, self._scheduler.now) + self._draw_delay_us()
-        self._scheduler.at(self._free_at, self._call_if_alive, job)
+        self._last_job_ends_at = (
+            max(self._last_job_ends_at, self._scheduler.now) + self._draw_delay_us()
+        )
+        self._scheduler.at(self._last_job_ends_at, self._call_if_alive, job)
 
-    def _schedule(self, job: Callable[[], None], extra_us: Micros = 0) -> None:
+    def _schedule_unqueued(self, job: Callable[[], None], extra_us: Micros = 0) -> None:
         """Schedule a job that is independent of the queue, with `extra_us` more mean delay."""
         self._scheduler.after(self._draw_delay_us(extra_us), self._call_if_alive, job)
 
@@ -506,5 +512,5 @@ class MachineRunner:
     def _draw_delay_us(self, extra_us: Micros = 0) -> Micros:
         """Draw a job's duration, with `extra_us` added to the mean, plus any injected slowdown."""
         self._job_count += 1
-        job_us = exponential_us(self._mean_us + extra_us, self._draws.roll(self._job_count)[0])
+        job_us = exponential_us(self._mean_job_us + extra_us, self._draws.roll(self._job_count)[0])
         return job_us + self.slowed_by_us

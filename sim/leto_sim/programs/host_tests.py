@@ -42,13 +42,13 @@ class HostTest:
 
     def run(self, seed_count: int) -> None:
         """Run the test for each seed, and raise the error of the first that fails."""
-        seeds, totals = self._option("--leto-seeds", range(seed_count)), Totals()
-        selection = Selection(self._option("--leto-faults", None))
+        seeds, totals = self._pytest_option("--leto-seeds", range(seed_count)), Totals()
+        selection = Selection(self._pytest_option("--leto-faults", None))
         with install_fakes():
             for seed in seeds:
                 outcome = self._attempt(seed, selection)
                 if outcome.error is not None:
-                    raise self._explain(outcome)
+                    raise self._shrink_and_explain(outcome)
                 totals.add(outcome.world)
         if self.request is not None:  # shown by `pytest -rP`
             self.request.node.add_report_section("call", "leto", str(totals))
@@ -60,7 +60,7 @@ class HostTest:
         `pytest.fail` counts as an error, but a pytest timeout or Ctrl-C is raised.
         """
         world = self.new_world(seed=seed, selection=selection, recorded=recorded)
-        shows_output = recorded or self._option("--capture", "") == "no"
+        shows_output = recorded or self._pytest_option("--capture", "") == "no"
         try:
             with nullcontext() if shows_output else suppress_output():
                 world.run(self.main)
@@ -71,7 +71,7 @@ class HostTest:
             return Outcome(world, error)
         return Outcome(world, None)
 
-    def _explain(self, failed: Outcome) -> BaseException:
+    def _shrink_and_explain(self, failed: Outcome) -> BaseException:
         """Shrink a failed run to the faults that it needs; return its error with a report attached.
 
         The smallest run is repeated with recording, which checks that it is deterministic and gives
@@ -81,13 +81,13 @@ class HostTest:
         seed, fault_count = failed.world.seed, len(failed.world.storms.injected)
         assert failed.error is not None, "a failed run has an error"
         if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
-            failed.error.add_note(f"again       {self._command(failed.world)}")
+            failed.error.add_note(f"again       {self._replay_command(failed.world)}")
             return failed.error
         shrinker = Shrinker(
             failed,
             partial(self._attempt, seed),
-            self._option("--leto-attempts", _ATTEMPTS_MAX),
-            self._option("--leto-shrink", _SHRINK_TIMEOUT_S),
+            self._pytest_option("--leto-attempts", _ATTEMPTS_MAX),
+            self._pytest_option("--leto-shrink", _SHRINK_TIMEOUT_S),
         )
         shrinker.shrink()
         best = shrinker.best
@@ -98,7 +98,7 @@ class HostTest:
             needed = len(best.world.storms.injected)
             headline += f": fails with {needed} of the storm's {pluralize(fault_count, 'fault')}"
             headline += "" if shrinker.is_complete else "; shrinking reached its limit"
-        command = self._command(best.world)
+        command = self._replay_command(best.world)
         lines = [headline, "", *describe_run(best.world), f"again       {command}"]
         if (rerun.signature, rerun.world.now_us) != (best.signature, best.world.now_us):
             lines.append(NOT_REPEATABLE)
@@ -109,7 +109,7 @@ class HostTest:
         best.error.add_note("\n".join(lines))
         return best.error
 
-    def _command(self, world: HostWorld) -> str:
+    def _replay_command(self, world: HostWorld) -> str:
         """Return the command that repeats a run."""
         test_id = "" if self.request is None else f" {shlex.quote(self.request.node.nodeid)}"
         command = f"pytest{test_id} --leto-seeds {world.seed}..{world.seed}"
@@ -117,7 +117,7 @@ class HostTest:
             return command
         return f"{command} --leto-faults {','.join(map(str, world.storms.injected)) or 'none'}"
 
-    def _option(self, flag: str, default: Any) -> Any:  # noqa: ANN401 - as pytest has parsed it
+    def _pytest_option(self, flag: str, default: Any) -> Any:  # noqa: ANN401 - as pytest has parsed it
         """Return the value of a pytest command-line option, or `default` if it is not set."""
         value = None if self.request is None else self.request.config.getoption(flag, None)
         return default if value is None else value

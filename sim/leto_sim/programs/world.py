@@ -85,7 +85,9 @@ def test(
             raft_group=raft_group,
         )
         count = SEEDS if seeds is None else seeds
-        return partial(_wrap, lambda main, request: HostTest(main, new_world, request).run(count))
+        return partial(
+            _as_pytest_test, lambda main, request: HostTest(main, new_world, request).run(count)
+        )
     if (time_limit_s, check_raft, raft_group) != (TIME_LIMIT_S, True, None):
         raise ValueError("time_limit_s, check_raft and raft_group need hosts")
     return _client_test(nodes, seeds, victims, keeps, server)
@@ -94,7 +96,7 @@ def test(
 vars(test)["__test__"] = False  # keep pytest from collecting the decorator as a test
 
 
-def _wrap(runner: _Runner, main: Callable[..., object]) -> Callable[..., None]:
+def _as_pytest_test(runner: _Runner, main: Callable[..., object]) -> Callable[..., None]:
     """Turn `main(world, ...)` into a pytest test that passes it to `runner`.
 
     The test's signature has pytest's `request` and the fixtures of `main`, but no `world`.
@@ -139,7 +141,7 @@ def _client_test(
         if inspect.iscoroutinefunction(main) != (server is None):
             kind = "an async function" if server is None else "an ordinary function"
             raise TypeError(f"{main.__name__} is to be {kind}")
-        return _wrap(_ClientTest(nodes, seeds, victims, keeps, server).run, main)
+        return _as_pytest_test(_ClientTest(nodes, seeds, victims, keeps, server).run, main)
 
     return decorate
 

@@ -62,7 +62,7 @@ class ServerMachine:
     is_gone: bool = False  # destroyed in a quorum loss or a forced recovery; it stays down
     awaits_old_member_removal: bool = False  # the node `lost_id` is still a member
     entry_us: Micros = 0  # time to apply one entry, in addition to the scenario's
-    starts_to_fail: int = 0  # how many more starts fail with a read error
+    failing_startup_count: int = 0  # how many more starts fail with a read error
     disk_space: FreeSpace = FreeSpace.ENOUGH  # persists across restarts
     damages: list[InjectedDamage] = attrs.field(factory=list[InjectedDamage])  # to the disk
 
@@ -315,9 +315,10 @@ class ServerCluster:
         """Start a server process on the machine, unless one runs or the machine is destroyed.
 
         If the scenario has an old release (`_older_level`), one node advertises that command level
-        in its first incarnation. `starts_to_fail` counts the starts that must fail with a disk read
-        error; `may_stop` marks the resulting exit as expected. `show_answer` passes the reply to
-        each logged request to a checker, and `round_us` is how long the process batches events.
+        in its first incarnation. `failing_startup_count` counts the starts that must fail with a
+        disk read error; `may_stop` marks the resulting exit as expected. `show_answer` passes the
+        reply to each logged request to a checker, and `round_us` is how long the process batches
+        events.
         """
         if machine.process is not None or machine.is_gone:
             return
@@ -329,7 +330,7 @@ class ServerCluster:
             and machine.incarnation_count == 1
         )
         machine.command_level = self._older_level if runs_old_release else COMMAND_LEVEL
-        machine.may_stop = machine.starts_to_fail > 0
+        machine.may_stop = machine.failing_startup_count > 0
         user_machine = None
         if self._system is not None:
             user_machine = UserMachine(machine.name, self._system, self.journal)
@@ -352,8 +353,8 @@ class ServerCluster:
         process.disk_queue = disk_queue = DiskQueue(
             machine.directory, self.scheduler, rng, self.disk_timing, process.deliver
         )
-        disk_queue.cannot_read = machine.starts_to_fail > 0
-        machine.starts_to_fail = max(0, machine.starts_to_fail - 1)
+        disk_queue.cannot_read = machine.failing_startup_count > 0
+        machine.failing_startup_count = max(0, machine.failing_startup_count - 1)
         if machine.command_level < COMMAND_LEVEL:
             process.rewrite_output = partial(rewrite_hello_level, machine.command_level)
         self.network.listen(process.sockets, Port.CLIENT, machine.client_address)

@@ -90,17 +90,17 @@ class History:
             yield [
                 before
                 for recorded in operations
-                if (before := _before_recovery(recovery, recorded)) is not None
+                if (before := _as_known_at_recovery(recovery, recorded)) is not None
             ]
             operations = [
                 after
                 for recorded in operations
-                if (after := _after_recovery(recovery, recorded)) is not None
+                if (after := _as_kept_after_recovery(recovery, recorded)) is not None
             ]
         yield operations
 
 
-def _before_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
+def _as_known_at_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
     """Return the operation as it was known at the recovery, or None if it is irrelevant there.
 
     `invoked`, `returned` and `position` are indexes into the history's total order. An operation
@@ -112,10 +112,12 @@ def _before_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOpe
     if operation.returned is not None and operation.returned <= recovery.position:
         return operation
     token = token_of(operation.command.argument)
-    return None if token and token not in recovery.applied else _without_reply(operation)
+    return None if token and token not in recovery.applied else _with_unknown_outcome(operation)
 
 
-def _after_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:
+def _as_kept_after_recovery(
+    recovery: RecoveryPoint, operation: KeyOperation
+) -> KeyOperation | None:
     """Return the operation as it counts after the recovery, or None if it was discarded.
 
     `invoked`, `returned` and `position` are indexes into the history's total order. Replies up to
@@ -130,10 +132,10 @@ def _after_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOper
     token = token_of(operation.command.argument)
     if token:
         return None if token in recovery.discarded else operation
-    return _without_reply(operation)
+    return _with_unknown_outcome(operation)
 
 
-def _without_reply(operation: KeyOperation) -> KeyOperation | None:
+def _with_unknown_outcome(operation: KeyOperation) -> KeyOperation | None:
     """Return a write with its outcome made unknown, or None for a read."""
     if operation.command.verb is Verb.GET:
         return None

@@ -185,7 +185,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
 
     def fail_reads(self, name: str, starts: int) -> None:
         """Make the node's disk unreadable now, and for its next `starts` attempts to start."""
-        self.machine(name).starts_to_fail += starts
+        self.machine(name).failing_startup_count += starts
         if disk_queue := self._prepare_disk_failure(name):  # reads of snapshots to send fail too
             disk_queue.cannot_read = True
 
@@ -212,7 +212,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
     def heal_node(self, name: str) -> None:
         """Undo all faults of the named node, and start it if it is down."""
         machine = self.machine(name)
-        machine.starts_to_fail = 0
+        machine.failing_startup_count = 0
         if machine.disk_queue:
             machine.disk_queue.cannot_read, machine.disk_queue.on_rename_or_delete = False, None
         self.run_clock(name, TRUE_RATE)

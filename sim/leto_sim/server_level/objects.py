@@ -155,7 +155,7 @@ class Callers:
 
     def _watch(self, incarnation: ServerIncarnation) -> None:
         """Record how many calls the node's object has now, and watch for its next change."""
-        self._watching[incarnation.name] = incarnation, len(_tokens_at(incarnation))
+        self._watching[incarnation.name] = incarnation, len(_applied_call_tokens(incarnation))
         try:
             incarnation.server.program.watchers.add(partial(self._watch, incarnation))
         except NodeStopped:
@@ -180,7 +180,7 @@ class Callers:
         An acknowledged call must appear once, a rejected one never, and an unknown one at most
         once.
         """
-        counts = Counter(_tokens_at(incarnation))
+        counts = Counter(_applied_call_tokens(incarnation))
         for token, (outcome, result_text) in self._outcomes.items():
             if (
                 not (outcome is RequestOutcome.ACKNOWLEDGED)
@@ -198,7 +198,7 @@ class Callers:
             )
 
 
-def _tokens_at(incarnation: ServerIncarnation) -> list[str]:
+def _applied_call_tokens(incarnation: ServerIncarnation) -> list[str]:
     """Return the tokens of all calls that have left a trace in this node's object."""
     ledger = cast("ReplicatedMachine", incarnation.server.status.machine).machine
     return [*vars(ledger)["tokens"], *vars(type(ledger))["outside"]]

@@ -113,10 +113,10 @@ class ServerOperator(Operator[ServerMachine]):
             self.machine_state(machine) for machine in self._cluster.machines if not machine.is_gone
         ]
 
-    def may_lose(self, machine: ServerMachine) -> bool:
+    def may_lose_disk(self, machine: ServerMachine) -> bool:
         """Return whether it is safe to destroy this machine's disk: no other one may be damaged."""
         others = [other for other in self._cluster.machines if other is not machine]
-        return super().may_lose(machine) and not any(other.is_damaged for other in others)
+        return super().may_lose_disk(machine) and not any(other.is_damaged for other in others)
 
     # --- Commands ---
 
@@ -171,7 +171,7 @@ class ServerOperator(Operator[ServerMachine]):
 
     def damage_disk(self, machine: ServerMachine, damage: DiskDamage) -> bool:
         """Try to corrupt synced data on the machine's disk; return False if that is unsafe."""
-        if not self.may_lose(machine):
+        if not self.may_lose_disk(machine):
             return False
         if injected := inject_damage(damage, machine, self._rng):
             self._cluster.log_event(f"{machine.name}: {injected}: {damage.value}")
@@ -179,7 +179,7 @@ class ServerOperator(Operator[ServerMachine]):
 
     def replace_node(self, machine: ServerMachine) -> None:
         """Remove a node if that is safe, then wipe its machine and let it join as a new node."""
-        if self.may_lose(machine):
+        if self.may_lose_disk(machine):
             self._request_leave(machine, self._wipe_and_restart, _REMOVAL_GRACE_US)
 
     def _add_blank_node(self) -> None:
@@ -388,9 +388,9 @@ class ServerOperator(Operator[ServerMachine]):
             [machine.client_address], args, lambda _: True, on_reply
         )
 
-    def _on_forced(self, forced: Configuration) -> None:
+    def _on_configuration_forced(self, forced: Configuration) -> None:
         """Handle a forced configuration, and pass its last kept log index to `on_forced`."""
-        super()._on_forced(forced)
+        super()._on_configuration_forced(forced)
         self.on_forced(self._cluster.checker_set.forced_recoveries.recoveries[-1].last_kept_index)
 
     def _restore_cluster_size(self) -> None:

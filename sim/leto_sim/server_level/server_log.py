@@ -62,7 +62,7 @@ class DurableLog:
         """Read the newly durable records, and call `on_write` before applying each write."""
         self._read_new_records(None, on_write)
         for segment in self._later_segments():
-            data = self._synced_from(segment, 0)
+            data = self._read_synced_bytes(segment, 0)
             if data.startswith(END_MARKER):
                 continue  # preallocated, but not written yet
             reader = wal.SegmentReader(segment, read_record)
@@ -114,14 +114,14 @@ class DurableLog:
     def _read_new_records(self, until: int | None, on_write: Callable[[Write], None]) -> None:
         """Apply the current segment's newly synced records, up to the offset `until` if given."""
         end = self.reader.end
-        data = self._synced_from(end.segment, end.offset)
+        data = self._read_synced_bytes(end.segment, end.offset)
         if until is not None:
             data = data[: max(0, until - end.offset)]
         self.reader.resume()
         for frame in self.reader.feed(data):
             self._apply_record(frame.record, on_write)
 
-    def _synced_from(self, segment: int, offset: int) -> bytes:
+    def _read_synced_bytes(self, segment: int, offset: int) -> bytes:
         """Return a segment's synced bytes from `offset` on; empty if its file is not durable."""
         file = self.directory.durable_files.get(wal.segment_name(segment))
         return b"" if file is None else file.synced_content(offset)

@@ -34,7 +34,7 @@ STALL_CHECK_INTERVAL_SECONDS: Final = (
     10.0  # CPU time; a normal event takes less than a thousandth of it
 )
 
-_CLOCK_OFFSETS_US = 10**12
+_CLOCK_OFFSET_MAX_US = 10**12
 
 
 class Scheduler:
@@ -45,7 +45,7 @@ class Scheduler:
 
     def __init__(self) -> None:
         self.now: Micros = 0  # the current virtual time
-        self._next_number = count(1).__next__
+        self._next_sequence_number = count(1).__next__
         self.queue: list[tuple[Micros, int, Callable[..., None], tuple[object, ...]]] = []
 
     def at(
@@ -53,14 +53,14 @@ class Scheduler:
     ) -> None:
         """Schedule `perform(*arguments)` for `time_us`, or for now if that time has passed."""
         run_at = max(self.now, time_us)
-        heappush(self.queue, (run_at, self._next_number(), perform, arguments))
+        heappush(self.queue, (run_at, self._next_sequence_number(), perform, arguments))
 
     def after(
         self, delay_us: Micros, perform: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
         """Schedule `perform(*arguments)` for `delay_us` from now."""
         run_at = self.now + delay_us if delay_us > 0 else self.now
-        heappush(self.queue, (run_at, self._next_number(), perform, arguments))
+        heappush(self.queue, (run_at, self._next_sequence_number(), perform, arguments))
 
     def step(self) -> bool:
         """Advance time to the next scheduled call, and run it. Return false if there is none."""
@@ -86,7 +86,7 @@ class Clock:
     def draw(cls, rng: Random, drift: float) -> "Clock":
         """Create a clock with a random offset, and a rate error of up to `drift / 2` either way."""
         deviation = int(rng.uniform(-drift / 2, drift / 2) * TRUE_RATE)
-        return cls(rng.randrange(_CLOCK_OFFSETS_US), TRUE_RATE + deviation)
+        return cls(rng.randrange(_CLOCK_OFFSET_MAX_US), TRUE_RATE + deviation)
 
     def reading_at(self, time_us: Micros) -> Micros:
         """Return the clock's reading at the virtual time `time_us`."""
@@ -117,7 +117,7 @@ class Processor(Generic[EventT]):
         self._scheduler = scheduler
         self._handle = handle
         self._event_us: Micros = 0  # the time per event; 0 at normal speed
-        self._free_at: Micros = 0  # when the work given to `occupy_for` ends
+        self._occupied_until: Micros = 0  # when the work given to `occupy_for` ends
         self._is_slow_event_scheduled = False  # a call of `_handle_slow_event` is scheduled
         self._has_ended = False
 
@@ -131,34 +131,34 @@ class Processor(Generic[EventT]):
 
     def resume(self) -> None:
         self.is_paused = False
-        self._catch_up()
+        self._handle_waiting_events()
 
     def slow_down(self, event_us: Micros) -> None:
         """Make each event take `event_us` from now on; 0 restores the normal speed."""
         self._event_us = event_us
         if not self.is_paused:
-            self._catch_up()
+            self._handle_waiting_events()
 
     @property
     def is_occupied(self) -> bool:
         """True during the busy time that `occupy_for` has set."""
-        return self._scheduler.now < self._free_at
+        return self._scheduler.now < self._occupied_until
 
     def occupy_for(self, work_us: Micros) -> None:
         """Keep the process busy for `work_us` from now, and defer other events until then."""
-        self.is_deferring, self._free_at = True, self._scheduler.now + work_us
-        self._scheduler.at(self._free_at, self._on_free)
+        self.is_deferring, self._occupied_until = True, self._scheduler.now + work_us
+        self._scheduler.at(self._occupied_until, self._on_busy_time_ended)
 
-    def _on_free(self) -> None:
+    def _on_busy_time_ended(self) -> None:
         """Handle the waiting events once the busy time set by `occupy_for` has ended."""
         if not (self.is_paused or self.is_occupied or self._has_ended):
-            self._catch_up()
+            self._handle_waiting_events()
 
     def end(self) -> None:
         """Stop handling events permanently, because the process has ended."""
         self._has_ended = True
 
-    def _catch_up(self) -> None:
+    def _handle_waiting_events(self) -> None:
         """Handle the waiting events: immediately at normal speed, or one by one if slow."""
         self.is_deferring = self._event_us > 0 or self.is_occupied
         while self.waiting and not (self.is_deferring or self._has_ended):

@@ -13,7 +13,7 @@ from leto.kv.lua.libraries.values import (
     Library,
     LuaContext,
     Value,
-    array_size,
+    highest_array_index,
     serializable_pairs,
     to_number,
 )
@@ -164,7 +164,7 @@ class JsonCodec:
 
     def _encode_table(self, pairs: list[tuple[Value, Value]], depth: int) -> bytes:
         """Encode a table as an array if its keys are dense indices, and otherwise as an object."""
-        highest_index, encode = array_size(pairs), self.encode
+        highest_index, encode = highest_array_index(pairs), self.encode
         converts_sparse_to_object, ratio, safe_size = [
             to_number(self._setting(name)) for name in _SPARSE_SETTINGS
         ]

@@ -12,7 +12,7 @@ from leto.kv.lua.libraries.values import (
     LibraryError,
     LuaContext,
     Value,
-    array_size,
+    highest_array_index,
     number_to_string,
     serializable_pairs,
 )
@@ -139,7 +139,7 @@ class MessagePackCodec:
             return b"\xc0"
         pairs = serializable_pairs(self._lua, value)
         members = dict(pairs)
-        if array_size(pairs) == len(pairs):
+        if highest_array_index(pairs) == len(pairs):
             header = _encode_size_header(len(pairs), 0x90, 16, ((0xDC, ">H"), (0xDD, ">I")))
             elements = [members[index] for index in range(1, len(pairs) + 1)]
         else:

@@ -87,7 +87,7 @@ def serializable_pairs(lua: LuaContext, value: Value) -> list[tuple[Value, Value
     return pairs
 
 
-def array_size(pairs: list[tuple[Value, Value]]) -> int:
+def highest_array_index(pairs: list[tuple[Value, Value]]) -> int:
     """Return the highest key if all keys are positive integers, and otherwise 0."""
     size = 0
     for key, _ in pairs:

@@ -12,7 +12,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
-from leto.kv.commands.options import option_arg_counts, read_count, read_integer
+from leto.kv.commands.options import option_arg_counts, read_integer, read_integer_in_range
 from leto.kv.commands.stepwise import reserve_elements, run_stepwise
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
@@ -137,7 +137,7 @@ class _Operation:
                 for source in self.inputs:
                     source.ignores_scores = is_count
             case b"LIMIT":
-                self.limit = read_count(values[0], 0, errors.NEGATIVE_LIMIT)
+                self.limit = read_integer_in_range(values[0], 0, errors.NEGATIVE_LIMIT)
             case b"WITHSCORES":
                 self.with_scores = True
             case _:

@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import ClassVar, Final, Self, TypeAlias
 
 from leto.kv import errors
-from leto.kv.commands.options import read_count, read_multi_pop
+from leto.kv.commands.options import read_integer_in_range, read_multi_pop
 from leto.kv.commands.stepwise import (
     build_reply,
     build_reply_from_parts,
@@ -185,7 +185,7 @@ class SortedSet(Scannable):
         return cursor, [(member, format_double(score)) for member, (score, _) in items]
 
 
-_MEMBER: Final = itemgetter(1)  # returns the member of an entry
+_member_of_entry: Final = itemgetter(1)  # returns the member of an entry
 _EMPTY_SORTED_SET: Final = SortedSet()  # stands in for a missing key; never modified
 
 
@@ -201,7 +201,7 @@ def members_reply(
     """Build an array reply from `count` entries: their members, and optionally their scores."""
     if with_scores:
         return build_reply(keyspace, map(_member_and_score, entries), count, PairsReply)
-    return build_reply(keyspace, map(_MEMBER, entries), count, tuple)
+    return build_reply(keyspace, map(_member_of_entry, entries), count, tuple)
 
 
 def members_reply_from_parts(
@@ -212,7 +212,7 @@ def members_reply_from_parts(
         pairs = (list(map(_member_and_score, entries)) for entries in chunks)
         return build_reply_from_parts(keyspace, pairs, count, PairsReply)
     return build_reply_from_parts(
-        keyspace, (list(map(_MEMBER, chunk)) for chunk in chunks), count, tuple
+        keyspace, (list(map(_member_of_entry, chunk)) for chunk in chunks), count, tuple
     )
 
 
@@ -427,7 +427,7 @@ def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | In
     _, key, *count_args = arguments
     if len(count_args) > 1:
         return errors.SYNTAX
-    count = read_count(count_args[0], 0, errors.NOT_POSITIVE) if count_args else 1
+    count = read_integer_in_range(count_args[0], 0, errors.NOT_POSITIVE) if count_args else 1
     sorted_set = get_sorted_set(keyspace, key)
 
     def pop_in_steps() -> "Steps[Reply]":

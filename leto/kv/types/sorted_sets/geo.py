@@ -15,7 +15,7 @@ import attrs
 
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
-from leto.kv.commands.options import option_arg_counts, read_at_least, read_count
+from leto.kv.commands.options import option_arg_counts, read_at_least, read_integer_in_range
 from leto.kv.commands.stepwise import reserve_elements, run_stepwise
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
@@ -215,7 +215,7 @@ class _Search:
         """Parse the vertices of BYPOLYGON, and derive the center and extent of the search."""
         if not _OPTION_LEVELS.allows(_POLYGON, self.command_level):
             raise CommandError(errors.SYNTAX)
-        count = read_count(values[0], 1, errors.INVALID_VERTEX_COUNT)
+        count = read_integer_in_range(values[0], 1, errors.INVALID_VERTEX_COUNT)
         if count < _VERTICES_MIN or len(values) != 1 + 2 * count:
             raise CommandError(errors.TOO_FEW_VERTICES)
         vertices = list(map(_read_position, values[1::2], values[2::2]))

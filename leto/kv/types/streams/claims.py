@@ -13,14 +13,19 @@ from typing import Final
 import attrs
 
 from leto.kv import errors
-from leto.kv.commands.options import count_parser, read_at_least, read_count, read_options
+from leto.kv.commands.options import (
+    count_parser,
+    read_at_least,
+    read_integer_in_range,
+    read_options,
+)
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import (
     entry_reply,
     read_start,
-    reserve_entries,
+    reserve_entries_reply,
 )
 from leto.kv.types.streams.consumer_groups import find_delivery, require_group
 from leto.kv.types.streams.records import (
@@ -41,7 +46,7 @@ _DEFAULT_CLAIM_COUNT: Final = 100  # XAUTOCLAIM's default COUNT, as in Redis
 _CLAIM_COUNT_MAX: Final = (2**63 - 1) // 16
 _SCANNED_PER_CLAIM: Final = 10  # XAUTOCLAIM scans at most this many times COUNT entries
 
-_READ_COUNT: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CLAIM_COUNT_MAX)
+_parse_claim_count: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CLAIM_COUNT_MAX)
 
 
 @command(
@@ -151,7 +156,7 @@ class _Claim:
             time_ms = self.delivered_ms
         count = self.delivery_count
         if count < 0:
-            count = delivery.delivery_count if self.is_just_id else delivery.next_count
+            count = delivery.delivery_count if self.is_just_id else delivery.next_delivery_count
         stream_id = delivery.stream_id
         stream.deliver(group, Delivery(stream_id, time_ms, count, self.consumer))
         group.consumers[self.consumer].active_ms = self.stamp_ms
@@ -172,18 +177,18 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
 def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     """Claim up to COUNT idle pending entries from a start id; reply as `_claim_from` does.
 
-    `reserve_entries` reserves the reply's memory. A long scan runs in slices, between which other
-    clients are served.
+    `reserve_entries_reply` reserves the reply's memory. A long scan runs in slices, between which
+    other clients are served.
     """
     key, group_name, consumer, min_idle_text, start_text = arguments[1:6]
     min_idle_ms = _read_number(min_idle_text, "min-idle-time", "XAUTOCLAIM")
     first_id = read_start(start_text)
     claim = _Claim(consumer, min_idle_ms, stamp_ms)
-    options = read_options(arguments, COUNT=_READ_COUNT)
+    options = read_options(arguments, COUNT=_parse_claim_count)
     claim.is_just_id, count = "JUSTID" in options, options.get_int("COUNT", _DEFAULT_CLAIM_COUNT)
     pending_count = len(require_group(keyspace, key, group_name).pending)
     stream = keyspace.get_for_update(key, Stream)
-    reserve_entries(keyspace, stream, min(count, pending_count))
+    reserve_entries_reply(keyspace, stream, min(count, pending_count))
 
     def claim_in_steps() -> "Steps[Reply]":
         stream.touch_consumer(stream.groups[group_name], consumer, stamp_ms)
@@ -278,7 +283,9 @@ class _Release:
             option, following = args[index].upper(), args[index + 1 :]
             index += 1
             if option == b"IDS" and following:
-                count = read_count(following[0], 1, errors.XNACK_ID_COUNT_NOT_POSITIVE, _IDS_MAX)
+                count = read_integer_in_range(
+                    following[0], 1, errors.XNACK_ID_COUNT_NOT_POSITIVE, _IDS_MAX
+                )
                 if count >= len(following):
                     raise CommandError(errors.XNACK_WRONG_ID_COUNT)
                 id_texts = following[1 : 1 + count]

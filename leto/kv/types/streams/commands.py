@@ -144,7 +144,7 @@ class _Options:
     policy: bytes = b""  # KEEPREF (the default), DELREF or ACKED
     producer: bytes = b""  # the producer id of IDMP or IDMPAUTO
     idempotent_id: bytes = b""  # IDMP: the producer's own id for the entry
-    has_id: bool = False  # the request gives an id other than `*`
+    has_explicit_id: bool = False  # the request gives an id other than `*`
     next_arg_index: int = 2  # the parser's position; after parsing XADD, the index of the id
 
     def read(self, arguments: Request, *, is_adding: bool) -> None:
@@ -221,7 +221,7 @@ class _Options:
         """Parse XADD's id (`*`, `ms-*` or explicit) into the range of allowed ids."""
         if text == b"*":
             return
-        self.has_id = True
+        self.has_explicit_id = True
         lowest = highest = text
         if text.endswith(b"-*"):  # only the milliseconds are given
             lowest, highest = text[:-1] + b"0", text[:-1] + b"%d" % ID_PART_MAX
@@ -230,7 +230,7 @@ class _Options:
 
     def _validate(self, *, is_adding: bool) -> None:
         """Raise `CommandError` if the parsed options conflict, or if XTRIM has no threshold."""
-        if self.producer and self.has_id:
+        if self.producer and self.has_explicit_id:
             raise CommandError(errors.PRODUCER_WITH_ID)
         trims = self.length_max is not None or self.min_id is not None
         if self.limit and not trims:
@@ -418,7 +418,7 @@ def _xrange(
     )
 
 
-def reserve_entries(keyspace: Keyspace, stream: Stream, count: int | None) -> None:
+def reserve_entries_reply(keyspace: Keyspace, stream: Stream, count: int | None) -> None:
     """Reserve memory for a reply with `count` entries of the stream, or with all if None.
 
     `charge_work` also adds the estimated processor time of building it to the command's total.

@@ -317,7 +317,9 @@ def _claim_and_deliver_new(
     for delivery in islice(idle_deliveries, options.count):
         record = stream.entries.get(delivery.stream_id)
         assert record is not None, "deleted entries were filtered out above"
-        redelivery = Delivery(delivery.stream_id, stamp_ms, delivery.next_count, options.consumer)
+        redelivery = Delivery(
+            delivery.stream_id, stamp_ms, delivery.next_delivery_count, options.consumer
+        )
         stream.deliver(group, redelivery)
         group.consumers[options.consumer].active_ms = stamp_ms
         idle_ms = stamp_ms - delivery.reported_time_ms
@@ -390,7 +392,7 @@ def _redeliver_pending(
         assert delivery is not None, "a consumer's pending entry is also pending in its group"
         stream.deliver(
             group,
-            delivery._replace(time_ms=stamp_ms, delivery_count=delivery.next_count),
+            delivery._replace(time_ms=stamp_ms, delivery_count=delivery.next_delivery_count),
         )
         yield entry_reply(record)
 

@@ -12,7 +12,7 @@ from leto.kv.commands.options import read_integer
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.commands import entry_reply, reserve_entries
+from leto.kv.types.streams.commands import entry_reply, reserve_entries_reply
 from leto.kv.types.streams.producers import Producers
 from leto.kv.types.streams.records import AFTER_LAST_ID, FIRST_ID, format_id
 from leto.kv.types.streams.value import UNKNOWN, Consumer, ConsumerGroup, Delivery, Stream
@@ -133,7 +133,7 @@ def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
     }
     if len(arguments) > 3:  # noqa: PLR2004 - FULL was given
         limit = (count if count >= 0 else _DEFAULT_FULL_COUNT) or None
-        reserve_entries(keyspace, stream, limit)
+        reserve_entries_reply(keyspace, stream, limit)
         fields[b"entries"] = tuple(map(entry_reply, islice(entries, limit)))
         groups = sorted(stream.groups.items())
         fields[b"groups"] = tuple([_describe_group_full(stream, *item, limit) for item in groups])

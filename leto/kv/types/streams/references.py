@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from leto.kv import errors
-from leto.kv.commands.options import read_count
+from leto.kv.commands.options import read_integer_in_range
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
@@ -149,7 +149,7 @@ def _delete_each(
 
 def _read_ids(args: Request) -> Request:
     """Parse `numids id ...` at the start of `args`, and return the ids as text."""
-    count = read_count(args[0] if args else b"", 1, errors.ID_COUNT_NOT_POSITIVE)
+    count = read_integer_in_range(args[0] if args else b"", 1, errors.ID_COUNT_NOT_POSITIVE)
     if count > len(args) - 1:
         raise CommandError(errors.WRONG_ID_COUNT)
     return args[1 : 1 + count]

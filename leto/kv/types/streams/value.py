@@ -53,7 +53,7 @@ class Delivery(NamedTuple):
         return self.time_ms < 0
 
     @property
-    def next_count(self) -> int:
+    def next_delivery_count(self) -> int:
         """The delivery count after one more delivery, capped at `INTEGER_MAX`."""
         return min(self.delivery_count + 1, INTEGER_MAX)
 

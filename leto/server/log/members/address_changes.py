@@ -170,7 +170,7 @@ class AddressChanges:
     def _postpone(self, member: Member, until: Micros) -> None:
         """Skip this member until the given time, and poll again then."""
         self._not_before[member.node_id] = until
-        self._timer.set_earlier(until)
+        self._timer.set_if_earlier(until)
 
 
 def _is_usable_address(address: str, member: Member, configuration: Configuration) -> bool:

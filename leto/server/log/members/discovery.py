@@ -65,7 +65,7 @@ class PeerDiscovery:
             self._go_idle()
         elif self._probe is None:
             pause_us = 0 if self._own_membership.is_alone else self._interval_us
-            self._timer.set_earlier(self._host.turn.now + pause_us)
+            self._timer.set_if_earlier(self._host.turn.now + pause_us)
 
     def _probe_next(self) -> None:
         """Probe the next address, and start a new round if all addresses have been probed.

@@ -29,7 +29,7 @@ def _new_socket(
     return new_socket(process, *arguments, **options)
 
 
-def _text(name: str | bytes | None, default: str) -> str:
+def _decode_host_name(name: str | bytes | None, default: str) -> str:
     """Return a host name as a string, or `default` if it is None or empty."""
     return (name.decode() if isinstance(name, bytes) else name) or default
 
@@ -44,7 +44,7 @@ def _getaddrinfo(
     flags: int = 0,
 ) -> Sequence[object]:
     """Implement `socket.getaddrinfo` for simulated hosts, which have only IPv4 addresses."""
-    name = _text(host, ANY if flags & socket.AI_PASSIVE else LOOPBACK)
+    name = _decode_host_name(host, ANY if flags & socket.AI_PASSIVE else LOOPBACK)
     return [
         (socket.AF_INET, kind or socket.SOCK_STREAM, proto, "", address)
         for address in process.sockets.resolve(name, int(port or 0))
@@ -71,7 +71,7 @@ async def _leave_unresolved(
     **options: Any,
 ) -> Sequence[object]:
     """Pass a name on to the socket, which resolves it without the thread that asyncio would use."""
-    name, kind = _text(address[0], ANY), options.get("type", socket.SOCK_STREAM)
+    name, kind = _decode_host_name(address[0], ANY), options.get("type", socket.SOCK_STREAM)
     target = LOCAL_NAMES.get(name, name), int(address[1] or 0)
     return [(socket.AF_INET, kind, options.get("proto", 0), "", target)]
 

@@ -68,7 +68,7 @@ class _File:
     real_write: Any
 
 
-def _on_disk(operation: Callable[[Disk], None]) -> int:
+def _run_disk_operation(operation: Callable[[Disk], None]) -> int:
     """Apply an operation to the calling program's disk, and return SQLite's result code."""
     process = current_process()
     try:
@@ -145,13 +145,13 @@ class _SimulatedVfs:
     def _write(self, address: int, data: int, size: int, offset: int) -> int:
         """Implement `xWrite`: return the code of an injected disk error, or do the real write."""
         file = self._files[address]
-        code = _on_disk(lambda disk: disk.check_write(file.path, offset + size))
+        code = _run_disk_operation(lambda disk: disk.check_write(file.path, offset + size))
         return code or int(file.real_write(address, data, size, offset))
 
     def _sync(self, address: int, _flags: int) -> int:
         """Implement `xSync` on the simulated disk. For a new journal, also sync its directory."""
         file = self._files[address]
-        code = _on_disk(lambda disk: disk.sync(file.path))
+        code = _run_disk_operation(lambda disk: disk.sync(file.path))
         if code == _OK and file.needs_directory_sync:
             file.needs_directory_sync = False
             return _sync_parent(file.path)
@@ -170,7 +170,7 @@ class _SimulatedVfs:
 
 
 def _sync_parent(path: str) -> int:
-    return _on_disk(lambda disk: disk.sync(os.path.dirname(path)))  # noqa: PTH120
+    return _run_disk_operation(lambda disk: disk.sync(os.path.dirname(path)))  # noqa: PTH120
 
 
 # These three call functions that have fakes.

@@ -98,7 +98,7 @@ def _audit_file(process: "Process", event: str, arguments: Sequence[Any]) -> Non
     if len(paths) > 1:
         process.disk.note_renamed(*paths)
     elif paths and event == "open":
-        process.disk.openers[paths[0]] = _user_line()
+        process.disk.openers[paths[0]] = _describe_user_call()
 
 
 def _check_path(process: "Process", path: Path, *, is_mkdir: bool) -> None:
@@ -111,7 +111,7 @@ def _check_path(process: "Process", path: Path, *, is_mkdir: bool) -> None:
         process.reject(f"a change to {path}; keep files in the host's own directory")
 
 
-def _user_line() -> str:
+def _describe_user_call() -> str:
     """Describe the innermost call from the user's code, if there is one."""
     for frame, line in walk_stack(sys._getframe()):  # noqa: SLF001 - documented
         if is_user_module(frame.f_globals.get("__name__", "")):

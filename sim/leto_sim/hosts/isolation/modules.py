@@ -94,7 +94,7 @@ class IsolatedModules:
         unpacked_cells.clear()
         main, *arguments = unpack_each(program)
         for test_owner, program_owner in unpacked_cells:
-            self._watch(test_owner, program_owner, ["cell_contents"])
+            self._start_mirroring(test_owner, program_owner, ["cell_contents"])
         unpacked_cells.clear()
         return main(*arguments)
 
@@ -134,9 +134,11 @@ class IsolatedModules:
         ):
             for name, value in _patched_variables(test_owner):
                 setattr(program_owner, name, value)
-            self._watch(test_owner, program_owner, list(vars(program_owner)))
+            self._start_mirroring(test_owner, program_owner, list(vars(program_owner)))
 
-    def _watch(self, test_owner: Owner, program_owner: Owner, names: Sequence[str]) -> None:
+    def _start_mirroring(
+        self, test_owner: Owner, program_owner: Owner, names: Sequence[str]
+    ) -> None:
         """Start to copy changes of these attributes from `program_owner` to `test_owner`.
 
         The owners are the two copies of a module, class, instance or closure cell. Only scalars and

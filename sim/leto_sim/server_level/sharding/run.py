@@ -135,11 +135,11 @@ class SplitRun(ServerLevelRun):
         events_max = journal.events + scenario.events_max
         while scheduler.now < end_us and journal.events < events_max:
             self._run_for(_POLL_INTERVAL_US)
-            if not self.nemesis.pending_splits and self._has_swept:
+            if not self.nemesis.pending_splits and self._are_moved_keys_deleted:
                 events_max = min(events_max, journal.events + _EVENTS_AFTER_SPLIT)
 
     @property
-    def _has_swept(self) -> bool:
+    def _are_moved_keys_deleted(self) -> bool:
         """True if all nodes run, have deleted other shards' keys, and have no split in progress."""
         incarnations = [machine.incarnation for machine in self.cluster.machines]
         return all(

@@ -89,7 +89,7 @@ class _Attempt:
     is_retry: bool = False
     is_watched: bool = False
     committed_position: int = 0
-    node_position: int = 0  # what the client's node had applied
+    node_applied_position: int = 0  # what the client's node had applied
     # Cached reads whose results had changed at that node.
     outdated: Sequence[tuple[Request, Reply]] = ()
     true_time_ms: int = 0  # a lower bound of the log's time; 0 if there is none
@@ -219,8 +219,8 @@ class Client:
             incarnation.status.last_applied if incarnation and incarnation.has_started else 0
         )
         attempt.committed_position = self._twin.position
-        attempt.node_position = self._twin.position_at(applied_index)
-        later_states = self._twin.states[attempt.node_position :]
+        attempt.node_applied_position = self._twin.position_at(applied_index)
+        later_states = self._twin.states[attempt.node_applied_position :]
         attempt.outdated = [
             (read, cached_reply)
             for read, cached_reply in self._cache.items()
@@ -385,8 +385,9 @@ class Client:
         access in any state of the reference model that the server can have used.
 
         Args:
-            attempt: The successful request. Its `node_position` is the index of the model state
-                that the server had reached when the request was sent; older states do not count.
+            attempt: The successful request. Its `node_applied_position` is the index of the model
+                state that the server had reached when the request was sent; older states do not
+                count.
             position: The index of the model state that a read returned; older states do not count
                 either. It is ignored for a write.
         """
@@ -394,7 +395,9 @@ class Client:
         if Feature.GUEST not in self.features:
             return
         oldest_state_index = (
-            attempt.node_position if operation.writes else max(attempt.node_position, position)
+            attempt.node_applied_position
+            if operation.writes
+            else max(attempt.node_applied_position, position)
         )
         if not any(state.admits_guest for state in self._twin.states[oldest_state_index:]):
             raise self._violation(ACCESS_CONTROLLED, operation, "results, as the guest")

@@ -62,7 +62,7 @@ class Clients:
         if self._workload.has_expiry and Feature.STALE_READS in self._features:
             self._features.remove(Feature.STALE_READS)  # stale reads hide expired keys too early
         self._reset_model(())
-        self._cluster.checker_set.on_change = self._follow_log
+        self._cluster.checker_set.on_change = self._update_reference_model
         self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
         run.server_operator.on_forced = self._on_forced_recovery
 
@@ -90,7 +90,7 @@ class Clients:
         """Return the current Unix time according to a simulated clock without any error."""
         return HostClock().unix_ms(self._cluster.scheduler.now)
 
-    def _follow_log(self) -> None:
+    def _update_reference_model(self) -> None:
         """Pass the newly committed entries of all shards to the reference model.
 
         The log of a new shard starts as a copy of its parent's log up to the split. The last item
@@ -101,9 +101,9 @@ class Clients:
             parent, split_index = [*shard.last_shared_indexes.items()][-1]
             self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:split_index]))
         for shard, log in zip(shards, self._logs, strict=True):
-            self._catch_up(shard.checker_set, log)
+            self._feed_shard_log_to_model(shard.checker_set, log)
 
-    def _catch_up(self, checkers: Checkers, log: LogReplay) -> None:
+    def _feed_shard_log_to_model(self, checkers: Checkers, log: LogReplay) -> None:
         """Pass one shard's newly committed entries to the reference model.
 
         `checkers` identifies the shard, and knows its last committed entry. `log` holds the entries

@@ -54,11 +54,13 @@ class ClusterWalk(Walk):
         self._signature_counts = Counter[
             frozenset[object]
         ]()  # how often each kind of turn has happened
-        self._is_calm = bool(scenario.option("is_calm"))
-        self._loses_data = bool(scenario.option("loses_data"))
+        self._is_fault_free = bool(scenario.option("is_calm"))
+        self._may_destroy_disks = bool(scenario.option("loses_data"))
         # A node of an older release and a new shard need a membership that the simulator controls.
         needs_stable_members = run.cluster.scenario.older_level or run.cluster.scenario.divisions
-        self._is_reckless = not (self._is_calm or self._loses_data or needs_stable_members)
+        self._may_change_members_freely = not (
+            self._is_fault_free or self._may_destroy_disks or needs_stable_members
+        )
 
     def start(self) -> None:
         """Wait until all nodes have joined, and enable leader leases if the scenario has them.
@@ -66,7 +68,7 @@ class ClusterWalk(Walk):
         With the option `starts_unformed`, a walk that may change the membership at any time (a
         reckless one) skips the wait, so that faults hit the cluster while it forms.
         """
-        if not (self.scenario.option("starts_unformed") and self._is_reckless):
+        if not (self.scenario.option("starts_unformed") and self._may_change_members_freely):
             self._run.form_cluster()
         if lease_us := self.scenario.option("lease_us"):
             for leader in self._run.leaders():
@@ -129,9 +131,9 @@ class ClusterWalk(Walk):
 
     # --- The operator ---
 
-    def _administer(self, rng: Random, command: str) -> None:
+    def _send_admin_command(self, rng: Random, command: str) -> None:
         """Send an administrative command to a random server, unless the walk has no faults."""
-        if not self._is_calm:
+        if not self._is_fault_free:
             self._operator.send(self._choose_server(rng), command)
 
     @action(share=0.3)
@@ -142,7 +144,9 @@ class ClusterWalk(Walk):
     @action(share=0.3)
     def transfer(self, rng: Random) -> None:
         """Request a leadership transfer to a random node, or to one that the leader chooses."""
-        self._administer(rng, f"RAFT TRANSFER {rng.choice((self._choose_victim(rng).name, ''))}")
+        self._send_admin_command(
+            rng, f"RAFT TRANSFER {rng.choice((self._choose_victim(rng).name, ''))}"
+        )
 
     @action(share=0.2)
     def change_role(self, rng: Random) -> None:
@@ -152,8 +156,8 @@ class ClusterWalk(Walk):
         """
         name, priority = self._choose_victim(rng).name, rng.randrange(3)
         changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
-        if self._is_reckless:
-            self._administer(rng, f"RAFT {rng.choice(changes)}")
+        if self._may_change_members_freely:
+            self._send_admin_command(rng, f"RAFT {rng.choice(changes)}")
 
     @action(share=0.25, weight=0.5)
     def remove_node(self, rng: Random) -> None:
@@ -162,24 +166,24 @@ class ClusterWalk(Walk):
         A walk that may lose data injects a safe removal or the loss of a disk. A reckless walk
         sends LEAVE at once, without regard to the quorum.
         """
-        if self._loses_data:
+        if self._may_destroy_disks:
             self._inject_at_victim(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
-        elif self._is_reckless:
+        elif self._may_change_members_freely:
             self._operator.remove(self._choose_victim(rng), self._choose_server(rng))
 
     @action(share=0.15, weight=0.5)
     def add_node(self, rng: Random) -> None:
         """Start a new node that joins the cluster, if the walk's mode allows membership changes."""
-        if self._loses_data:
+        if self._may_destroy_disks:
             self._inject_fault(faults.AddNode())
-        elif len(self._cluster.machines) < _MACHINES_MAX and self._is_reckless:
+        elif len(self._cluster.machines) < _MACHINES_MAX and self._may_change_members_freely:
             addresses = self._cluster.addresses
             self._cluster.add_machine(",".join(rng.sample(addresses, len(addresses))))
 
     @action(share=0.2, weight=0.5)
     def move_node(self, rng: Random) -> None:
         """Restart a random server at a new address, in walks that may lose data."""
-        if self._loses_data:
+        if self._may_destroy_disks:
             self._inject_at_victim(rng, faults.MoveServer, _draw_downtime_us(rng))
 
     @action(share=0.3, weight=0.5)
@@ -189,14 +193,14 @@ class ClusterWalk(Walk):
         The operator then sends RAFT RECOVER to the survivors.
         """
         count = len(self._cluster.machines)
-        if self._loses_data:
+        if self._may_destroy_disks:
             victims = tuple(rng.sample(range(count), count))
             self._inject_fault(faults.LoseQuorum(victims, best_first=bool(rng.randrange(2))))
 
     @action(share=0.1, weight=0.5)
     def recover_needlessly(self, rng: Random) -> None:
         """Send RAFT RECOVER to a node that still has a leader, and so must reject it."""
-        if self._loses_data:
+        if self._may_destroy_disks:
             self._inject_at_victim(rng, faults.AttemptNeedlessRecovery)
 
     # --- Faults ---
@@ -212,10 +216,10 @@ class ClusterWalk(Walk):
 
     def _inject_fault(self, fault: faults.ServerFault) -> None:
         """Log and inject a fault, unless the walk has no faults."""
-        if not self._is_calm:
+        if not self._is_fault_free:
             self._nemesis.log_and_inject(fault)
 
-    def _draw_links(self, rng: Random) -> tuple[int, int]:
+    def _draw_partition_masks(self, rng: Random) -> tuple[int, int]:
         """Draw the two sides of a network fault, as bit masks of machine indexes, in random order.
 
         One side is a single machine, and the other is all or some of the rest.
@@ -236,13 +240,15 @@ class ClusterWalk(Walk):
         """Partition one machine from some others for a while, sometimes in one direction only."""
         is_one_way = not rng.randrange(3)
         self._inject_fault(
-            faults.CutLinks(*self._draw_links(rng), is_one_way, draw_duration_us(rng))
+            faults.CutLinks(*self._draw_partition_masks(rng), is_one_way, draw_duration_us(rng))
         )
 
     @action(share=0.3)
     def stall_links(self, rng: Random) -> None:
         """Delay all traffic between one machine and some others for a while."""
-        self._inject_fault(faults.ClogLinks(*self._draw_links(rng), draw_duration_us(rng)))
+        self._inject_fault(
+            faults.ClogLinks(*self._draw_partition_masks(rng), draw_duration_us(rng))
+        )
 
     @action(share=0.3)
     def reset_connections(self, rng: Random) -> None:
@@ -258,7 +264,7 @@ class ClusterWalk(Walk):
     @action(share=0.1, weight=0.3)
     def cut_all_power(self, rng: Random) -> None:
         """Cut the power of all machines at once, unless the walk has no faults."""
-        if not self._is_calm:
+        if not self._is_fault_free:
             self._cut_all_power(_draw_downtime_us(rng))
 
     def _cut_all_power(self, down_us: Micros) -> None:
@@ -299,7 +305,7 @@ class ClusterWalk(Walk):
     @action(share=0.4, weight=0.5)
     def damage_disk(self, rng: Random) -> None:
         """Corrupt the stored data of a random server, in walks that may lose data."""
-        if self._loses_data:
+        if self._may_destroy_disks:
             damage = rng.choice([*faults.DiskDamage])
             self._inject_at_victim(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
 

@@ -70,7 +70,7 @@ class ServerWalk(ClusterWalk):
         reference model. Some walks first check that a bare quorum makes progress.
         """
         run, clients = self._run, self._clients
-        if self._loses_data and not self._has_limited_memory and run.heal_only_quorum():
+        if self._may_destroy_disks and not self._has_limited_memory and run.heal_only_quorum():
             clients.await_success(self._cluster.machines)
         run.heal()
         if self._has_limited_memory:
@@ -86,7 +86,7 @@ class ServerWalk(ClusterWalk):
             clients.await_success(self._cluster.machines)
         clients.check_all_nodes_serve()
         run.settle()
-        clients.check_settled(had_faults=not self._is_calm)
+        clients.check_settled(had_faults=not self._is_fault_free)
         run.settle()
         run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
 

@@ -50,8 +50,8 @@ class ObjectWalk(SessionClients):
         """Choose the operations that this run uses, and create both nodes and the plain object.
 
         `_node` applies the requests. `_spare` is the node that restores the next snapshot, after
-        which the two swap roles. `_plain` is the ordinary Python object that gives the expected
-        results.
+        which the two swap roles. `_reference_object` is the ordinary Python object that gives the
+        expected results.
         """
         super().__init__(scenario, system, traced=traced)
         rng, names = stream(scenario.seed, "operations"), list(sample.OPERATIONS)
@@ -61,7 +61,7 @@ class ObjectWalk(SessionClients):
             "set add",
             *rng.sample(names, rng.choice((4, 12))),
         ]
-        self._plain = sample.new_plain_object()
+        self._reference_object = sample.new_plain_object()
         self._node, self._spare = (ReplicatedMachine(sample.Sample()) for _ in range(2))
         self._operations: dict[bytes, tuple[sample.Operation, ...]] = {}  # by encoded call
         self._log: list[tuple[Request, int]] = []  # each request, with its timestamp
@@ -78,7 +78,10 @@ class ObjectWalk(SessionClients):
     def take(self, step: Step, rng: Random) -> None:
         """Perform one step, and fail unless the replicated and the plain object are still equal."""
         super().take(step, rng)
-        actual, expected = sample.describe(self._node.machine), sample.describe(self._plain)
+        actual, expected = (
+            sample.describe(self._node.machine),
+            sample.describe(self._reference_object),
+        )
         if actual != expected:
             raise PropertyViolated(MATCHES_PLAIN_OBJECT, f"it holds {actual}, not {expected}")
 
@@ -186,12 +189,12 @@ class ObjectWalk(SessionClients):
 
         The object stays unchanged if the command raises.
         """
-        changed = deepcopy(self._plain)
+        changed = deepcopy(self._reference_object)
         try:
             result = sample.run_operations(changed, self._operations[command])
         except (LookupError, ValueError, ZeroDivisionError) as error:
             return type(error).__name__.encode()
-        self._plain = changed
+        self._reference_object = changed
         return result.encode()
 
 

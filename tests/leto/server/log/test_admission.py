@@ -40,7 +40,7 @@ def test_a_follower_remembers_for_a_second_that_the_leader_is_full(world):
     _, follower = world.cluster(2, writes=WriteMode.FORWARD)
     client = world.client(follower)
 
-    follower.log.admission.on_leader_full(errors.DISK_FULL)
+    follower.log.admission.on_leader_out_of_space(errors.DISK_FULL)
 
     assert [errors.DISK_FULL, 0] == [client.execute("SET a b"), client.execute("DEL a")]
     world.run(1_000)
