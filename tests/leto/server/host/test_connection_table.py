@@ -54,7 +54,7 @@ def test_the_answer_to_an_unknown_dial_is_closed():
 def test_orders_for_a_closed_connection_are_dropped(end):
     turn = Turn()
     board = ConnectionTable(turn)
-    board.listen(Port.CLIENT, lambda _: Mock())
+    board.listen(Port.CLIENT, lambda _: Mock(**{"on_closed.return_value": None}))
     board.on_accepted(ConnectionAccepted(ONE, Port.CLIENT, "here:1", "there:2"))
     end(board)
     turn.take_orders()
