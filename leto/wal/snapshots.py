@@ -128,6 +128,8 @@ class SnapshotFiles:
     _finished: dict[EntryId, SnapshotMark] = attrs.field(factory=dict[EntryId, SnapshotMark])
     _writer: SnapshotWriter | None = None
     _receiving: EntryId | None = None
+    # Local snapshots that a leader's snapshot overtook, and whose temporary files still exist.
+    _abandoned: list[SnapshotWriter] = attrs.field(factory=list[SnapshotWriter])
 
     @classmethod
     def after_recovery(
@@ -156,6 +158,8 @@ class SnapshotFiles:
 
     def take(self, last_included: EntryId) -> SnapshotWriter:
         """Start a local snapshot, and return its writer."""
+        if self._writer is not None:
+            self._abandoned.append(self._writer)
         self._writer = SnapshotWriter(last_included)
         return self._writer
 
@@ -223,6 +227,8 @@ class SnapshotFiles:
         if self._writer is not None and self._writer.last_included <= last_included:
             names.append(self._writer.file)
             self._writer = None
+        names += [old.file for old in self._abandoned if old.last_included <= last_included]
+        self._abandoned = [old for old in self._abandoned if old.last_included > last_included]
         return tuple(map(Delete, names))
 
 

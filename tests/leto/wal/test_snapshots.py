@@ -132,6 +132,18 @@ def test_compaction_deletes_one_of_our_own_that_a_leaders_has_overtaken():
     assert () == files.delete_older_than(newer)
 
 
+def test_compaction_deletes_an_overtaken_one_even_after_the_next_has_begun():
+    newer = EntryId(2, 9)
+    files = SnapshotFiles()
+    files.take(LAST).append(b"ours")
+    files.steps_for_chunk(chunk(b"theirs", last_included=newer))
+    files.finish(mark(b"theirs", newer))
+    files.take(EntryId(2, 12)).append(b"ours again")
+
+    assert (Delete(TAKEN),) == files.delete_older_than(newer)
+    assert () == files.delete_older_than(newer)
+
+
 def test_reader_reads_all_in_bounded_pieces():
     content = b"abcdefgh"
     reader = SnapshotReader(mark(content), piece_bytes=3)
