@@ -114,7 +114,7 @@ class Driver:
         self.total, self.results = 0, {}
 
     def run(self) -> None:
-        """Serve for ever."""
+        """Serve until the process ends."""
         while True:
             events = deque([self.next_event()])
             while events:

@@ -79,7 +79,7 @@ class Sample:
 
 @attrs.frozen(kw_only=True)
 class System:
-    """What is asked: `execute` runs one load of one command."""
+    """A server under test: `execute` runs one load of one command."""
 
     execute: Callable[[str, Load], Sample]
     asked: Program

@@ -1,4 +1,4 @@
-"""What a power loss leaves of a directory tree, given its current and its durable state.
+"""The effect of a power loss on a directory tree, given its current and its durable state.
 
 The rules are those that POSIX guarantees, and no more. Each sector, file length and name that was
 not synced is kept or lost independently, except that a rename within a directory is atomic.

@@ -1,4 +1,4 @@
-"""What `leto import` prints about a damaged append-only file, before it contacts any node."""
+"""Tests of the error that `leto import` prints for a damaged append-only file."""
 
 from importlib import import_module
 

@@ -1,4 +1,4 @@
-"""What files and SQLite databases keep in a kill or a power loss, and how a faulty disk behaves."""
+"""Tests of files and SQLite databases under kills, power loss and disk faults."""
 
 import contextlib
 import errno

@@ -1,4 +1,4 @@
-"""What cannot be simulated is rejected by name, and wrong arguments where they are passed."""
+"""Tests that unsupported features and wrong arguments are rejected with a clear error."""
 
 import contextlib
 import importlib

@@ -61,7 +61,7 @@ class CommandSource:
         texts = load_transcripts()
         steps = () if transcript is None else parse_transcript(texts[transcript % len(texts)])
         self.recorded = deque(steps)
-        self._rng = Random(0)  # seeded anew for each command
+        self._rng = Random(0)  # reseeded for each command
         self.generator = RequestGenerator(self._rng, now_ms, (b"",))
         self._db_indexes = rng.choice(((0,), (0,), (1,), (0, 0, 0, 1)))
         self._syntaxes = _draw_syntaxes(rng)

@@ -37,7 +37,7 @@ GRANT: Final = b"allkeys"
 
 @attrs.frozen
 class State:
-    """What clients may see at one position."""
+    """The state that clients may observe at one position of the committed log."""
 
     index: Index  # of the log entry that has led to it
     replies: Mapping[tuple[int, Request], Reply]  # by database and read

@@ -1,4 +1,4 @@
-"""What a write-ahead log should hold: a plain list of entries, a term, a vote and a snapshot."""
+"""The reference model of a write-ahead log: a list of entries, a term, a vote and a snapshot."""
 
 from hashlib import shake_128
 from typing import Self

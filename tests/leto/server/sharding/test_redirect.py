@@ -1,4 +1,4 @@
-"""What clients of Redis Cluster see during and after a split."""
+"""Tests of the replies to Redis Cluster clients during and after a split."""
 
 import pytest
 
