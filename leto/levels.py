@@ -14,6 +14,7 @@ support it (`leto.control_commands.level_command`).
            checks, and the current encoding of application values.
     5      Shards.
     6      Owners and exact replies for sessions, and a corrected ACL check for SORT.
+    7      See the constants below.
 
 A released level never changes its meaning. After a release, a new level is needed for a new write
 command, for a new option of an existing one, and for any change to what an entry stores or replies.
@@ -23,7 +24,7 @@ feature has a constant here, and code compares the log's level only with these c
 
 from typing import Final
 
-COMMAND_LEVEL: Final = 6
+COMMAND_LEVEL: Final = 7
 """The highest command level that this version supports."""
 
 # Level 2.
@@ -83,6 +84,8 @@ EXACT_SORT_CHECK_LEVEL: Final = 6
 
 PARTIAL_BATCHES_LEVEL: Final = 6
 """An entry may hold only the first requests of a batch; see `leto.server.log.batches`."""
+
+# Level 7.
 
 
 def level_of_version(version: str) -> int:

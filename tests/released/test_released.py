@@ -132,6 +132,25 @@ def test_sessions_of_command_level_5_have_no_owner_even_after_an_upgrade():
     assert (b"9007199254740993", b"1") == client.execute(repeated)
 
 
+def test_sessions_of_command_level_6_keep_their_owner_and_their_exact_replies():
+    client = client_of("command-level-6", 1_798_299_463_000, 38379)
+
+    expected = {
+        "MGET text once scripts": (b"hello", b"1", b"1"),
+        "HGETALL hash": (b"a", b"1", b"b", b"2"),
+        "ZRANGE zset 0 -1 WITHSCORES": (b"one", b"1.5"),
+        "XRANGE stream - +": ((b"1-1", (b"k", b"v")),),
+    }
+    repeated = "SESSION PERFORM 2 1 1 INCREX large BYFLOAT 9007199254740993"
+    assert expected == {command: client.execute(command) for command in expected}
+    assert OK == client.execute("RAFT UPGRADE")
+    assert expected == {command: client.execute(command) for command in expected}
+    assert client.execute(repeated).message.startswith("NOSESSION")
+    assert OK == client.execute("AUTH bank secret")
+    assert 1 == client.execute("SESSION PERFORM 1 1 1 INCR once")  # saved in the snapshot
+    assert (b"9007199254740993", b"9007199254740993") == client.execute(repeated)
+
+
 TWO = Member(node_id=NodeId(2), name="id2", address="b:1", role=MemberRole.LEARNER, priority=0)
 MEMBERS = Configuration((Member(node_id=NodeId(1), name="id1", address="a:1"), TWO), lease_us=5)
 LAST = EntryId(2, 9)
