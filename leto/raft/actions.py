@@ -117,7 +117,8 @@ class RestoreSnapshot:
 class ReadSnapshotChunk:
     """A request to read part of a stored snapshot, which the leader will send to a follower.
 
-    The driver must read the bytes, and then report `SnapshotChunkRead`.
+    The driver must read the bytes, and then report `SnapshotChunkRead`, or `ReadFailed` if the
+    snapshot is damaged.
 
     Attributes:
         transfer: The id of the snapshot transfer. Copy it into the event.
@@ -138,6 +139,7 @@ class ReadEntries:
 
     The driver must read the entries, and then report `EntriesRead`. It may return only a prefix of
     the range, but at least one entry. All entries in the range are durable and have the same term.
+    If the first entry is damaged, the driver reports `ReadFailed` instead.
 
     This action occurs only if `Config.log_memory_bytes` is set.
 

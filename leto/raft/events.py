@@ -287,6 +287,23 @@ class EntriesRead:
     entries: tuple[Entry, ...]
 
 
+@attrs.define
+class ReadFailed:
+    """A report that the node's stored snapshot or log is damaged, while its memory is intact.
+
+    The driver may report this instead of `SnapshotChunkRead` or `EntriesRead`. The node abandons
+    its snapshot transfers, orders a new snapshot with `TakeSnapshot`, and then compacts all entries
+    that this snapshot covers. The new snapshot may end at the same entry as the damaged one, and
+    must then replace it. A driver that never reports this event never sees such a snapshot.
+
+    Attributes:
+        read: `ReadSnapshotChunk.transfer` or `ReadEntries.read` of the action that failed, or 0 if
+            the driver found the damage by itself.
+    """
+
+    read: int
+
+
 @attrs.define(kw_only=True)
 class SplitApplied:
     """The completion of an `Apply` action in which a command moved this node to a new cluster.
@@ -315,6 +332,7 @@ CompletionEvent: TypeAlias = (
     | SnapshotRestored
     | SnapshotChunkRead
     | EntriesRead
+    | ReadFailed
 )
 """The events that complete an action. A driver may report one only after that action."""
 
@@ -337,6 +355,7 @@ Event: TypeAlias = (
     | SnapshotRestored
     | SnapshotChunkRead
     | EntriesRead
+    | ReadFailed
 )
 
 

@@ -55,6 +55,8 @@ class Progress:
     next_index: Index
     last_ack_at: Micros
     match_index: Index = 0
+    matched_round: int = 0  # the leader's heartbeat round when `match_index` last advanced
+    has_lost_entries: bool = False  # the follower lacks entries that it acknowledged in this term
     acked_round: int = 0
     mode: Mode = Mode.PROBE
     # The last index and the size in bytes of the entries in the probe that is in flight, if any.

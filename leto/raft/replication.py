@@ -209,7 +209,8 @@ def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
 def _read_entries(state: State, leader: Leader, progress: Progress) -> None:
     """Emit `ReadEntries` for the follower's next entries, which are no longer in memory.
 
-    Do nothing if a read for this follower is pending, or if the entries could not be sent now.
+    Do nothing if a read for this follower is pending, if the entries could not be sent now, or
+    while the stored log is damaged.
     """
     config, log = state.config, state.log
     if progress.mode is _PROBE:
@@ -221,6 +222,7 @@ def _read_entries(state: State, leader: Leader, progress: Progress) -> None:
     if (
         progress.pending_read_id
         or not may_send
+        or state.snapshots.is_storage_damaged
         or (progress.is_disk_full and not _refresh_is_freeing_space(state, leader))
     ):
         return
@@ -379,6 +381,7 @@ def on_append_entries_response(
     progress.is_lagging = message.is_lagging
     if progress.advance(message.match_index):
         leader.may_commit = True
+        progress.matched_round = leader.round
     if message.conflict is None:
         progress.is_disk_full = False
         if progress.mode is _PROBE and progress.match_index + 1 >= progress.next_index:
@@ -387,7 +390,22 @@ def on_append_entries_response(
     elif message.conflict == NO_SPACE:
         _on_follower_disk_full(leader, progress)
     else:
+        _check_for_lost_entries(progress, message.round, message.conflict)
         _on_log_conflict(state, progress, message.conflict)
+
+
+def _check_for_lost_entries(progress: Progress, rejected_round: int, conflict: Conflict) -> None:
+    """Record it if the follower's rejection shows that it has lost acknowledged entries.
+
+    A round after `matched_round` began when the acknowledgement had already arrived, so a rejection
+    in such a round is not merely a delayed one.
+
+    The leader must not send the lost entries again. The follower may also have lost a vote, or
+    entries of a later term: with its help, a deposed leader could commit an entry at an index where
+    another one is committed. The driver should replace the follower by a member with a new id.
+    """
+    if rejected_round > progress.matched_round and conflict.hint.index < progress.match_index:
+        progress.has_lost_entries = True
 
 
 def _on_follower_disk_full(leader: Leader, progress: Progress) -> None:

@@ -26,6 +26,8 @@ BYTES_PER_HEARTBEAT = 64 * KIB
 def start_transfer(state: State, progress: Progress) -> None:
     """Start sending the current snapshot to a follower that needs compacted entries (§5.1)."""
     assert state.snapshot is not None, "compacted entries are in a snapshot"
+    if state.snapshots.is_storage_damaged:
+        return  # wait for the snapshot that replaces the damaged files
     progress.become_snapshot(
         SnapshotTransfer(
             state.new_id(), state.snapshot, offset=0, is_reading=False, requested_at=state.now
@@ -123,6 +125,7 @@ def on_install_snapshot_response(
     progress.last_ack_at = state.now
     if progress.advance(message.match_index):
         leader.may_commit = True
+        progress.matched_round = leader.round
     transfer = progress.transfer
     if transfer is None or transfer.id != message.transfer:
         return

@@ -50,6 +50,10 @@ class SnapshotState:
     restoring: SnapshotMark | None = None  # a RestoreSnapshot action is pending
     reading: dict[int, EntryId] = attrs.field(factory=dict[int, EntryId])  # keyed by transfer id
     needs_compaction: bool = False
+    # The stored snapshot or log is damaged. Nothing is read for followers until a snapshot that was
+    # ordered after the damage was found has become current.
+    is_storage_damaged: bool = False
+    needs_replacement: bool = False  # that snapshot has not been ordered yet
 
     @property
     def needs_restore(self) -> bool:

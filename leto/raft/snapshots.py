@@ -10,6 +10,7 @@ Invariants:
     2. A snapshot ends at an applied entry, which is therefore committed and durable, and contains
        the configuration that was effective at that entry.
     3. Nothing is deleted while it is being read for a follower.
+    4. After `ReadFailed`, nothing is read for a follower until a newly ordered snapshot is current.
 """
 
 from leto.raft.actions import (
@@ -24,7 +25,7 @@ from leto.raft.actions import (
 )
 from leto.raft.entries import SnapshotMark
 from leto.raft.errors import EventOutOfOrder
-from leto.raft.events import SnapshotRequested, SnapshotRestored, SnapshotTaken
+from leto.raft.events import ReadFailed, SnapshotRequested, SnapshotRestored, SnapshotTaken
 from leto.raft.messages import InstallSnapshotResponse
 from leto.raft.roles import Leader
 from leto.raft.snapshot_state import OwnSnapshot, SnapshotRecordWrite
@@ -55,7 +56,7 @@ def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
 
 
 def take_snapshot_if_needed(state: State) -> None:
-    """Take a snapshot if the log has reached a threshold (§5.1.2) or a request is waiting.
+    """Take a snapshot if the log has reached a threshold (§5.1.2), or if one is waited for.
 
     This runs after `Applied` and before the next `Apply`, while the state machine is idle.
     """
@@ -63,8 +64,40 @@ def take_snapshot_if_needed(state: State) -> None:
     snapshot_bytes = state.snapshot.size_bytes if state.snapshot is not None else 0
     has_enough_entries = state.last_applied - snapshot_index >= state.config.snapshot_after_entries
     has_enough_bytes = state.applied_bytes >= max(state.config.snapshot_after_bytes, snapshot_bytes)
-    is_needed = has_enough_entries or has_enough_bytes or bool(state.snapshots.requested_by)
-    if is_needed and not _is_snapshot_in_progress(state):
+    is_waited_for = state.snapshots.needs_replacement or state.snapshots.requested_by
+    if (has_enough_entries or has_enough_bytes or is_waited_for) and not _is_snapshot_in_progress(
+        state
+    ):
+        _take_snapshot(state)
+
+
+def on_read_failed(state: State, event: ReadFailed) -> None:
+    """Abandon all reads for followers, and replace the damaged data by a snapshot from memory.
+
+    Raises:
+        EventOutOfOrder: No `ReadSnapshotChunk` or `ReadEntries` with this id is pending.
+    """
+    snapshot_state, read_id = state.snapshots, event.read
+    if read_id and read_id not in snapshot_state.reading and read_id not in state.entry_reads:
+        raise EventOutOfOrder(f"read {read_id} was not ordered")
+    snapshot_state.reading.pop(read_id, None)
+    state.entry_reads.pop(read_id, None)
+    snapshot_state.is_storage_damaged = snapshot_state.needs_replacement = True
+    if isinstance(state.role, Leader):
+        for progress in state.role.progress.values():
+            if progress.transfer is not None or progress.pending_read_id:
+                progress.become_probe(progress.next_index)
+    _replace_damaged_data(state)
+
+
+def _replace_damaged_data(state: State) -> None:
+    """Order the snapshot that replaces damaged data, if one is needed and can be taken now."""
+    is_machine_idle = state.last_applied > 0 and not state.applying_index
+    if (
+        state.snapshots.needs_replacement
+        and is_machine_idle
+        and not _is_snapshot_in_progress(state)
+    ):
         _take_snapshot(state)
 
 
@@ -106,6 +139,7 @@ def _take_snapshot(state: State) -> None:
         _reject_requests(state, Refusal.SPLIT_PENDING)
         return
     state.snapshots.taking = OwnSnapshot(last_included, configuration)
+    state.snapshots.needs_replacement = False
     state.applied_bytes = 0
     state.trace(SnapshotOrdered, last_included)
     state.actions.append(TakeSnapshot(last_included))
@@ -126,7 +160,10 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
         return  # a leader's snapshot is being recorded, and will answer the requests
     if state.log.before_log.index > taking.last_included.index:
         _complete_requests(state)  # a newer snapshot from the leader is already current
+        _replace_damaged_data(state)
         return
+    # On a full disk, freeing space matters more than serving slow followers.
+    keeps_trailing_entries = state.has_disk_space and not snapshot_state.is_storage_damaged
     snapshot = SnapshotMark(
         last_included=taking.last_included,
         configuration=taking.configuration,
@@ -134,8 +171,7 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
         checksum=event.checksum,
         before_log=state.log.trailing_start(
             taking.last_included,
-            # On a full disk, freeing space matters more than serving slow followers.
-            entries_max=state.config.trailing_entries if state.has_disk_space else 0,
+            entries_max=state.config.trailing_entries if keeps_trailing_entries else 0,
             bytes_max=state.config.trailing_bytes,
         ),
     )
@@ -173,12 +209,14 @@ def on_snapshot_recorded(state: State) -> None:
     )
     state.log.compact_to(recording.snapshot.before_log)
     snapshot_state.needs_compaction = True
+    snapshot_state.is_storage_damaged = snapshot_state.needs_replacement
     if recording.received_from is not None:
         snapshot_state.to_restore = recording.snapshot
         acknowledge_installed(
             state, recording.received_from, recording.transfer, recording.snapshot
         )
     _complete_requests(state)
+    _replace_damaged_data(state)
 
 
 def acknowledge_installed(
@@ -283,3 +321,4 @@ def on_snapshot_restored(state: State, event: SnapshotRestored) -> None:
     while state.proposals and state.proposals[0][0].index <= last_included.index:
         _, request_id = state.proposals.popleft()
         state.actions.append(Answer(request_id, Unknown(state.leader)))
+    _replace_damaged_data(state)

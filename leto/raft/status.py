@@ -72,6 +72,9 @@ class FollowerStatus:
         acked_round: The latest heartbeat round that the follower has acknowledged.
         appends_in_flight: The number of unacknowledged AppendEntries messages that carry entries.
         bytes_in_flight: The total size of those entries.
+        has_lost_entries: Whether the follower has lost entries that it acknowledged in this term.
+            The leader does not send them again, which would be unsafe. Remove the follower, and add
+            it again with a new id and an empty log.
     """
 
     node_id: NodeId
@@ -82,6 +85,7 @@ class FollowerStatus:
     acked_round: int = 0
     appends_in_flight: int = 0
     bytes_in_flight: int = 0
+    has_lost_entries: bool = False
 
 
 @attrs.frozen
@@ -262,6 +266,7 @@ class Status:
                 acked_round=progress.acked_round,
                 appends_in_flight=progress.appends_in_flight,
                 bytes_in_flight=progress.bytes_in_flight,
+                has_lost_entries=progress.has_lost_entries,
             )
             for progress in role.progress.values()
         )
@@ -345,6 +350,11 @@ class Status:
         The node ignores all messages while that lasts.
         """
         return self._state.disk_has_hung
+
+    @property
+    def is_storage_damaged(self) -> bool:
+        """True from a `ReadFailed` event until a new snapshot has replaced the damaged data."""
+        return self._state.snapshots.is_storage_damaged
 
     @property
     def has_failed(self) -> bool:

@@ -8,7 +8,8 @@ identify the right one.
 Invariants:
     1. A file gets its final name only after its content is durable, and the rename is durable
        before the metadata is written to the WAL.
-    2. A file with a final name is never modified.
+    2. A file with a final name is never modified. After damage, it can be replaced as a whole by a
+       new snapshot of the same entry.
     3. A snapshot file that the WAL does not refer to may be deleted at startup. A partly received
        one may be kept instead (`leto.wal.partial_snapshot`); its final checksum decides whether it
        is used.
@@ -25,7 +26,16 @@ from leto.raft.entries import SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.events import SnapshotTaken
 from leto.raft.types import EntryId
 from leto.wal.corruption import Corrupt
-from leto.wal.disk_ops import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, WriteAt
+from leto.wal.disk_ops import (
+    Delete,
+    ReadAt,
+    Rename,
+    Step,
+    SyncDirectory,
+    SyncFile,
+    Truncate,
+    WriteAt,
+)
 
 SNAPSHOT_READ_BYTES: Final = 256 << 10
 """The size of each read when a snapshot is loaded."""
@@ -87,9 +97,8 @@ def read_chunk(order: ReadSnapshotChunk) -> ReadAt:
 class SnapshotWriter:
     """A writer that stores a local snapshot in a temporary file, chunk by chunk.
 
-    The file is always new: a run never takes the same snapshot twice, and startup deletes old
-    temporary files. Each chunk is synced separately, because one large sync at the end would block
-    the WAL, which shares the disk queue.
+    Each chunk is synced separately, because one large sync at the end would block the WAL, which
+    shares the disk queue.
     """
 
     def __init__(self, last_included: EntryId) -> None:
@@ -187,13 +196,18 @@ class SnapshotFiles:
         """Record a snapshot as finished; return the steps that give its file the final name.
 
         They must come before the WAL record with the snapshot's metadata. There are none if the
-        snapshot has no file, or is already finished.
+        snapshot has no file, or is already finished and has not been written again.
         """
-        if not has_file(snapshot) or snapshot.last_included in self._finished:
+        is_finished = snapshot.last_included in self._finished
+        is_written = self._writer is not None and self._writer.matches(snapshot)
+        if not has_file(snapshot) or (is_finished and not is_written):
             return ()
         self._finished[snapshot.last_included] = snapshot
         source = self._take_source_file(snapshot)
+        # An earlier attempt at the same snapshot may have left a longer temporary file.
+        truncation = (Truncate(source, snapshot.size_bytes),) if is_finished else ()
         return (
+            *truncation,
             SyncFile(source),
             Rename(source, snapshot_name(snapshot.last_included)),
             SyncDirectory(),

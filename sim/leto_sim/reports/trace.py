@@ -350,6 +350,7 @@ _EVENT_FORMATTERS: Final[dict[type[Event], Callable[..., str]]] = {
     events.SnapshotTaken: lambda e, _: f"snapshot taken {e.last_included}",
     events.SnapshotRestored: lambda e, _: f"snapshot restored {e.last_included}",
     events.SnapshotChunkRead: lambda e, _: f"chunk read {e.offset}+{len(e.data)}",
+    events.ReadFailed: lambda e, _: f"read failed #{e.read}",
     events.EntriesRead: lambda e, _: f"entries read {_describe_entries(e.entries)}",
 }
 

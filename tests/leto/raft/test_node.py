@@ -93,6 +93,7 @@ def test_a_clock_may_begin_anywhere(make):
         events.SnapshotRestored(EntryId(1, 1)),
         events.SnapshotChunkRead(transfer=7, offset=0, data=b""),
         events.EntriesRead(7, ()),
+        events.ReadFailed(7),
     ],
 )
 def test_an_event_that_answers_no_order_changes_nothing(cluster, mistake):

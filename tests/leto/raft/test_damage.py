@@ -1,0 +1,186 @@
+"""Damaged storage under a running node, and followers that have lost what they acknowledged."""
+
+import copy
+
+import attrs
+import pytest
+
+from leto.raft.actions import Committed, Compact, RoleName
+from leto.raft.config import Config
+from leto.raft.configuration import AddMember, MemberRole, RemoveMember
+from leto.raft.entries import ENTRY_OVERHEAD_BYTES
+from leto.raft.events import ReadFailed
+from leto.raft.messages import AppendEntriesResponse, Conflict, PreVote, RequestVote
+from leto.raft.types import EntryId
+from tests.support.hosts import Make, member
+from tests.support.situations import answer, behind, led, until_transfer
+
+NEW_ID = 9
+
+
+def followers_with_lost_entries(leader):
+    return [follower.node_id for follower in leader.status.followers if follower.has_lost_entries]
+
+
+def restart_from(cluster, number, old_disk):
+    cluster[number].disk = old_disk
+    cluster.hosts[number] = cluster[number].restarted()
+
+
+def heartbeats(cluster, number, count=3):
+    for _ in range(count):
+        cluster.beat(number)
+
+
+def replace(cluster, leader, number):
+    """Replace a member by a blank one with the same name, in one entry."""
+    replacement = attrs.evolve(member(number, MemberRole.JOINING), node_id=NEW_ID)
+    cluster.hosts[NEW_ID] = Make.host(NEW_ID, blank=True)
+    del cluster.hosts[number]
+    return leader.change(RemoveMember(number), AddMember(replacement))
+
+
+def test_the_leader_notices_a_follower_that_has_lost_acknowledged_entries():
+    cluster = led()
+    old_disk = copy.deepcopy(cluster[2].disk)
+    cluster[1].propose(b"a")
+    cluster.settle()
+
+    restart_from(cluster, 2, old_disk)
+    heartbeats(cluster, 1)
+
+    assert followers_with_lost_entries(cluster[1]) == [2]
+    assert cluster[2].status.last_log == EntryId(1, 1)
+
+
+def test_a_delayed_rejection_is_not_mistaken_for_a_loss():
+    cluster = led()
+    leader = cluster[1]
+    heartbeat_round = leader.status.followers[0].acked_round
+    leader.propose(b"a")
+    cluster.settle()
+
+    conflict = Conflict(rejected=EntryId(1, 2), hint=EntryId(1, 1))
+    leader.receive(
+        2, AppendEntriesResponse(term=1, round=heartbeat_round, match_index=1, conflict=conflict)
+    )
+
+    assert followers_with_lost_entries(leader) == []
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_deposed_leader_commits_nothing_with_a_follower_that_forgot_a_later_term(is_replaced):
+    cluster = led()
+    old_disk = copy.deepcopy(cluster[2].disk)
+    cluster[1].propose(b"a")
+    cluster.settle()
+    paused = cluster.hosts.pop(1)
+    cluster.elect(3).propose(b"x")
+    cluster.settle()
+    assert cluster.hosts.pop(3).content() == b"ax"
+    restart_from(cluster, 2, old_disk)
+    cluster[2].now = paused.now  # the leader's clock stood still during its pause
+    cluster.hosts[2] = cluster[2].restarted()
+    cluster.hosts[1] = paused
+
+    heartbeats(cluster, 1, 1)
+    assert followers_with_lost_entries(paused) == [2]
+    if is_replaced:
+        replace(cluster, paused, 2)
+    paused.propose(b"y")
+    heartbeats(cluster, 1)
+
+    assert paused.content() == b"a"
+
+
+def test_the_entry_that_replaces_a_follower_defeats_the_candidate_whose_vote_it_forgot():
+    cluster = Make.cluster(1, 2, 3, 4, 5)
+    leader = cluster.elect(1)
+    old_disk = copy.deepcopy(cluster[2].disk)
+    leader.propose(b"a")
+    cluster.settle()
+    candidate, later = cluster.hosts.pop(3), 10 * leader.config.election_timeout_max_us
+    candidate.tick()
+    pre_vote = candidate.take_sent(PreVote)[0]
+    for supporter in (2, 4):
+        answer(candidate, supporter, pre_vote)
+    candidate.written()
+    vote_request = candidate.take_sent(RequestVote)[0]
+    cluster[2].receive(3, vote_request, after=later)
+    assert cluster[2].status.voted_for == 3
+    cluster[2].now = leader.now
+    restart_from(cluster, 2, old_disk)
+
+    heartbeats(cluster, 1)
+    assert followers_with_lost_entries(leader) == [2]
+    replacement = replace(cluster, leader, 2)
+    cluster.settle()
+    cluster[4].receive(3, vote_request, after=later)
+
+    assert isinstance(leader.answers[replacement], Committed)
+    assert cluster[4].status.voted_for is None
+
+
+def test_an_idle_leader_replaces_a_damaged_snapshot_that_its_quorum_needs():
+    cluster = behind(b"abcdef")
+    leader = until_transfer(cluster)
+    cluster.cut_off = {2}
+    damaged = leader.snapshot.last_included
+
+    leader.handle(ReadFailed(leader.chunk_reads.pop().transfer))
+    assert [order.last_included for order in leader.takes] == [damaged]
+    leader.tick()
+    assert leader.chunk_reads == []
+    cluster.settle()
+    request = leader.propose(b"g")
+    heartbeats(cluster, 1)
+
+    assert isinstance(leader.answers[request], Committed)
+    assert not leader.status.is_storage_damaged
+
+
+def test_a_follower_gets_a_snapshot_in_place_of_damaged_entries():
+    cluster = Make.cluster(config=Config(log_memory_bytes=ENTRY_OVERHEAD_BYTES))
+    leader = cluster.elect(1)
+    cluster.cut_off = {3}
+    for command in (b"a", b"b", b"c", b"d"):
+        leader.propose(command)
+        cluster.settle()
+    cluster.cut_off = set()
+    leader.tick()
+    while not leader.entry_reads:
+        cluster.deliver()
+
+    leader.handle(ReadFailed(leader.entry_reads.pop().read))
+    heartbeats(cluster, 1)
+
+    last = leader.status.last_log
+    assert leader.compactions == [Compact(last, last)]
+    assert cluster[3].disk.contents[last] == b"abcd"
+
+
+def test_damage_found_during_a_snapshot_needs_another_one():
+    cluster = led()
+    follower = cluster[2]
+    follower.handle(ReadFailed(0))
+
+    follower.handle(ReadFailed(0))
+    follower.take()
+    follower.written()
+
+    assert follower.plays(RoleName.FOLLOWER)
+    assert follower.status.is_storage_damaged
+    follower.work_all()
+    assert not follower.status.is_storage_damaged
+
+
+def test_the_snapshot_waits_until_the_state_machine_is_idle():
+    leader = Make.leader()
+    leader.propose(b"a")
+    leader.written()
+
+    leader.handle(ReadFailed(0))
+    assert leader.takes == []
+    leader.apply()
+
+    assert [order.last_included for order in leader.takes] == [leader.status.last_log]
