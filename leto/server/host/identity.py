@@ -7,7 +7,7 @@ local address observed on a connection. Peers cannot dial this node until a host
 import attrs
 
 from leto.levels import COMMAND_LEVEL
-from leto.raft.types import NodeId
+from leto.raft.types import Index, NodeId
 from leto.server.addresses import Address, parse_address
 from leto.server.settings import Settings
 from leto.wire import NO_CLUSTER, ClusterId, Hello
@@ -29,7 +29,8 @@ class NodeIdentity:
     observed_host: str = ""
     other_cluster_id: ClusterId = NO_CLUSTER  # another cluster that regards this node as its member
     known_shard_ids: tuple[int, ...] = ()  # the cluster ids of all shards; may include our own
-    has_unapplied_split: bool = False  # the log contains a split that is not applied yet
+    # After a start, `known_shard_ids` may be incomplete until this log entry has been applied.
+    shard_ids_known_at_index: Index = 0
 
     def learn_host(self, text: str, *, is_certain: bool = False) -> None:
         """Remember the host of the address `text` as this machine's host.

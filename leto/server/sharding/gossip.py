@@ -244,8 +244,7 @@ class ShardGossip:
 
         Start gossip with shards that have appeared, and stop it with those that are gone. The
         node's identity records the known shard ids, so that their nodes are not mistaken for a
-        foreign cluster. `has_unapplied_split` stands in for these ids after a restart, until any
-        row is known.
+        foreign cluster.
         """
         cluster_view, stored_map = self._cluster_view, self._machine.shard_map
         assert cluster_view is not None, "entries and gossip arrive only after the node has booted"
@@ -258,7 +257,6 @@ class ShardGossip:
             [shard for shard in shard_map.shards if shard.shard_id != own_id] if shard_map else []
         )
         cluster_view.identity.known_shard_ids = tuple([row.shard_id for row in rows])
-        cluster_view.identity.has_unapplied_split &= not rows
         previous_remotes, self.remote_shards = self.remote_shards, {}
         for shard in other_shards:
             if shard.nodes:

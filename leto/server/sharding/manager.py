@@ -14,7 +14,6 @@ to a new shard when a split names it.
 """
 
 from collections.abc import Callable, Sequence
-from itertools import pairwise
 from typing import Final
 
 import attrs
@@ -57,6 +56,13 @@ _MEET_TIMEOUT_US: Final = 2_000_000
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
+def _contains_split(entries: Sequence[Entry]) -> bool:
+    """Return whether a split has been started in these log entries."""
+    return any(
+        isinstance(entry.payload, Configuration) and entry.payload.splitting for entry in entries
+    )
+
+
 class ShardManager:
     """The owner of this node's gossip, redirector, proxy and split procedure.
 
@@ -84,18 +90,12 @@ class ShardManager:
         return ShardInfo(status, self._machine, self.gossip, self.redirector)
 
     def on_boot(self, member: LocalMember, entries: Sequence[Entry]) -> None:
-        """Finish the setup once the node has booted; `entries` is the log that it has restored.
-
-        `has_unapplied_split` records that this node has already moved to a new shard, but has yet
-        to replay the log entry of that split. The log shows this by a configuration whose voters
-        are the previous configuration's splitting members.
-        """
-        configurations = [
-            entry.payload for entry in entries if isinstance(entry.payload, Configuration)
-        ]
-        member.identity.has_unapplied_split = any(
-            current.voters == previous.splitting for previous, current in pairwise(configurations)
-        )
+        """Finish the setup once the node has booted; `entries` is the log that it has restored."""
+        snapshot = member.raft_driver.status.snapshot
+        if _contains_split(entries):
+            member.identity.shard_ids_known_at_index = entries[-1].id.index
+        elif snapshot is not None:
+            member.identity.shard_ids_known_at_index = snapshot.last_included.index
         self._member = member
         self._splitter = ShardSplitter(self._host, self._log, self._machine, member, self.gossip)
         self.gossip.on_boot(member.cluster_view)

@@ -87,12 +87,14 @@ class OwnMembership:
     def is_of_other_cluster(self, cluster_id: ClusterId) -> bool:
         """Return whether `cluster_id` names a cluster other than ours and its shards.
 
-        While the log holds a shard split that is not applied yet, an unknown id may be that of the
-        new shard, so the result is False.
+        After a start, the shards are unknown until the snapshot has been loaded and any split in
+        the log has been applied. Until then, any id may be that of a shard, so the result is False.
         """
         identity = self._identity
         known = {NO_CLUSTER, identity.cluster_id, *identity.known_shard_ids}
-        return cluster_id not in known and not identity.has_unapplied_split
+        # A leader may have truncated the log since the start.
+        required_index = min(identity.shard_ids_known_at_index, self._status.last_log.index)
+        return cluster_id not in known and self._status.last_applied >= required_index
 
     def is_removed(self, node_id: NodeId) -> bool:
         """Return whether another node is certainly not a member, now or by a pending change.

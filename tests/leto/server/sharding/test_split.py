@@ -269,6 +269,22 @@ def test_a_moved_node_that_has_applied_nothing_since_its_start_knows_no_other_cl
     assert not alone.consensus.own_membership.is_of_other_cluster(old)
 
 
+def test_a_node_that_is_loading_its_snapshot_takes_no_shard_for_another_cluster(divided, world):
+    restarted, other_shard_id = divided.new[0], divided.leader.consensus.identity.cluster_id
+    restarted.kill()
+
+    restarted.start_with_held_disk()
+    while not restarted.is_loading_snapshot():
+        restarted.do_one_job()
+
+    membership = restarted.consensus.own_membership
+    assert not membership.is_of_other_cluster(other_shard_id)
+    restarted.release_disk()
+    world.run(100)
+    assert not membership.is_of_other_cluster(other_shard_id)
+    assert membership.is_of_other_cluster(other_shard_id + 1)
+
+
 def test_a_node_whose_move_waits_for_its_disk_is_not_dialled_without_a_pause(undivided, world):
     slow, leader = undivided.new[0], undivided.leader
     order_until(undivided, lambda: leader.node.status.machine.shard_map is not None)
