@@ -152,7 +152,7 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
         last_index=last_index,
         check_result=_latest_check_result(members),
         members=members,
-        problems=tuple(_find_problems(members, seed_info["cluster_id"], last_index)),
+        problems=tuple(dict.fromkeys(_find_problems(members, seed_info["cluster_id"], last_index))),
         warnings=tuple(_find_warnings(members)),
         slots=seed_info.get("slots") or ALL_SLOTS,
         other_shards=parse_other_shards(seed_info),
@@ -271,36 +271,45 @@ def _leader_name(members: Sequence[Member]) -> str:
 def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int) -> Iterator[str]:
     """Yield a message for each condition that makes the shard unhealthy.
 
-    `commit_index` is the highest that any member reports. A member's INFO field `two_clusters`
-    holds a message if it has met a node of another cluster at a member's address.
+    Each member reports its own problems. This adds those that are visible only from outside.
+    `commit_index` is the highest that any member reports.
     """
     if not _leader_name(members):
         yield "the cluster has no leader, and refuses writes"
-    yield from dict.fromkeys(filter(None, [member.info.get("two_clusters") for member in members]))
     for member in members:
         info = member.info
         if member.error:
             yield f"{member.name}: {member.error}"
-        elif info.get("loading") == "1":
-            yield f"{member.name} is still starting"
-        elif info.get("cluster_id") != cluster_id:
+            continue
+        yield from numbered_fields(info, "problem") if "ready" in info else _infer_problems(member)
+        if info.get("loading") == "1":
+            continue
+        if info.get("cluster_id") != cluster_id:
             yield f"{member.name} belongs to another cluster, {info.get('cluster_id')}"
         elif member.link != "up":
             reason = f": {member.link_error}" if member.link_error else ""
             yield f"{member.name} has no link to the node that was asked{reason}"
-        elif (lag := _lag(member, commit_index) or 0) > LAG_MAX:
+        elif info.get("ready") != "0" and (lag := _lag(member, commit_index) or 0) > LAG_MAX:
             yield f"{member.name} is {lag} log entries behind"
-        if info.get("aof_last_write_status") == "err":
-            yield f"the disk of {member.name} is full: make room"
-        if (
-            0
-            < (_int_field(member, "maxmemory") or 0)
-            <= (_int_field(member, "used_memory_dataset") or 0)
-        ):
-            yield (
-                f"{member.name} holds as much data as -maxmemory allows, and refuses writes:"
-                f" {memory_remedy(is_limit_derived=info.get('maxmemory_auto') == '1')}"
-            )
+
+
+def _infer_problems(member: Member) -> Iterator[str]:
+    """Yield the problems of a member of an older release, which lists none in its INFO."""
+    info = member.info
+    if info.get("loading") == "1":
+        yield f"{member.name} is loading its data"
+    elif not info.get("leader"):
+        yield f"{member.name} knows no leader"
+    if cluster_mismatch := info.get("two_clusters"):
+        yield cluster_mismatch
+    if info.get("aof_last_write_status") == "err":
+        yield f"the disk of {member.name} is full: delete keys or other files, or enlarge the disk"
+    data_max_bytes = _int_field(member, "maxmemory") or 0
+    if 0 < data_max_bytes <= (_int_field(member, "used_memory_dataset") or 0):
+        yield (
+            f"{member.name} holds as much data as -maxmemory allows, and refuses writes:"
+            f" {memory_remedy(is_limit_derived=info.get('maxmemory_auto') == '1')}"
+        )
 
 
 def _find_warnings(members: Sequence[Member]) -> Iterator[str]:

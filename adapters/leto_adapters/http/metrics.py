@@ -24,24 +24,23 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from leto.raft.actions import RoleName
-from leto.server.admin.health import clock_skew_ms, spare_voter_count
+from leto.server.admin.condition import Condition
+from leto.server.admin.health import clock_skew_ms, find_conditions, is_serving, spare_voter_count
 from leto.server.admin.status import ServerStatus
 from leto.server.log.commit_latency import BUCKET_BOUNDS_US, CommitLatency
-from leto_adapters.http.status_document import (
-    describe_cluster_mismatch,
-    member_views,
-    not_ready_reason,
-)
+from leto_adapters.http.status_document import member_views
 
 METRICS_TYPE: Final = CONTENT_TYPE_LATEST
 
 _GAUGES: Final = {
-    "leto_ready": "1 while the node can serve clients",
+    "leto_ready": "1 while the node stores and serves, as `/readyz` reports",
     "leto_clients": "Connected clients",
     "leto_keys": "Keys in all databases",
     "leto_data_bytes": "Memory that keys and values take",
     "leto_data_max_bytes": "The limit (-maxmemory) at which the node refuses writes that add data",
     "leto_disk_free_bytes": "Free space on the disk of the data directory",
+    "leto_disk_stall_seconds": "How long the oldest unfinished disk operation has been pending",
+    "leto_lag_seconds": "Age of the oldest committed log entry that the node has not applied",
     "leto_leader": "1 while the node leads",
     "leto_has_leader": "1 while the node knows a leader",
     "leto_term": "The current term, which grows with each election",
@@ -80,7 +79,9 @@ class _NodeCollector(Collector):
         yield InfoMetricFamily("leto_build", "The version of Leto", {"version": version})
         yield CounterMetricFamily("leto_requests", "Commands received from clients", requests)
         yield _commit_histogram(server.commit_latency)
-        for name, value in _gauge_values(server):
+        conditions = find_conditions(server)
+        yield _condition_gauge(conditions)
+        for name, value in _gauge_values(server, conditions):
             yield GaugeMetricFamily(name, _GAUGES[name], value)  # None yields no sample
         yield from self._member_metrics()
 
@@ -102,7 +103,21 @@ class _NodeCollector(Collector):
         yield behind
 
 
-def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
+def _condition_gauge(conditions: list[Condition]) -> Metric:
+    """Return a gauge with one sample for each current health condition."""
+    gauge = GaugeMetricFamily(
+        "leto_health_condition",
+        "1 for each current health condition, by `condition`, `severity` and `subject`",
+        labels=["condition", "severity", "subject"],
+    )
+    for condition in conditions:
+        gauge.add_metric([condition.name, condition.severity.value, condition.subject], 1)
+    return gauge
+
+
+def _gauge_values(
+    server: ServerStatus, conditions: list[Condition]
+) -> Iterator[tuple[str, float | None]]:
     """Yield each gauge's name and value. The value is None if it is currently unknown.
 
     The names are stable, so some use older terms: "groups" are shards, "compared" refers to the
@@ -115,12 +130,13 @@ def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
         server.certificate_expires_at_ms,
     )
     usage = server.process_usage() if server.process_usage is not None else None
-    yield "leto_ready", not not_ready_reason(server)
+    yield "leto_ready", is_serving(conditions)
     yield "leto_clients", len(server.clients)
     yield "leto_keys", server.key_count
     yield "leto_data_bytes", server.machine.memory_bytes
     yield "leto_data_max_bytes", server.runtime_config.memory_max_bytes or None
     yield "leto_disk_free_bytes", server.disk_space.free_bytes
+    yield "leto_disk_stall_seconds", server.disk_stall_us / 1_000_000
     yield "leto_disk_full_in_seconds", full_in_us and full_in_us / 1_000_000
     yield (
         "leto_certificate_ends_timestamp_seconds",
@@ -129,7 +145,7 @@ def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
     yield "leto_clock_off_seconds", clock_skew_ms(server) / 1000
     yield "leto_spare_voters", spare_voter_count(server)
     yield "leto_memory_max_bytes", usage.memory_max_bytes if usage else None
-    yield "leto_two_clusters", bool(describe_cluster_mismatch(server))
+    yield "leto_two_clusters", any(condition.name == "two_clusters" for condition in conditions)
     shard_states = [shard["state"] for shard in server.shard_fields()]
     yield "leto_groups", len(shard_states) or 1
     yield "leto_groups_unreachable", shard_states.count("silent") + shard_states.count("missing")
@@ -141,6 +157,7 @@ def _gauge_values(server: ServerStatus) -> Iterator[tuple[str, float | None]]:
         yield "leto_term", raft.current_term
         yield "leto_commit_index", raft.commit_index
         yield "leto_applied_index", raft.last_applied
+        yield "leto_lag_seconds", server.commit_lag_us(raft.last_applied) / 1_000_000
 
 
 def _commit_histogram(commits: CommitLatency) -> Metric:

@@ -4,7 +4,7 @@
     /status    the page's data, as JSON
     /metrics   Prometheus metrics
     /healthz   200 while the node's event loop responds
-    /readyz    200 while the node can serve clients, otherwise 503 with the reason
+    /readyz    200 while the node stores and serves, otherwise 503; the body names the worst problem
 
 Requests are handled in separate threads, so a slow HTTP client never delays Redis clients, and a
 stalled node can be reported. The node's state is read in its own event loop, between turns.
@@ -23,14 +23,14 @@ from typing import Final
 
 import attrs
 
+from leto.server.admin.health import find_conditions, is_serving
 from leto.server.admin.status import ServerStatus
 from leto_adapters.http.metrics import METRICS_TYPE, render_metrics
 from leto_adapters.http.status_document import (
     SAMPLE_INTERVAL_S,
     StatusHistory,
     build_status_document,
-    not_ready_reason,
-    urgent_warning,
+    most_serious_problem,
 )
 
 RESPONSE_TIMEOUT_S: Final = 2  # after this, the node is reported as unresponsive
@@ -97,9 +97,13 @@ class HttpPort:
             case "/healthz":
                 return _Response(b"ok\n")
             case "/readyz":
-                if reason := not_ready_reason(node):
-                    return _Response(f"{reason}\n".encode(), status=HTTPStatus.SERVICE_UNAVAILABLE)
-                return _Response(f"{urgent_warning(node) or 'ok'}\n".encode())
+                conditions = find_conditions(node)
+                return _Response(
+                    f"{most_serious_problem(conditions) or 'ok'}\n".encode(),
+                    status=HTTPStatus.OK
+                    if is_serving(conditions)
+                    else HTTPStatus.SERVICE_UNAVAILABLE,
+                )
             case "/status":
                 return _Response(
                     json.dumps(build_status_document(node, self._history)).encode(), _JSON

@@ -1,4 +1,4 @@
-"""A node's status for the HTTP port: the `/status` document, readiness and recent history.
+"""A node's status for the HTTP port: the `/status` document and recent history.
 
 Programs parse the document, so keep its format stable. The history lets the status page draw the
 last few minutes as soon as it is opened.
@@ -10,16 +10,10 @@ from typing import Final
 import attrs
 
 from leto.server.admin.check_result import CheckResult
-from leto.server.admin.health import (
-    LAG_MAX,
-    certificate_days_left,
-    health_warnings,
-    is_memory_full,
-    memory_remedy,
-)
+from leto.server.admin.condition import Condition, Severity
+from leto.server.admin.health import find_conditions
 from leto.server.admin.status import ServerStatus
 from leto.server.log.cluster_view import ClusterView
-from leto.wire import NO_CLUSTER
 
 SAMPLE_INTERVAL_S: Final = 1
 SAMPLES_MAX: Final = 300
@@ -71,52 +65,9 @@ class StatusHistory:
             self.elections.append({"at_ms": unix_ms, "term": term, "leader": leader_name})
 
 
-def not_ready_reason(server: ServerStatus) -> str:
-    """Return why the node is not ready to serve clients, or an empty string if it is ready.
-
-    `cluster_view` holds the Raft and membership state, and is None until the log is loaded.
-    `other_cluster_id` is set if the node has met a conflicting cluster.
-    """
-    cluster_view = server.cluster_view
-    if not server.disk_space.has_space:  # checked first: a full disk also prevents loading
-        return "the disk is full"
-    if cluster_view is None or server.is_loading:
-        return "loading its data"
-    if wait_reason := cluster_view.own_membership.wait_reason:
-        return f"no cluster yet: {wait_reason}"
-    if cluster_view.identity.other_cluster_id != NO_CLUSTER:
-        return describe_cluster_mismatch(server)
-    if cluster_view.raft.leader is None:
-        return "no leader is known"
-    if (lag := cluster_view.raft.lag) > LAG_MAX:
-        return f"{lag} entries behind"
-    return ""
-
-
-def urgent_warning(server: ServerStatus) -> str:
-    """Return a problem that needs an operator now but leaves the node ready; empty if none.
-
-    These problems tend to affect all nodes at once, so failing the readiness check would make a
-    load balancer remove them all.
-    """
-    if (certificate_days_left(server) or 0) < 0:
-        return (
-            "the certificate has expired, and clients and nodes refuse it: create a new one with leto certs;"
-            " the node will use it automatically"
-        )
-    if is_memory_full(server):
-        return (
-            "memory full: the data has reached -maxmemory, and writes that add data are refused:"
-            f" {memory_remedy(is_limit_derived=server.runtime_config.derives_memory_max)}"
-        )
-    return describe_cluster_mismatch(server)
-
-
-def describe_cluster_mismatch(server: ServerStatus) -> str:
-    """Describe the conflict if a node of another cluster was detected; otherwise return ""."""
-    return (
-        server.cluster_view.cluster_mismatch.description if server.cluster_view is not None else ""
-    )
+def most_serious_problem(conditions: list[Condition]) -> str:
+    """Return the text of the first condition that is more than a warning, or an empty string."""
+    return next((found.text for found in conditions if found.severity is not Severity.WARNING), "")
 
 
 @attrs.frozen(kw_only=True)
@@ -164,14 +115,16 @@ def member_views(server: ServerStatus) -> list[MemberView]:
 def build_status_document(server: ServerStatus, history: StatusHistory) -> dict[str, object]:
     """Return the JSON data that `/status` serves.
 
-    "trouble" is the most urgent problem, or empty if there is none. "groups" lists the shards.
+    "trouble" is the most urgent problem, or empty if there is none, and "warnings" has all other
+    conditions. "groups" lists the shards.
     """
-    cluster_view = server.cluster_view
+    cluster_view, conditions = server.cluster_view, find_conditions(server)
+    trouble = most_serious_problem(conditions)
     return {
         "name": server.settings.name,
         "version": server.settings.version,
-        "trouble": not_ready_reason(server) or urgent_warning(server),
-        "warnings": list(health_warnings(server).values()),
+        "trouble": trouble,
+        "warnings": [found.text for found in conditions if found.text != trouble],
         "uptime_s": server.uptime_us // 1_000_000,
         "clients": len(server.clients),
         "requests": server.clients.statistics.request_count,

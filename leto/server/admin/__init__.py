@@ -2,8 +2,10 @@
 
 Reading order:
 - `frontend` wires these modules together, and `status` is the view of the node that they share.
-- `health` computes warnings, `info` serves INFO, and `check_result` holds the result of the last
-  consistency check. `parameters` and `config_command` serve CONFIG.
+- `health` has the health checks, each of which may find a `condition`. `health_monitor` logs those,
+  and feeds the `progress_history` by which lag is measured in time.
+- `info` serves INFO, and `check_result` holds the result of the last consistency check.
+  `parameters` and `config_command` serve CONFIG.
 - `node_commands` is the table of commands that need no keys. `raft_command` parses RAFT,
   `leader_commands` forwards admin commands to the leader, `backups` streams a copy of all data, and
   `pubsub_command` serves PUBSUB.

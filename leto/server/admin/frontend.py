@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from leto.server.admin.health import HealthLog
+from leto.server.admin.health_monitor import HealthMonitor
 from leto.server.admin.leader_commands import LeaderCommands
 from leto.server.admin.node_commands import NodeCommands
 from leto.server.admin.status import ServerStatus
@@ -70,13 +70,15 @@ class AdminFrontend:
             access_control=access_control,
             applier=log.applier,
             commit_latency=log.commit_latency,
+            admission=log.admission,
             disk_space=host.disk_space,
+            disk_queue=host.disk_queue,
             process_usage=process_usage,
         )
         self.leader_commands = LeaderCommands(status, log.admission, host.timers)
         self.topology = Topology(status, host.timers)
         self._turn = host.turn
-        self._health_log = HealthLog(host.turn, status)
+        self._health_monitor = HealthMonitor(status, host.timers)
         self._command_stats = clients.statistics.command_stats
         node_commands = NodeCommands(host, log, status, self.topology, self.leader_commands)
         clients.dispatcher.immediate_handlers.update(node_commands.immediate_handlers)
@@ -112,7 +114,8 @@ class AdminFrontend:
     # --- node lifecycle ---
 
     def on_boot(self, _member: LocalMember, _opened: Opened) -> None:
-        """Start admitting clients, now that the node has booted."""
+        """Start admitting clients and monitoring health, now that the node has booted."""
+        self._health_monitor.start()
         self.access_control.start_admitting_clients()
 
     def on_stall(self) -> None:
@@ -122,8 +125,7 @@ class AdminFrontend:
         """
 
     def on_disk_measured(self) -> None:
-        """Run periodic checks after each disk space measurement, a few times per second."""
-        self._health_log.poll()
+        """Handle a measurement of the free disk space. This is a hook for subclasses."""
 
     def wants_snapshot(self) -> bool:
         """Return whether the node should take a snapshot now to free the log's memory."""

@@ -1,142 +1,305 @@
-"""Health warnings: problems that will soon affect clients, each with a remedy.
-The *command level* is the version of the log entries' behaviour, which only rises. `Turn` (the
-current iteration of the event loop) provides the clock and the logger.
+"""The health checks of a node. A healthy node stores and serves.
 
-The warnings are based on this node's view of itself and of the cluster. They appear in `leto
-status`, on the node's web page, in INFO and in the server log. Problems that already affect
-clients, such as a full disk, are logged where they are detected. The underlying values are also
-exported as metrics, and `examples/monitoring` has alerts for them.
+Each check yields the conditions that it finds in this node's view of itself and of the cluster.
+`find_conditions` runs them all. `/readyz`, INFO (and through it `leto status`), the metrics (and
+through them the alerts), the web page and the log all derive from its result, so they agree.
+
+To add a check, list it in `_NODE_CHECKS` or `_CLUSTER_CHECKS`, and describe its conditions in
+docs/reference/health.md.
 """
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterator
+from typing import Final
 
 from leto.levels import COMMAND_LEVEL
+from leto.raft.actions import RoleName
+from leto.raft.configuration import MemberRole
+from leto.raft.types import Micros
+from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.status import ServerStatus
-from leto.server.host.turn import Turn
 from leto.server.log.cluster_view import ClusterView
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
+from leto.wire import NO_CLUSTER
 
 LAG_MAX: Final = 1_000  # log entries; about half a second in a busy cluster
+STALL_US: Final = 2_000_000  # half of the time after which a client's request times out
 DISK_FULL_WARNING_US: Final = 3 * 86_400_000_000
 CERTIFICATE_WARNING_DAYS: Final = 21
 CLOCK_SKEW_WARNING_MS: Final = 1_000  # well above the error that a delayed ping causes
 MEMORY_WARNING_FRACTION: Final = 0.9
 
-CHECK_INTERVAL_US: Final = 10_000_000
-REPEAT_INTERVAL_US: Final = 3_600_000_000
-
 _DAY_MS: Final = 86_400_000
 _HOUR_US: Final = 3_600_000_000
+_SECOND_US: Final = 1_000_000
 
 
-def health_warnings(server: ServerStatus) -> dict[str, str]:
-    """Return all current warnings, as a map from a short identifier to the text for operators."""
-    return _node_warnings(server) | _cluster_warnings(server) | dict(server.extra_warnings())
+def find_conditions(server: ServerStatus) -> list[Condition]:
+    """Return everything that is wrong, most serious first, and causes before their effects."""
+    conditions = [condition for check in _NODE_CHECKS for condition in check(server)]
+    if (cluster_view := server.cluster_view) is not None:
+        conditions += [found for check in _CLUSTER_CHECKS for found in check(server, cluster_view)]
+    conditions += server.extra_conditions()
+    return sorted(conditions, key=lambda condition: list(Severity).index(condition.severity))
 
 
-def _node_warnings(server: ServerStatus) -> dict[str, str]:
-    """Return the warnings about this node's disk, certificate, clock and memory, by identifier."""
-    warnings: dict[str, str] = {}
+def is_serving(conditions: list[Condition]) -> bool:
+    """Return whether a node with these conditions is ready for clients."""
+    return all(condition.severity is not Severity.NOT_SERVING for condition in conditions)
+
+
+# --- checks of this node -----------------------------------------------------------------
+
+
+def _check_disk_progress(server: ServerStatus) -> Iterator[Condition]:
+    """Check that the disk finishes the operations that the node has submitted."""
+    if (stall_us := server.disk_stall_us) >= STALL_US:
+        yield Condition(
+            "disk_hangs",
+            Severity.NOT_SERVING,
+            f"the disk of {server.settings.name} hangs: an operation has been pending for"
+            f" {stall_us // _SECOND_US} s. Check that disk, and stop no other node",
+        )
+
+
+def _check_disk_space(server: ServerStatus) -> Iterator[Condition]:
+    """Check that the disk is not full, and will not be soon.
+
+    Equal disks fill up together, and the remedy is to delete keys. So a node with a full disk stays
+    ready as long as it has the space that deletions need.
+    """
+    disk_space, name = server.disk_space, server.settings.name
+    full_in_us = disk_space.time_until_full_us
+    if not disk_space.has_space and not disk_space.has_reserve:
+        yield Condition(
+            "disk_full",
+            Severity.NOT_SERVING,
+            f"the disk of {name} is full, even for deletions: delete other files, or enlarge the disk",
+        )
+    elif not disk_space.has_space:
+        yield Condition(
+            "disk_full",
+            Severity.PROBLEM,
+            f"the disk of {name} is full, so it refuses writes that add data: delete keys or other"
+            " files, or enlarge the disk",
+        )
+    elif full_in_us is not None and full_in_us < DISK_FULL_WARNING_US:
+        yield Condition(
+            "disk_fills",
+            Severity.WARNING,
+            f"the disk of {name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling"
+            " like this: delete keys or other files, or enlarge the disk",
+        )
+
+
+def _check_admission(server: ServerStatus) -> Iterator[Condition]:
+    """Check that the node is not stopping, loading, or replacing data that has diverged."""
     name = server.settings.name
-    full_in_us = server.disk_space.time_until_full_us
-    if full_in_us is not None and full_in_us < DISK_FULL_WARNING_US:
-        warnings["disk_fills"] = (
-            f"the disk of {name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling like this:"
-            " delete keys or other files, or enlarge the disk"
+    if server.admission.is_stopping:
+        yield Condition("stopping", Severity.NOT_SERVING, f"{name} is stopping")
+    elif server.is_loading:
+        yield Condition("loading", Severity.NOT_SERVING, f"{name} is loading its data")
+    elif not server.admission.is_state_usable:
+        yield Condition(
+            "diverged",
+            Severity.NOT_SERVING,
+            f"the data of {name} differs from that of the majority, so it serves no clients",
         )
+
+
+def _check_certificate(server: ServerStatus) -> Iterator[Condition]:
+    """Check that no certificate in this node's chain expires soon."""
     days_left = certificate_days_left(server)
-    if days_left is not None and days_left < CERTIFICATE_WARNING_DAYS:
-        expiry_text = f"expires in {days_left} days" if days_left > 0 else "expires today"
-        if days_left < 0:
-            expiry_text = "has expired, and other nodes refuse it"
-        warnings["certificate_ends"] = (
-            f"the certificate of {name} {expiry_text}: create a new one with leto certs; the node will use it automatically"
-        )
+    if days_left is None or days_left >= CERTIFICATE_WARNING_DAYS:
+        return
+    expiry_text = f"expires in {days_left} days" if days_left > 0 else "expires today"
+    if days_left < 0:
+        expiry_text = "has expired, and other nodes refuse it"
+    yield Condition(
+        "certificate_expires",
+        Severity.PROBLEM if days_left < 0 else Severity.WARNING,
+        f"the certificate of {server.settings.name} {expiry_text}: create a new one with leto certs;"
+        " the node will use it automatically",
+    )
+
+
+def _check_clock(server: ServerStatus) -> Iterator[Condition]:
+    """Check that this node's wall clock agrees with those of the majority."""
     skew_ms = clock_skew_ms(server)
     if abs(skew_ms) > CLOCK_SKEW_WARNING_MS:
         direction = "ahead of" if skew_ms > 0 else "behind"
-        warnings["clock_off"] = (
-            f"the clock of {name} is {abs(skew_ms) / 1000:.1f} s {direction} the majority: on that machine, run timedatectl set-ntp true"
+        yield Condition(
+            "clock_skew",
+            Severity.WARNING,
+            f"the clock of {server.settings.name} is {abs(skew_ms) / 1000:.1f} s {direction} the"
+            " majority: on that machine, run timedatectl set-ntp true",
         )
+
+
+def check_memory(server: ServerStatus) -> Iterator[Condition]:
+    """Check that neither the data nor the process is at or near its memory limit."""
+    name = server.settings.name
     data_bytes, data_max_bytes = server.machine.memory_bytes, server.runtime_config.memory_max_bytes
     usage = server.process_usage() if server.process_usage is not None else None
-    if MEMORY_WARNING_FRACTION * data_max_bytes < data_bytes < data_max_bytes:
-        warnings["memory_runs_out"] = (
-            f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory, and at 100 %"
-            f" the node refuses writes: {memory_remedy(is_limit_derived=server.runtime_config.derives_memory_max)}"
+    remedy = memory_remedy(is_limit_derived=server.runtime_config.derives_memory_max)
+    if is_memory_full(server):
+        yield Condition(
+            "memory_full",
+            Severity.PROBLEM,
+            f"memory full: the data of {name} has reached -maxmemory, so it refuses writes that add"
+            f" data: {remedy}",
+        )
+    elif MEMORY_WARNING_FRACTION * data_max_bytes < data_bytes < data_max_bytes:
+        yield Condition(
+            "memory_runs_out",
+            Severity.WARNING,
+            f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory,"
+            f" and at 100 % the node refuses writes: {remedy}",
         )
     elif (
         usage is not None
         and usage.resident_bytes > MEMORY_WARNING_FRACTION * usage.memory_max_bytes > 0
     ):
-        warnings["memory_runs_out"] = (
-            f"{name} uses {100 * usage.resident_bytes // usage.memory_max_bytes} % of its memory limit:"
-            " delete keys, or raise the limit"
+        yield Condition(
+            "memory_runs_out",
+            Severity.WARNING,
+            f"{name} uses {100 * usage.resident_bytes // usage.memory_max_bytes} % of its memory"
+            " limit: delete keys, or raise the limit",
         )
-    return warnings
 
 
-def _cluster_warnings(server: ServerStatus) -> dict[str, str]:
-    """Return the warnings about the cluster, by identifier."""
-    cluster_view = server.cluster_view
-    if cluster_view is None:
-        return {}
-    return {
-        **_upgrade_warning(server, cluster_view),
-        **_divergence_warning(server),
-        **_quorum_warning(server, cluster_view),
-        **_join_warning(server, cluster_view),
-        **_lag_warnings(cluster_view),
-    }
+_NODE_CHECKS: Final[tuple[Callable[[ServerStatus], Iterator[Condition]], ...]] = (
+    _check_disk_progress,
+    _check_disk_space,
+    _check_admission,
+    _check_certificate,
+    _check_clock,
+    check_memory,
+)
 
 
-def _upgrade_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
-    """Return a warning if all nodes run the new release, but RAFT UPGRADE has not been sent.
+# --- checks of the cluster, which run once the node has booted ---------------------------
 
-    `COMMAND_LEVEL` is the highest level of this release, and `members_below_level` lists the
-    members that do not support it yet.
+
+def _check_cluster_mismatch(
+    _server: ServerStatus, cluster_view: ClusterView
+) -> Iterator[Condition]:
+    """Check that no node of another cluster has answered at a member's address.
+
+    If this node itself seems to belong to the other cluster, it refuses writes.
     """
-    if not is_half_upgraded(server) or cluster_view.members_below_level(COMMAND_LEVEL):
-        return {}
-    return {
-        "half_upgraded": (
-            "all nodes run the new release, but the cluster still writes the log for the previous one:"
-            " send RAFT UPGRADE to use all new features. After that, no node can go back"
+    if description := cluster_view.cluster_mismatch.description:
+        refuses_writes = cluster_view.identity.other_cluster_id != NO_CLUSTER
+        severity = Severity.NOT_SERVING if refuses_writes else Severity.PROBLEM
+        yield Condition("two_clusters", severity, description)
+
+
+def _check_leader(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that this node belongs to a cluster and knows its leader; name links that are down."""
+    name = server.settings.name
+    if wait_reason := cluster_view.own_membership.wait_reason:
+        yield Condition(
+            "no_cluster", Severity.NOT_SERVING, f"{name} has no cluster yet: {wait_reason}"
         )
-    }
+    elif cluster_view.raft.leader is None:
+        unreachable = " and ".join(_unreachable_voter_names(cluster_view))
+        cause = f": it has no link to {unreachable}" if unreachable else ""
+        yield Condition("no_leader", Severity.NOT_SERVING, f"{name} knows no leader{cause}")
 
 
-def _divergence_warning(server: ServerStatus) -> dict[str, str]:
-    """Return a warning if the last consistency check has found nodes with different data."""
+def _check_own_lag(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that this node applies committed entries promptly, since reads wait for them.
+
+    A follower with a full disk may lag, because it passes reads and deletions on to the leader.
+    """
+    raft = cluster_view.raft
+    lag_us = server.commit_lag_us(raft.last_applied) if raft.lag else 0
+    if (raft.lag > LAG_MAX or lag_us >= STALL_US) and not server.admission.is_disk_full_follower:
+        leader_name = "" if raft.role is RoleName.LEADER else cluster_view.leader_name
+        link = f" and its link to {leader_name}" if leader_name else ""
+        yield Condition(
+            "behind",
+            Severity.NOT_SERVING,
+            f"{server.settings.name} is {_format_lag(raft.lag, lag_us)} behind. If it does not catch"
+            f" up, check its disk{link}",
+        )
+
+
+def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check, on the leader, that each follower responds and stores committed entries promptly.
+
+    Members that are moving to a new shard have closed their links on purpose.
+    """
+    raft, name = cluster_view.raft, server.settings.name
+    for follower in raft.followers:
+        member = raft.configuration.member(follower.node_id)
+        if member is None or member.role is MemberRole.SPLITTING:
+            continue
+        is_linked = cluster_view.links.is_up(follower.node_id)
+        silence_us = server.turn.now - follower.last_ack_at
+        lag_entries = raft.commit_index - follower.match_index
+        lag_us = server.commit_lag_us(follower.match_index)
+        if silence_us >= STALL_US:
+            cause = (
+                f"check the disk and the process of {member.name}, and the link between them"
+                if is_linked
+                else "the link between them is down"
+            )
+            yield Condition(
+                "member_unresponsive",
+                Severity.PROBLEM,
+                f"{member.name} has not responded to its leader {name} for"
+                f" {silence_us // _SECOND_US} s: {cause}",
+                member.name,
+            )
+        elif is_linked and (lag_entries > LAG_MAX or lag_us >= STALL_US):
+            yield Condition(
+                "member_behind",
+                Severity.PROBLEM if lag_us >= STALL_US else Severity.WARNING,
+                f"{member.name} is {_format_lag(lag_entries, lag_us)} behind its leader {name}: stop"
+                " no other node until it has caught up. If the lag grows, check its disk and its link",
+                member.name,
+            )
+
+
+def _check_upgrade(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that RAFT UPGRADE has been sent, if all nodes run the new release."""
+    if is_half_upgraded(server) and not cluster_view.members_below_level(COMMAND_LEVEL):
+        yield Condition(
+            "half_upgraded",
+            Severity.WARNING,
+            "all nodes run the new release, but the cluster still writes the log for the previous"
+            " one: send RAFT UPGRADE to use all new features. After that, no node can go back",
+        )
+
+
+def _check_divergence(server: ServerStatus, _cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that the last consistency check has found no nodes with different data."""
     check_result = server.last_check_result
-    if check_result is None or not check_result.diverged_nodes:
-        return {}
-    remedy = (
-        "it copies the data of the others"
-        if check_result.has_majority
-        else "find out which one is wrong, remove it with LEAVE, and start it with an empty data directory"
-    )
-    return {"nodes_differ": f"{check_result}; {remedy}"}
-
-
-def _quorum_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
-    """Return a warning if this node reaches no majority of the voters, or only a bare one."""
-    warnings: dict[str, str] = {}
-    spare_voters, name = spare_voter_count(server), server.settings.name
-    raft, links, own_id = cluster_view.raft, cluster_view.links, cluster_view.identity.node_id
-    other_voters = [m for m in raft.configuration.members if m.is_voter and m.node_id != own_id]
-    unreachable_names = [member.name for member in other_voters if not links.is_up(member.node_id)]
-    if spare_voters is not None and spare_voters < 0:
-        warnings["no_majority"] = (
-            f"{name} reaches too few nodes for writes: start {' and '.join(unreachable_names)}. Only if the disks of a"
-            f" majority are lost for good: RAFT RECOVER LOST {' '.join(unreachable_names)}"
+    if check_result is not None and check_result.diverged_nodes:
+        remedy = (
+            "it copies the data of the others"
+            if check_result.has_majority
+            else "find out which one is wrong, remove it with LEAVE, and start it with an empty data directory"
         )
-    elif spare_voters == 0 and not other_voters:
-        warnings["survives_no_loss"] = (
+        yield Condition("nodes_differ", Severity.WARNING, f"{check_result}; {remedy}")
+
+
+def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that this node reaches more than a bare majority of the voters."""
+    spare_voters, name = spare_voter_count(server), server.settings.name
+    unreachable_names = _unreachable_voter_names(cluster_view)
+    if spare_voters is not None and spare_voters < 0:
+        yield Condition(
+            "no_majority",
+            Severity.WARNING,
+            f"{name} reaches too few nodes for writes: start {' and '.join(unreachable_names)}. Only if"
+            f" the disks of a majority are lost for good: RAFT RECOVER LOST {' '.join(unreachable_names)}",
+        )
+    elif spare_voters == 0 and cluster_view.raft.configuration.voters == (server.node_id,):
+        yield Condition(
+            "survives_no_loss",
+            Severity.WARNING,
             f"{name} is the only node that has the data, so its loss would be final: start new nodes"
-            f" with -join {cluster_view.identity.client_address}"
+            f" with -join {cluster_view.identity.client_address}",
         )
     elif spare_voters == 0:
         remedy = (
@@ -144,39 +307,60 @@ def _quorum_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str
             if unreachable_names
             else "add a node to the cluster"
         )
-        warnings["survives_no_loss"] = f"the loss of one more node stops all writes: {remedy}"
-    return warnings
+        yield Condition(
+            "survives_no_loss",
+            Severity.WARNING,
+            f"the loss of one more node stops all writes: {remedy}",
+        )
 
 
-def _join_warning(server: ServerStatus, cluster_view: ClusterView) -> dict[str, str]:
-    """Return a warning if this node has peers, but would start a new cluster after a disk loss."""
+def _check_join_setting(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that a node with peers would not start a new cluster after the loss of its disk."""
     members, own_id = cluster_view.raft.configuration.members, cluster_view.identity.node_id
     peers = [member.node_id for member in members if member.node_id != own_id]
     if not peers or server.settings.join is not None or server.store is None:
-        return {}
+        return
     addresses = [cluster_view.links.client_addresses.public_address(node_id) for node_id in peers]
     join_addresses = ",".join(filter(None, (str(cluster_view.identity.client_address), *addresses)))
-    return {
-        "has_no_join": (
-            f"{server.settings.name} runs without -join: if it loses its disk, it will start a new, empty cluster."
-            f" Write -join {join_addresses} into its settings; the next start will use it"
-        )
-    }
+    yield Condition(
+        "has_no_join",
+        Severity.WARNING,
+        f"{server.settings.name} runs without -join: if it loses its disk, it will start a new, empty"
+        f" cluster. Write -join {join_addresses} into its settings; the next start will use it",
+    )
 
 
-def _lag_warnings(cluster_view: ClusterView) -> dict[str, str]:
-    """Return a warning for each reachable follower that is far behind this leader."""
-    warnings: dict[str, str] = {}
-    raft, links = cluster_view.raft, cluster_view.links
-    for follower in raft.followers:
-        member = raft.configuration.member(follower.node_id)
-        lag = raft.commit_index - follower.match_index
-        if member is not None and lag > LAG_MAX and links.is_up(follower.node_id):
-            warnings[f"behind_{member.name}"] = (
-                f"{member.name} is {lag} log entries behind: stop no other node until it has caught up."
-                " If the number grows, check its disk and network"
-            )
-    return warnings
+_CLUSTER_CHECKS: Final[tuple[Callable[[ServerStatus, ClusterView], Iterator[Condition]], ...]] = (
+    _check_cluster_mismatch,
+    _check_leader,
+    _check_own_lag,
+    _check_followers,
+    _check_upgrade,
+    _check_divergence,
+    _check_quorum,
+    _check_join_setting,
+)
+
+
+# --- measurements and texts that the checks share with other modules ---------------------
+
+
+def _unreachable_voter_names(cluster_view: ClusterView) -> list[str]:
+    """Return the names of the other voters to which this node has no link."""
+    own_id = cluster_view.identity.node_id
+    return [
+        member.name
+        for member in cluster_view.raft.configuration.members
+        if member.is_voter
+        and member.node_id != own_id
+        and not cluster_view.links.is_up(member.node_id)
+    ]
+
+
+def _format_lag(lag_entries: int, lag_us: Micros) -> str:
+    """Format a lag in entries, and also in seconds if it has reached one."""
+    seconds = f" and {lag_us // _SECOND_US} s" if lag_us >= _SECOND_US else ""
+    return f"{lag_entries} log {'entry' if lag_entries == 1 else 'entries'}{seconds}"
 
 
 def is_half_upgraded(server: ServerStatus) -> bool:
@@ -239,35 +423,3 @@ def spare_voter_count(server: ServerStatus) -> int | None:
     voters = configuration.voters
     reachable = [voter for voter in voters if voter == own_id or cluster_view.links.is_up(voter)]
     return len(reachable) - len(voters) // 2 - 1
-
-
-class HealthLog:
-    """A logger that reports each lasting health warning, repeats it hourly, and logs its end."""
-
-    def __init__(self, turn: Turn, server: ServerStatus) -> None:
-        self._turn = turn
-        self._server = server
-        self._next_check_at: Micros = 0
-        self._next_log_at: dict[str, Micros] = {}  # when to log each active warning next
-
-    def poll(self) -> None:
-        """Check the warnings, at most once per `CHECK_INTERVAL_US`, and log those that are due.
-
-        A warning is first logged when two consecutive checks find it. When it disappears, an "over"
-        line is logged, but only if the warning itself was logged: its next log time is then in the
-        future.
-        """
-        now = self._turn.now
-        if now < self._next_check_at:
-            return
-        self._next_check_at = now + CHECK_INTERVAL_US
-        warnings = health_warnings(self._server)
-        for name in [name for name in self._next_log_at if name not in warnings]:
-            if self._next_log_at.pop(name) > now:
-                self._turn.log_info("over: " + name.replace("_", " "))
-        for name, text in warnings.items():
-            if name not in self._next_log_at:
-                self._next_log_at[name] = now  # log it at the next check, if the problem persists
-            elif now >= self._next_log_at[name]:
-                self._next_log_at[name] = now + REPEAT_INTERVAL_US
-                self._turn.log_warning(text)

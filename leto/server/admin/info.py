@@ -18,7 +18,8 @@ from leto.raft.configuration import Member
 from leto.raft.types import NodeId
 from leto.resp import Double, MapReply, Reply, Request, Verbatim, parse_integer
 from leto.server.addresses import parse_address
-from leto.server.admin.health import health_warnings
+from leto.server.admin.condition import Severity
+from leto.server.admin.health import check_memory, find_conditions, is_serving
 from leto.server.admin.status import InfoFields, ServerStatus
 from leto.server.clients.command_stats import PERCENTILES
 from leto.server.clients.connection_state import SubscriptionKind
@@ -196,9 +197,10 @@ def memory_stats(server: ServerStatus) -> Reply:
 
 
 def memory_doctor(server: ServerStatus) -> Reply:
-    """Build the reply to MEMORY DOCTOR from the health warning about memory, if there is one."""
-    warning = health_warnings(server).get("memory_runs_out", "The memory of this node is in order")
-    return Verbatim(f"{warning}.\n".encode())
+    """Build the reply to MEMORY DOCTOR from the health condition about memory, if there is one."""
+    condition = next(check_memory(server), None)
+    text = "The memory of this node is in order" if condition is None else condition.text
+    return Verbatim(f"{text}.\n".encode())
 
 
 def _format_section(name: str, fields: InfoFields) -> str:
@@ -431,9 +433,14 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
 
 
 def _health_fields(server: ServerStatus) -> InfoFields:
-    """Yield the fields of INFO's Health section: the warnings that `leto status` shows."""
-    for position, text in enumerate(health_warnings(server).values()):
-        yield f"warning{position}", text
+    """Yield the fields of INFO's Health section: what `leto status` shows about this node."""
+    conditions = find_conditions(server)
+    yield "ready", int(is_serving(conditions))
+    problems = [found for found in conditions if found.severity is not Severity.WARNING]
+    warnings = [found for found in conditions if found.severity is Severity.WARNING]
+    for prefix, listed in (("problem", problems), ("warning", warnings)):
+        for position, condition in enumerate(listed):
+            yield f"{prefix}{position}", condition.text
 
 
 def _cpu_fields(server: ServerStatus) -> InfoFields:

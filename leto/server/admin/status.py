@@ -11,12 +11,16 @@ import attrs
 
 from leto.kv import KeyValueMachine
 from leto.raft.status import Status
-from leto.raft.types import Micros, NodeId
+from leto.raft.types import Index, Micros, NodeId
 from leto.server.admin.check_result import CheckResult
+from leto.server.admin.condition import Condition
+from leto.server.admin.progress_history import ProgressHistory
 from leto.server.clients.auth import AccessControl
 from leto.server.clients.client_table import ClientTable
+from leto.server.host.disk_queue import DiskQueue
 from leto.server.host.disk_space import DiskSpace
 from leto.server.host.turn import Turn
+from leto.server.log.admission import AdmissionControl
 from leto.server.log.applier import Applier
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.commit_latency import CommitLatency
@@ -44,7 +48,12 @@ class ServerStatus:
     access_control: AccessControl
     applier: Applier
     commit_latency: CommitLatency
+    admission: AdmissionControl
     disk_space: DiskSpace
+    disk_queue: DiskQueue
+    # `HealthMonitor` samples the highest known commit index, and the number of submitted disk jobs.
+    commit_history: ProgressHistory = attrs.field(factory=ProgressHistory)
+    disk_job_history: ProgressHistory = attrs.field(factory=ProgressHistory)
     process_usage: Callable[[], ProcessUsage] | None = None
     member: LocalMember | None = None
     certificate_expires_at_ms: int | None = None  # Unix time; None without TLS
@@ -57,7 +66,8 @@ class ServerStatus:
     extra_info_fields: Callable[[str], InfoFields] = lambda _section: iter(())
     # Returns the fields of each shard; empty if the cluster has never split.
     shard_fields: Callable[[], list[dict[str, str]]] = list
-    extra_warnings: Callable[[], Iterator[tuple[str, str]]] = lambda: iter(())
+    # Returns the health conditions that concern shards.
+    extra_conditions: Callable[[], Iterator[Condition]] = lambda: iter(())
     on_stats_reset: Callable[[], None] = lambda: None
     on_config_change: Callable[[], None] = lambda: None  # called after CONFIG SET
 
@@ -90,6 +100,15 @@ class ServerStatus:
     def key_count(self) -> int:
         """The number of keys in all databases."""
         return 0 if self.store is None else self.store.key_count
+
+    @property
+    def disk_stall_us(self) -> Micros:
+        """How long the oldest unfinished disk job has been pending, at least."""
+        return self.disk_job_history.lag_us(self.turn.now, self.disk_queue.finished_job_count)
+
+    def commit_lag_us(self, index: Index) -> Micros:
+        """Return how long this node has known of committed entries after `index`, at least."""
+        return self.commit_history.lag_us(self.turn.now, index)
 
     def reset_stats(self) -> None:
         """Reset the statistics in INFO, for CONFIG RESETSTAT."""

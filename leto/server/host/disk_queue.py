@@ -33,6 +33,16 @@ class DiskQueue:
         self._outstanding: deque[tuple[int, JobCallback]] = deque()
         self.has_failed = False
 
+    @property
+    def submitted_job_count(self) -> int:
+        """The number of jobs that have been submitted since the node started."""
+        return self._last_job_id
+
+    @property
+    def finished_job_count(self) -> int:
+        """The number of those jobs that are no longer outstanding."""
+        return self._last_job_id - len(self._outstanding)
+
     def submit(self, steps: Sequence[Step], on_done: JobCallback) -> None:
         """Submit the steps as one job, and call `on_done` when all of them have finished."""
         if self.has_failed:

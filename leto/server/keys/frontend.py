@@ -150,10 +150,10 @@ class KeyValueFrontend(AdminFrontend):
         """Connect the keyspace and the shards to the node's status, INFO and topology."""
         status, keyspace_info = self.status, KeyspaceInfo(machine, self._tracking)
         shard_info = self._shard_manager.create_info(status)
-        status.store, status.shard_fields, status.extra_warnings = (
+        status.store, status.shard_fields, status.extra_conditions = (
             machine,
             shard_info.shard_fields,
-            shard_info.warnings,
+            shard_info.conditions,
         )
         status.extra_info_fields = lambda section: chain(
             keyspace_info.info_fields(section), shard_info.info_fields(section)
@@ -186,6 +186,7 @@ class KeyValueFrontend(AdminFrontend):
     def on_boot(self, member: LocalMember, opened: Opened) -> None:
         """Create the parts that need a booted member, and start loading the ACL users."""
         host, log, restored = self._host, self._log, opened.restored
+        self._health_monitor.start()
         self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
         member.start_consistency_check = self._consistency_check.start
         self._shard_manager.on_boot(member, restored.entries)
@@ -200,7 +201,7 @@ class KeyValueFrontend(AdminFrontend):
         self._log.admission.on_stall()
 
     def on_disk_measured(self) -> None:
-        """Update the memory limit, along with the other periodic checks.
+        """Update the memory limit; the disk is measured a few times per second.
 
         The limit determines how large a single reply or temporary value may be, which is passed on
         to the state machine and to the parts that build replies.
@@ -208,7 +209,6 @@ class KeyValueFrontend(AdminFrontend):
         self._memory_limit.update()
         bytes_max = self._machine.read_bytes_max = self._memory_limit.temporary_bytes_max
         self._log.reads.reply_bytes_max = self._log.applier.reply_bytes_max = bytes_max
-        super().on_disk_measured()
 
     def wants_snapshot(self) -> bool:
         """Return whether memory is so scarce that a snapshot should free the log's share."""

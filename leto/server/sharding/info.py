@@ -16,6 +16,7 @@ from leto.kv.storage.keyspace import BUCKET_COUNT
 from leto.raft.configuration import MemberRole
 from leto.raft.types import NodeId
 from leto.server.addresses import parse_address
+from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.status import InfoFields, ServerStatus
 from leto.server.admin.topology import ShardView, TopologyNode
 from leto.server.sharding.gossip import RemoteShard, ShardGossip
@@ -126,16 +127,19 @@ class ShardInfo:
 
     # --- warnings ------------------------------------------------------------------------
 
-    def warnings(self) -> Iterator[tuple[str, str]]:
-        """Yield the name and text of each sharding warning: see `leto.server.admin.health`."""
+    def conditions(self) -> Iterator[Condition]:
+        """Yield the health conditions that concern shards: see `leto.server.admin.health`."""
         shard_map, splitting_names = self._gossip.shard_map, self._splitting_node_names
         if splitting_names and shard_map is not None:
-            yield "division_waits", self._describe_stalled_split(splitting_names)
+            yield Condition(
+                "split_waits", Severity.WARNING, self._describe_stalled_split(splitting_names)
+            )
         if shard_map is None:
             return
         if shard_map.own_shard is None:
-            yield (
-                "group_replaced",
+            yield Condition(
+                "shard_replaced",
+                Severity.WARNING,
                 (
                     f"a restored shard has replaced the shard of {self._status.settings.name}, which owns no"
                     " slots any more: stop its nodes"
@@ -163,29 +167,35 @@ class ShardInfo:
             " all of them are lost for good: RAFT SPLIT CANCEL"
         )
 
-    def _shard_warnings(self, shard: Shard, slots_text: str) -> Iterator[tuple[str, str]]:
+    def _shard_warnings(self, shard: Shard, slots_text: str) -> Iterator[Condition]:
         """Yield a warning if another shard has no nodes, is silent, or differs in shared state."""
-        remote, first_slot = self._gossip.remote_shards.get(shard.shard_id), shard.first_slot
+        remote = self._gossip.remote_shards.get(shard.shard_id)
         if remote is None:
-            yield (
-                f"slots_missing_{first_slot}",
+            yield Condition(
+                "shard_missing",
+                Severity.WARNING,
                 (
                     f"no node is known for the slots {slots_text}: restore the backup of that shard, then send RAFT"
                     " MEET with the address of one of its nodes"
                 ),
+                slots_text,
             )
         elif remote.is_silent:
-            yield (
-                f"group_silent_{first_slot}",
+            yield Condition(
+                "shard_unresponsive",
+                Severity.WARNING,
                 f"the shard of the slots {slots_text} does not answer ({remote.last_error}): start its nodes",
+                slots_text,
             )
         elif differences := self._differing_shared_state(remote):
-            yield (
-                f"group_differs_{first_slot}",
+            yield Condition(
+                "shard_differs",
+                Severity.WARNING,
                 (
                     f"the {' and '.join(differences)} of the slots {slots_text} differ from those of the slots"
                     f" {format_slot_range(self.own_slots)}: send ACL SETUSER, FUNCTION LOAD and CONFIG SET to each shard"
                 ),
+                slots_text,
             )
 
     # --- CLUSTER -------------------------------------------------------------------------

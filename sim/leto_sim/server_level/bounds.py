@@ -6,6 +6,7 @@ from typing import Final
 from leto.raft.actions import Write
 from leto.raft.entries import SnapshotMark
 from leto.server import Limits
+from leto.server.admin.progress_history import SAMPLES_MAX
 from leto.server.host.timers import CANCELLED_ENTRIES_MAX
 from leto.server.log.deadlines import COMPLETED_KEPT_MAX
 from leto.wal import SegmentReader, has_file, parse_received_name, segment_number, snapshot_name
@@ -205,7 +206,8 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "PeerVersions._hellos": cluster.incarnation_count,
         "PeerClocks._offsets_ms": cluster.incarnation_count,
         "LogClock._next_warning_at": member_count,
-        "HealthLog._next_log_at": 10 + member_count,  # one per kind of warning
+        "HealthMonitor._next_log_at": 10 + member_count,  # one per health condition
+        "ProgressHistory._samples": SAMPLES_MAX,
         "WriteAheadLog._segments": _segment_count(machine),
         "EntryPositions._segment_ends": _segment_count(machine)
         + DEFAULT_SIZE_MAX,  # deleted segments stay listed until a snapshot

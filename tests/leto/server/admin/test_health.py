@@ -1,12 +1,14 @@
-"""What a node says of itself before it hurts."""
+"""The health conditions of a node, from which `/readyz`, INFO and the metrics derive."""
 
 import pytest
 
 from leto.resp import OK
-from leto.server.admin.health import CHECK_INTERVAL_US, LAG_MAX, health_warnings, spare_voter_count
+from leto.server.admin.condition import Severity
+from leto.server.admin.health import LAG_MAX, find_conditions, is_serving, spare_voter_count
+from leto.server.admin.health_monitor import CHECK_INTERVAL_US
 from leto.server.host.disk_forecast import PERIOD_US, DiskForecast
 from leto.server.world import DiskSpaceMeasured, FilesRead, ProcessUsage
-from leto_adapters.http.status_document import not_ready_reason, urgent_warning
+from leto_adapters.http.metrics import render_metrics
 
 _FILLED_AND_EMPTIED = [*[100] * 10, 60, 30, 0, 0, 100]
 DAY_MS = 86_400_000
@@ -14,7 +16,99 @@ GIB = 1 << 30
 
 
 def warnings(machine):
-    return health_warnings(machine.server.status)
+    conditions = find_conditions(machine.server.status)
+    return {found.name: found.text for found in conditions if found.severity is Severity.WARNING}
+
+
+def problems(machine):
+    conditions = find_conditions(machine.server.status)
+    return {c.name: c.text for c in conditions if c.severity is not Severity.WARNING}
+
+
+def is_ready(machine):
+    return is_serving(find_conditions(machine.server.status))
+
+
+def test_a_node_whose_disk_hangs_is_not_ready_and_the_disk_is_named(world):
+    leader, follower, _ = world.cluster()
+    follower.holds_disk = True
+    assert OK == world.client(leader).execute("SET a 1")
+
+    world.run(3_000)
+
+    assert (False, True) == (is_ready(follower), is_ready(leader))
+    assert "problem0:the disk of id2 hangs" in str(world.client(follower).execute("INFO health"))
+    assert "check the disk and the process of id2" in problems(leader)["member_unresponsive"]
+    metrics = render_metrics(follower.server.status).decode()
+    assert "leto_ready 0.0" in metrics
+    assert '{condition="disk_hangs",severity="not_serving",subject=""} 1.0' in metrics
+    world.run(20_000)
+    assert any(log.event.startswith("the disk of id2 hangs") for log in follower.logs)
+
+    follower.release_disk()
+    world.run(1_000)
+    assert [{}, {}] == [problems(leader), problems(follower)]
+
+
+def test_a_single_node_whose_disk_hangs_is_not_ready(world):
+    machine = world.founded()
+    machine.holds_disk = True
+    world.client(machine).send("SET a 1")
+
+    world.run(3_000)
+
+    assert ["disk_hangs"] == list(problems(machine))
+
+
+def test_a_node_that_cannot_reach_the_leader_names_the_links(world):
+    leader, follower, _ = world.cluster()
+
+    follower.cut_off()
+    world.run(3_000)
+
+    assert not is_ready(follower)
+    assert {"no_leader": "id2 knows no leader: it has no link to id1 and id3"} == problems(follower)
+    assert "id2 has not responded to its leader id1" in problems(leader)["member_unresponsive"]
+    assert "the link between them is down" in problems(leader)["member_unresponsive"]
+
+
+def test_a_node_that_stops_is_not_ready(world):
+    leader, *others = world.cluster()
+    for machine in others:
+        machine.is_frozen = True  # so that the leader waits for a successor
+
+    leader.ask_to_stop()
+
+    assert ({"stopping": "id1 is stopping"}, False) == (problems(leader), is_ready(leader))
+
+
+def test_nodes_with_full_disks_stay_ready_while_reads_and_deletions_work(world):
+    machines = world.cluster()
+    client = world.client(machines[0])
+    assert OK == client.execute("SET a 1")
+    for machine in machines:
+        machine.tell(DiskSpaceMeasured(machine.settings.limits.disk_reserve_bytes // 2))
+    world.run(3_000)
+
+    assert [b"1", 1] == [client.execute("GET a"), client.execute("DEL a")]
+    assert [["disk_full"]] * 3 == [list(problems(machine)) for machine in machines]
+    assert all(map(is_ready, machines))
+
+    machines[0].tell(DiskSpaceMeasured(0))
+    world.settle()
+    assert not is_ready(machines[0])
+
+
+def test_a_follower_that_lacks_a_single_entry_for_seconds_is_behind(world):
+    leader, follower, _ = world.cluster()
+    follower.tell(DiskSpaceMeasured(follower.settings.limits.disk_reserve_bytes // 2))
+    assert OK == world.client(leader).execute("SET a 1")
+
+    world.run(3_000)
+
+    assert "id2 is 1 log entry and 2 s behind its leader" in problems(leader)["member_behind"]
+    assert b"1" == world.client(follower).execute("GET a")
+    assert is_ready(follower)
 
 
 def test_a_healthy_cluster_has_nothing_to_say(world):
@@ -66,10 +160,8 @@ def test_a_certificate_that_ends_is_told(days, words, world):
     machine.tell(FilesRead(secrets=(), certificate_ends_ms=ends_ms))
     world.settle()
 
-    assert words in warnings(machine)["certificate_ends"]
-    assert (days < 0) == urgent_warning(machine.server.status).startswith(
-        "the certificate has expired"
-    )
+    assert words in (problems if days < 0 else warnings)(machine)["certificate_expires"]
+    assert is_ready(machine)
 
 
 def test_a_process_that_takes_nearly_all_memory_is_told(world):
@@ -90,23 +182,22 @@ def test_data_that_reaches_its_limit_is_told_before_and_then(world):
 
     assert OK == client.execute(f"CONFIG SET maxmemory {data_bytes + 100}")
     assert "has reached 99 % of -maxmemory" in warnings(machine)["memory_runs_out"]
-    assert "" == urgent_warning(machine.server.status)
+    assert {} == problems(machine)
 
     assert OK == client.execute(f"CONFIG SET maxmemory {data_bytes}")
-    assert urgent_warning(machine.server.status).startswith("memory full")
-    assert "" == not_ready_reason(
-        machine.server.status
-    )  # else a load balancer would take all nodes out
+    assert problems(machine)["memory_full"].startswith("memory full")
+    assert is_ready(machine)  # else a load balancer would take all nodes out
 
 
 def test_a_node_that_is_far_behind_is_not_ready(world):
     machine = world.founded()
-    assert "" == not_ready_reason(machine.server.status)
+    assert is_ready(machine)
     state = machine.node_at_work.raft_driver.status._state
 
     state.last_applied -= LAG_MAX + 1
 
-    assert f"{LAG_MAX + 1} entries behind" == not_ready_reason(machine.server.status)
+    assert problems(machine)["behind"].startswith(f"id1 is {LAG_MAX + 1} log entries behind")
+    assert not is_ready(machine)
 
 
 def test_a_disk_that_fills_is_told_with_the_hours_that_are_left(world):
@@ -117,7 +208,7 @@ def test_a_disk_that_fills_is_told_with_the_hours_that_are_left(world):
         world.run(PERIOD_US // 1000)
 
     assert "the disk of id1 will be full in 1 hours" in warnings(machine)["disk_fills"]
-    assert any("will be full in 1 hours" in log.event for log in machine.logs)
+    assert any("the disk of id1 will be full" in log.event for log in machine.logs)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +229,6 @@ def test_what_lasts_is_logged_once_and_so_is_its_end(world):
 
     def look(times):
         for _ in range(times):
-            first.tell(DiskSpaceMeasured(1 << 40))
             world.run(CHECK_INTERVAL_US // 1000)
 
     look(4)

@@ -3,9 +3,9 @@
 import attrs
 
 from leto.resp import OK, ErrorReply
+from leto.server.admin.health import find_conditions
 from leto.server.log.errors import LOADING_DISK_FULL
 from leto.server.world import DiskSpaceMeasured
-from leto_adapters.http.status_document import not_ready_reason
 
 LOADING = ErrorReply("LOADING Leto is loading the dataset in memory")
 NO_AUTH = ErrorReply("NOAUTH Authentication required.")
@@ -136,7 +136,7 @@ def test_a_node_that_cannot_start_for_lack_of_room_says_so(world):
     world.settle()
 
     assert LOADING_DISK_FULL == ask(machine, "AUTH old")
-    assert "the disk is full" == not_ready_reason(machine.server.status)
+    assert ["disk_full", "loading"] == [c.name for c in find_conditions(machine.server.status)]
 
 
 def test_a_long_log_is_searched_in_steps(world):

@@ -1,0 +1,63 @@
+"""The periodic part of the health checks: sampling progress, and logging lasting conditions.
+
+The monitor has its own timer, so it keeps running while the disk hangs.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+from leto.server.admin.health import find_conditions
+from leto.server.admin.status import ServerStatus
+from leto.server.host.timers import Timer, Timers
+
+if TYPE_CHECKING:
+    from leto.raft.types import Micros
+
+SAMPLE_INTERVAL_US: Final = 1_000_000
+CHECK_INTERVAL_US: Final = 10_000_000
+REPEAT_INTERVAL_US: Final = 3_600_000_000
+
+
+class HealthMonitor:
+    """A timer that samples progress, and logs each lasting condition, hourly, and its end."""
+
+    def __init__(self, server: ServerStatus, timers: Timers) -> None:
+        self._server = server
+        self._turn = server.turn
+        self._timer = Timer(timers, self._on_timer)
+        self._next_check_at: Micros = 0
+        # When to log each active condition next, by its name and subject.
+        self._next_log_at: dict[tuple[str, str], Micros] = {}
+
+    def start(self) -> None:
+        """Start sampling. Call this when the node has booted."""
+        self._timer.set_in(SAMPLE_INTERVAL_US)
+
+    def _on_timer(self) -> None:
+        """Sample the commit index and the disk queue, and check the conditions if that is due."""
+        server, now = self._server, self._turn.now
+        self._timer.set_in(SAMPLE_INTERVAL_US)
+        raft = server.raft
+        assert raft is not None, "the monitor starts when the node has booted"
+        server.commit_history.record(now, raft.last_applied + raft.lag)
+        server.disk_job_history.record(now, server.disk_queue.submitted_job_count)
+        if now >= self._next_check_at:
+            self._next_check_at = now + CHECK_INTERVAL_US
+            self._log_conditions(now)
+
+    def _log_conditions(self, now: "Micros") -> None:
+        """Log the conditions that are due, and those that have ended.
+
+        A condition is first logged when two consecutive checks find it. Its end is logged only if
+        the condition itself was: its next log time is then in the future.
+        """
+        texts = {(found.name, found.subject): found.text for found in find_conditions(self._server)}
+        for key in [key for key in self._next_log_at if key not in texts]:
+            if self._next_log_at.pop(key) > now:
+                name, subject = key
+                self._turn.log_info(f"over: {name.replace('_', ' ')} {subject}".rstrip())
+        for key, text in texts.items():
+            if key not in self._next_log_at:
+                self._next_log_at[key] = now  # log it at the next check, if it persists
+            elif now >= self._next_log_at[key]:
+                self._next_log_at[key] = now + REPEAT_INTERVAL_US
+                self._turn.log_warning(text)
