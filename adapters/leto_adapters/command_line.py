@@ -63,7 +63,7 @@ from leto_adapters.options import (
 from leto_adapters.reload import ReadSecrets, Reloader
 from leto_adapters.resources import raise_file_limit
 from leto_adapters.runtime import Listeners, Runtime, process_use
-from leto_adapters.version import not_compiled_reason, running_version
+from leto_adapters.version import running_version
 from leto_adapters.watchdog import Watchdog
 
 # This includes names from `options` and `option_values`, which earlier releases defined here.
@@ -240,18 +240,12 @@ def _format_banner(settings: Settings, directory: DataDirectory, tls: Tls | None
     address = settings.listen_address
     host_flag = f" -h {address.host}" if address.has_specific_host else ""
     tls_flags = f" --tls --cacert {tls.authority}" if tls is not None else ""
-    uncompiled_reason = not_compiled_reason()
     return "\n".join(
         (
             f"leto {settings.version}: node {settings.name}, process {os.getpid()}",
             f"clients on {address}, peers on {settings.peer_bind_address}",
             f"data in {directory.path.resolve()}",
             f"try: redis-cli{host_flag} -p {address.port}{tls_flags}",
-            *(
-                [f"at half the speed of a compiled Leto: {uncompiled_reason}"]
-                if uncompiled_reason
-                else []
-            ),
         )
     )
 

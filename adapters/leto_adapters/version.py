@@ -22,12 +22,6 @@ def running_version() -> str:
     return version_of(_SOURCES)
 
 
-def not_compiled_reason() -> str:
-    """Return why the build failed to compile Leto; empty if it succeeded or did not try."""
-    reason_file = _INSTALLED / "leto" / "not_compiled.txt"
-    return reason_file.read_text("utf-8") if reason_file.is_file() else ""
-
-
 def version_of(sources: Path = _SOURCES) -> str:
     """Return the version of a build of `sources`, such as `0.2.0.dev0+g8262b3b8`."""
     release: str = runpy.run_path(str(sources / "leto" / "version.py"))["NUMBER"]

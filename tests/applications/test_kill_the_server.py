@@ -1,6 +1,5 @@
 """The tutorial on killing a server, followed step by step with a wheel and arq's own example."""
 
-import os
 import re
 import shutil
 import subprocess
@@ -35,8 +34,7 @@ def newcomer(tmp_path_factory):
         )
 
     build = [sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation", ROOT]
-    plain = {**os.environ, "HATCH_BUILD_NO_HOOKS": "true"}  # in seconds
-    subprocess.run([*build, "-w", folder], check=True, capture_output=True, env=plain)
+    subprocess.run([*build, "-w", folder], check=True, capture_output=True)
     (wheel,) = folder.glob("*.whl")
     for command in COMMANDS:
         done = run(command.replace("./leto[", f"{wheel}["))

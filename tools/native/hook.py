@@ -1,9 +1,8 @@
 """The hatchling build hook that adds compiled modules to Leto's wheel.
 
 mypyc compiles the modules that `tools.native.sources` lists, for the current Python and machine.
-Python imports these instead of the source files next to them. If compiling is impossible, the wheel
-is pure Python and records the reason, unless `HATCH_BUILD_HOOK_ENABLE_CUSTOM=true` requires a
-compiled wheel: then the build fails.
+Python imports these instead of the source files next to them. The hook runs only with
+`HATCH_BUILD_HOOK_ENABLE_CUSTOM=true`, and then the build fails if it cannot compile.
 """
 
 import os
@@ -35,23 +34,12 @@ class NativeHook(BuildHookInterface[Any]):
         """Compile the modules, and add the libraries to the wheel's files in `build_data`."""
         if version == "editable":
             return  # compiled modules would hide edits to their sources
+        if problem := _check_toolchain():
+            raise RuntimeError(f"Leto cannot be compiled: {problem}")
         folder = Path(self.directory).resolve() / "native"
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
-        problem = _check_toolchain()
-        if problem is None:
-            try:
-                self._compile(folder)
-            except Exception as error:  # noqa: BLE001 - an uncompiled wheel is better than none
-                problem = f"it could not be compiled: {error}"
-        if problem is not None:
-            if os.environ.get("HATCH_BUILD_HOOK_ENABLE_CUSTOM") == "true":
-                raise RuntimeError(problem)
-            self.app.display_warning(f"this wheel is not compiled: {problem}")
-            reason_file = folder / "not_compiled.txt"  # read by `leto_adapters.version`
-            reason_file.write_text(problem, "utf-8")
-            build_data["force_include"][str(reason_file)] = f"leto/{reason_file.name}"
-            return
+        self._compile(folder)
         for library in sorted(folder.glob("*.so")) + sorted(folder.glob("leto*/**/*.so")):
             build_data["force_include"][str(library)] = str(library.relative_to(folder))
         support_module = folder / "leto" / "native_fields.py"
