@@ -56,6 +56,7 @@ class EntryId:
 
 
 BEFORE_LOG: Final = EntryId(term=0, index=0)
+"""The id that precedes the first entry of every log."""
 
 
 class Rng(Protocol):

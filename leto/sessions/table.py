@@ -29,9 +29,14 @@ from typing import Final
 
 import attrs
 
-SESSION_TTL_MS: Final = 3_600_000  # §6.3 suggests about an hour
+SESSION_TTL_MS: Final = 3_600_000
+"""The default time after which an idle session expires. §6.3 suggests about an hour."""
+
 SESSIONS_MAX: Final = 100_000
-COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # the maximum number of cached results for one session
+"""The default limit on the number of sessions."""
+
+COMMANDS_IN_FLIGHT_MAX: Final = 1_000
+"""The maximum number of cached results for one session."""
 
 # The measured memory use of a session, and of a result apart from its bytes.
 SESSION_OVERHEAD_BYTES: Final = 450

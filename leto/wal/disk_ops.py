@@ -63,3 +63,4 @@ class ReadAt:
 
 
 Step: TypeAlias = WriteAt | SyncFile | SyncDirectory | Rename | Truncate | Delete | ReadAt
+"""One file operation that a driver performs for the write-ahead log."""

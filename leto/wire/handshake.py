@@ -85,12 +85,19 @@ class Hello:
 
 @attrs.frozen
 class Ping:
-    """A keepalive message, which also carries the sender's clocks."""
+    """A keepalive message, which also carries the sender's clocks.
 
-    unix_ms: int = 0  # the sender's wall clock; added in version 1.1
-    term: Term = 0  # the term in which the sender leads; this and later fields: version 1.2
-    stamp_us: int = 0  # the leader's clock for log timestamps, which is monotonic
-    has_readers: bool = False  # the sender serves stale reads, and wants commits promptly
+    Attributes:
+        unix_ms: The sender's wall clock. Added in wire version 1.1; the other fields in 1.2.
+        term: The term in which the sender leads.
+        stamp_us: The leader's clock for log timestamps, which is monotonic.
+        has_readers: Whether the sender serves stale reads, and so wants to learn of commits soon.
+    """
+
+    unix_ms: int = 0
+    term: Term = 0
+    stamp_us: int = 0
+    has_readers: bool = False
 
 
 class GoodbyeCode(IntEnum):

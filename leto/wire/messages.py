@@ -90,7 +90,11 @@ PeerMessage: TypeAlias = Message | Hello | Ping | Goodbye | Proof | ServerMessag
 
 @attrs.frozen
 class Unreadable:
-    """The result of decoding a malformed frame. The caller must close the connection."""
+    """The result of decoding a malformed frame. The caller must close the connection.
+
+    Attributes:
+        reason: The defect of the frame, for a log line.
+    """
 
     reason: str
 

@@ -114,18 +114,22 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     @rule(milliseconds=st.integers(1, _LONGEST_MS))
     def let_time_pass(self, milliseconds: int) -> None:
+        """Advance the simulated time."""
         self.cluster.run_for(milliseconds * MS)
 
     @rule(node=_nodes)
     def crash(self, node: int) -> None:
+        """Kill the process of a node."""
         self.cluster.crash(self.name(node))
 
     @rule(node=_nodes)
     def restart(self, node: int) -> None:
+        """Start a node that is down."""
         self.cluster.start(self.name(node))
 
     @rule(node=_nodes)
     def take_snapshot(self, node: int) -> None:
+        """Ask a node to save a snapshot."""
         self.cluster.take_snapshot(self.name(node))
 
     @rule(node=_nodes)
@@ -145,10 +149,12 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     @rule(node=_nodes)
     def pause(self, node: int) -> None:
+        """Suspend the process of a node, as SIGSTOP does."""
         self.cluster.pause(self.name(node))
 
     @rule(node=_nodes)
     def resume(self, node: int) -> None:
+        """Let a paused node continue."""
         self.cluster.resume(self.name(node))
 
     @rule(sides=st.lists(st.booleans(), min_size=2, max_size=7))
@@ -163,18 +169,22 @@ class ClusterStateMachine(RuleBasedStateMachine):
 
     @rule()
     def heal(self) -> None:
+        """End all faults."""
         self.cluster.heal()
 
     @rule()
     def add_node(self) -> None:
+        """Ask the cluster to add a new node."""
         self.cluster.add_node()
 
     @rule(node=_nodes)
     def remove_node(self, node: int) -> None:
+        """Ask the cluster to remove a node."""
         self.cluster.remove_node(self.name(node))
 
     @rule(node=_nodes)
     def transfer_leadership(self, node: int) -> None:
+        """Ask the leader to transfer leadership to a node."""
         self.cluster.transfer_leadership(self.name(node))
 
     @invariant()

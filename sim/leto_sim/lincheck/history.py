@@ -62,11 +62,17 @@ class OperationEncoder(Protocol[_Command_contra, _Result_contra]):
 
 
 class Dialect(OperationEncoder[CommandT, ResultT], Protocol[CommandT, ResultT]):
-    """The JSON encoding of one model's commands and results. Decoding may raise `FieldError`."""
+    """The JSON encoding of one model's commands and results. Decoding may raise `FieldError`.
+
+    Attributes:
+        name: The name by which a history file selects this model.
+        model: The sequential specification that the history is checked against.
+        silent: The names of the commands that have no result.
+    """
 
     name: str
     model: Model[CommandT, ResultT]
-    silent: frozenset[str] = frozenset()  # the names of the commands that have no result
+    silent: frozenset[str] = frozenset()
 
     def decode(self, name: str, arguments: Sequence[Json]) -> CommandT:
         """Return the command with this name and these arguments."""

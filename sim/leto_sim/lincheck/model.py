@@ -46,6 +46,7 @@ class Impossible(Enum):
 
 
 IMPOSSIBLE: Final = Impossible.HERE
+"""The value that a model returns if an operation cannot occur in a state."""
 
 States: TypeAlias = Sequence[Hashable]
 """The candidate states that an operation's result implies; empty if any state is possible."""

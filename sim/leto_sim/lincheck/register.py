@@ -19,14 +19,23 @@ class Read:
 
 @attrs.frozen
 class WriteValue:
-    """A write of `value` to the register. Its result is None."""
+    """A write of `value` to the register. Its result is None.
+
+    Attributes:
+        value: The new value.
+    """
 
     value: RegisterValue
 
 
 @attrs.frozen
 class CompareAndSet:
-    """A write of `value` if the register holds `expected`. Its result is whether it wrote."""
+    """A write of `value` if the register holds `expected`. Its result is whether it wrote.
+
+    Attributes:
+        expected: The value that the register must hold.
+        value: The new value.
+    """
 
     expected: RegisterValue
     value: RegisterValue

@@ -65,7 +65,11 @@ class KeyCommand:
 
 @attrs.frozen
 class ErrorReply:
-    """An error reply caused by the key's value. The command has changed nothing."""
+    """An error reply caused by the key's value. The command has changed nothing.
+
+    Attributes:
+        text: The error message.
+    """
 
     text: str = ""
 

@@ -56,19 +56,32 @@ _CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9)
 class Scenario(AnyScenario):
     """The complete input of a node-level run. The same scenario always gives the same run."""
 
-    learners: int = 0  # how many of the last nodes are learners
-    priorities: tuple[int, ...] = ()  # of the first nodes; the others have priority 1
+    learners: int = 0
+    """How many of the last nodes are learners."""
+    priorities: tuple[int, ...] = ()
+    """The election priorities of the first nodes. The others have priority 1."""
     weather: NetworkConditions = CALM_NETWORK
+    """The network conditions: delays, losses and duplicates."""
     disk: DiskSpeed = attrs.field(factory=DiskSpeed)
-    machine_us: Micros = 100  # mean time to apply entries, or to read or write a snapshot
-    snapshot_us: Micros = 0  # extra time to write a snapshot, to simulate a large state
-    clock_drift: float = 0.0  # each clock is fast or slow by up to half of this fraction
-    breaks_clock_bound: bool = False  # clock errors exceed the lease bound; reads may be stale
-    lease_us: Micros = 0  # the lease duration in the initial configuration
-    tells_deaths: bool = False  # whether nodes are notified when a peer's process dies
-    heals_core_only: bool = False  # heal only a quorum first, and require it to make progress
+    """The latency of the disks."""
+    machine_us: Micros = 100
+    """The mean time to apply entries, or to read or write a snapshot."""
+    snapshot_us: Micros = 0
+    """Extra time to write a snapshot, which simulates a large state."""
+    clock_drift: float = 0.0
+    """Each clock is fast or slow by up to half of this fraction."""
+    breaks_clock_bound: bool = False
+    """Whether clock errors exceed what leases tolerate, so that reads may be stale."""
+    lease_us: Micros = 0
+    """The lease duration in the initial configuration."""
+    tells_deaths: bool = False
+    """Whether nodes are notified when the process of a peer dies."""
+    heals_core_only: bool = False
+    """Whether only a quorum is healed at first, and must make progress alone."""
     habits: ClientProfile = attrs.field(factory=ClientProfile)
+    """The client profile: the number of clients, and what they request."""
     plan: tuple[PlannedFault, ...] = ()
+    """The faults, with their times."""
 
 
 def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_000) -> Scenario:

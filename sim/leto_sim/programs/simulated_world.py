@@ -267,6 +267,7 @@ class World:
 
     @property
     def now_us(self) -> Micros:
+        """The simulated time in microseconds."""
         return self.servers.now_us
 
     @property

@@ -77,7 +77,8 @@ class CustomFault(Protocol):
 
     # Names from earlier releases. A fault may define these instead.
     if not TYPE_CHECKING:
-        strike, mend = inject, heal
+        strike = inject
+        mend = heal
 
 
 @attrs.frozen(kw_only=True)

@@ -171,7 +171,8 @@ class Workload(Protocol):
 
     # Names from earlier releases. A workload may define these instead.
     if not TYPE_CHECKING:
-        judge, last_look = check, final_requests
+        judge = check
+        last_look = final_requests
 
 
 class Registers(StateMachine):

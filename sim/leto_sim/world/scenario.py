@@ -27,11 +27,17 @@ class AnyScenario:
     """The fields that the scenarios of both levels share."""
 
     seed: int
+    """The seed of every random choice in the run."""
     nodes: int = 3
-    events_max: int = 10_000  # limits the fault phase; the recovery phase is short
-    duration_us: Micros = 60_000 * MS  # limits the fault phase, in virtual time
+    """The initial number of nodes."""
+    events_max: int = 10_000
+    """The number of events after which the fault phase ends. The recovery phase is short."""
+    duration_us: Micros = 60_000 * MS
+    """The simulated time after which the fault phase ends."""
     config: Config = attrs.field(factory=Config)
-    plan: tuple[Hashable, ...] = ()  # the faults, with their times
+    """The Raft settings of every node."""
+    plan: tuple[Hashable, ...] = ()
+    """The faults, with their times."""
 
 
 def draw_fields(rng: Random, factory: Callable[..., ValueT], choices: Choices) -> ValueT:
