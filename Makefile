@@ -14,7 +14,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup --no-load
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
-.PHONY: help demo playground servers test thorough bench dissertation soak torture check lint layout mypy imports compiled wheel native format constraints clean
+.PHONY: help demo docs playground servers test thorough bench dissertation soak torture check lint layout mypy imports compiled wheel native format constraints clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -26,8 +26,11 @@ playground: $(VENV)/test.stamp tools/playground/node_modules ## Three servers in
 	$(BIN)/python tools/playground/build.py
 	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/playground 8000
 
-tools/playground/node_modules: tools/playground/package-lock.json
-	npm ci --prefix tools/playground --no-audit --no-fund
+docs: $(VENV)/docs.stamp tools/playground/node_modules tools/site/node_modules ## Build the documentation site in build/site (needs npm)
+	$(BIN)/python -m tools.site.build
+
+tools/%/node_modules: tools/%/package-lock.json
+	npm ci --prefix $(@D) --no-audit --no-fund
 	@touch $@
 
 test: $(VENV)/bench.stamp ## Run the tests; ARGS="tests/leto -k inline" runs a part of them
@@ -138,6 +141,6 @@ $(VENV)/run.stamp: tools/constraints/run.txt pyproject.toml
 	$(INSTALL) --no-build-isolation --editable .
 	@touch $@
 
-$(VENV)/test.stamp $(VENV)/bench.stamp $(VENV)/check.stamp: $(VENV)/%.stamp: tools/constraints/%.txt $(VENV)/run.stamp
+$(VENV)/test.stamp $(VENV)/bench.stamp $(VENV)/check.stamp $(VENV)/docs.stamp: $(VENV)/%.stamp: tools/constraints/%.txt $(VENV)/run.stamp
 	$(INSTALL) --require-hashes --requirement $<
 	@touch $@

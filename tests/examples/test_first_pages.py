@@ -78,13 +78,13 @@ class Terminals:
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
-    """A folder with the content of a wheel that is not compiled, which takes seconds."""
+    """A folder with the content of a wheel, which by default is plain Python."""
     folder = tmp_path_factory.mktemp("installed")
     pip = [sys.executable, "-m", "pip", "--quiet"]
-    plain = {**os.environ, "HATCH_BUILD_NO_HOOKS": "true"}
     build = [*pip, "wheel", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
-    subprocess.run(build, check=True, capture_output=True, env=plain)
+    subprocess.run(build, check=True, capture_output=True)
     (wheel,) = folder.glob("*.whl")
+    assert wheel.name.endswith("py3-none-any.whl")
     subprocess.run([*pip, "install", "--no-deps", "--target", folder, wheel], check=True)
     return folder
 
@@ -125,12 +125,27 @@ def test_the_readme_shows_a_failover(terminals):
             assert comes(lambda: "master" in {role(terminals, p) for p in (6379, 7379)})
 
 
-@pytest.mark.thorough
-def test_the_readme_shows_a_simulation(terminals):
-    for command in re.findall(r"^\$ (leto-sim run \S.*?)  ", README, re.MULTILINE):
-        assert "every property holds" in terminals.run(
-            command.replace("--level", "--events 100 --level")
-        )
+def save_example(terminals, name):
+    """Save the README's example with this file name in the terminals' folder."""
+    [code] = re.findall(rf"```python\n(# {name}\n.*?)```", README, re.DOTALL)
+    (terminals.folder / name).write_text(code)
+
+
+def test_the_readme_shows_how_a_simulation_finds_a_bug(terminals):
+    save_example(terminals, "lock.py")
+    [shown] = [output for command, output in blocks(README) if command == "python lock.py"]
+
+    printed = terminals.run(f"! {sys.executable} lock.py 2>&1")
+
+    assert printed.endswith(shown.removeprefix("...\n"))
+
+
+def test_the_readme_shows_an_embedded_node(terminals):
+    save_example(terminals, "visits.py")
+
+    printed = [terminals.run(f"{sys.executable} visits.py") for _ in range(2)]
+
+    assert ["1\n", "2\n"] == printed
 
 
 def test_the_first_tutorial_goes_as_it_is_printed(terminals):

@@ -209,3 +209,12 @@ def test_no_text_says_to_install_leto_from_the_package_index():
     found = [path for path in texts if re.search(r"install ['\"]?leto-raft", path.read_text())]
 
     assert [] == found
+
+
+def test_every_page_of_the_manual_is_in_its_table_of_contents():
+    docs = ROOT / "docs"
+    listed = re.findall(r"\]\((.+?)\)", (docs / "README.md").read_text())
+
+    pages = {page.relative_to(docs).as_posix() for page in docs.rglob("*.md")}
+
+    assert set() == pages - set(listed), "add a line to docs/README.md"

@@ -1,8 +1,8 @@
 """Pin the version and hashes of every dependency: `make constraints`.
 
 This reads `pyproject.toml` and writes `run.txt` (what Leto needs to be built and to run),
-`test.txt`, `bench.txt` and `check.txt` next to this file. Each file includes the previous one. They
-name no package index, so they work with any mirror.
+`test.txt`, `bench.txt`, `check.txt` and `docs.txt` next to this file. Each file includes the
+previous one. They name no package index, so they work with any mirror.
 
 Requirements keep their extras. Debian's pip treats a name without extras as a different
 requirement, and rejects it as soon as a newer version is published.
@@ -23,11 +23,12 @@ STAGES: dict[str, tuple[str, ...]] = {
     "test": ("uvloop", "sim", "test"),
     "bench": ("uvloop", "sim", "test", "bench"),
     "check": ("uvloop", "sim", "test", "bench", "check"),
+    "docs": ("uvloop", "sim", "test", "bench", "check", "docs"),
 }
 
 
 def main() -> None:
-    """Write the four constraint files."""
+    """Write the constraint files."""
     with tempfile.TemporaryDirectory() as temporary_directory:
         venv.create(temporary_directory, with_pip=True)
         python = Path(temporary_directory) / "bin" / "python"

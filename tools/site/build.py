@@ -1,0 +1,54 @@
+"""Build the documentation site as a folder of static files, build/site: `make docs`.
+
+The build fails on a broken link, and on a public name without documentation. The site loads nothing
+from other hosts, and its search also works when the pages are opened as local files.
+"""
+
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+from typing import Final
+
+import tomli_w
+
+from tools.playground.build import build as build_playground
+from tools.site.api import SOURCE_ROOTS, write_api_pages
+from tools.site.pages import ROOT, copy_pages, read_navigation
+
+HERE: Final = Path(__file__).resolve().parent
+WORK: Final = ROOT / "build" / "site-sources"
+TARGET: Final = ROOT / "build" / "site"
+
+
+def build() -> Path:
+    """Rebuild the site from scratch, and return its folder."""
+    shutil.rmtree(WORK, ignore_errors=True)
+    shutil.rmtree(TARGET, ignore_errors=True)
+    sources = WORK / "docs"
+    copy_pages(sources)
+    parts = read_navigation()
+    parts["Start"].append({"Playground": "playground/index.html"})
+    parts["API"] += write_api_pages(sources)
+    shutil.copytree(build_playground(), sources / "playground")
+    shutil.copy(HERE / "site.css", sources)
+    shutil.copy(HERE / "node_modules/iframe-worker/shim/index.js", sources / "iframe-worker.js")
+
+    config = tomllib.loads((HERE / "zensical.toml").read_text())
+    project = config["project"]
+    project["nav"] = [{title: entries} for title, entries in parts.items()]
+    project["plugins"]["mkdocstrings"]["handlers"]["python"]["paths"] = [*map(str, SOURCE_ROOTS)]
+    (WORK / "zensical.toml").write_text(tomli_w.dumps(config))
+    generator = subprocess.run(
+        [sys.executable, "-m", "zensical", "build", "--strict", "-f", WORK / "zensical.toml"],
+        cwd=ROOT,  # so that the generator can import `tools.site.docstrings`
+        check=False,
+    )
+    if generator.returncode:
+        raise SystemExit(generator.returncode)
+    return (WORK / "site").rename(TARGET)
+
+
+if __name__ == "__main__":
+    sys.stdout.write(f"{build() / 'index.html'}\n")
