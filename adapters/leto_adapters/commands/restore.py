@@ -4,12 +4,10 @@ The backup becomes the node's only snapshot. The cluster gets a new id, so its n
 the old cluster reject each other's messages.
 """
 
-import os
 import random
 import time
-from argparse import ArgumentTypeError
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 from leto.kv.sharding import changes
@@ -22,13 +20,14 @@ from leto.raft.types import EntryId
 from leto.resp import encode_request
 from leto.server.log.boot import bootstrap_log
 from leto.server.log.entries import encode_entry
-from leto.server.settings import InvalidSettings, Settings
+from leto.server.settings import Settings
 from leto.wal import Recovered, SyncFile, WriteAt, snapshot_name
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup, read_backup
+from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
 from leto_adapters.commands.shards import ALL_SLOTS, parse_slot_range
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.directory import DataDirectory, DirectoryUnusable
+from leto_adapters.directory import DataDirectory
 from leto_adapters.disk import Files
 
 
@@ -36,20 +35,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run `leto restore`; return 0 once the data directory is ready."""
     parser = subcommand.Parser("restore")
     parser.add_path("file", "a file from `leto backup`")
-    parser.add_argument(
-        *("-raftdir", "--raftdir"),
-        type=Path,
-        required=True,
-        metavar="DIR",
-        help="data directory to create; it must be empty or not exist",
-    )
-    parser.add_argument(
-        *("-id", "--id"),
-        type=_parse_node_name,
-        required=True,
-        metavar="NAME",
-        help="name of the node",
-    )
+    add_new_node_flags(parser)
     parser.add_argument(
         "--slot",
         type=int,
@@ -100,14 +86,6 @@ def _select_backup(backups: Sequence[Backup], slot: int | None) -> Backup:
     return matches[0]
 
 
-def _parse_node_name(name: str) -> Settings:
-    """Validate a node name, and return default settings with that name."""
-    try:
-        return Settings(name=name)
-    except InvalidSettings as error:
-        raise ArgumentTypeError(str(error)) from error
-
-
 def restore(backup: Backup, path: Path, settings: Settings) -> None:
     """Create a data directory at `path` from a backup. On failure, leave the directory empty.
 
@@ -120,24 +98,8 @@ def restore(backup: Backup, path: Path, settings: Settings) -> None:
     """
     if int(backup.description["command_level"]) > COMMAND_LEVEL:
         raise Failed(f"{backup.path} was written by a newer Leto: restore it with that one")
-    try:
-        directory = DataDirectory(path)
-    except DirectoryUnusable as error:
-        raise Failed(str(error)) from error
-    with closing(directory):
-        existing_files = directory.files()
-        if existing_files:
-            raise Failed(
-                f"{path} is not empty, it has {existing_files[0].name}: give another directory"
-            )
-        try:
-            _write_data_directory(backup, directory, settings)
-        except BaseException:
-            # Delete the partial data, so that no node starts from it.
-            for file in directory.files():
-                with suppress(OSError):
-                    os.unlink(file.name, dir_fd=directory.descriptor)
-            raise
+    with create_empty_directory(path) as directory:
+        _write_data_directory(backup, directory, settings)
 
 
 def _write_data_directory(backup: Backup, directory: DataDirectory, settings: Settings) -> None:

@@ -80,6 +80,19 @@ def decode_requests(
     assert parser.buffered_bytes == 0, "an entry holds whole requests"
 
 
+def decode_entry_requests(data: bytes) -> Iterator[Request]:
+    """Yield the requests of all batches in an encoded entry."""
+    for _, _, start, end, _ in batch_spans(data):
+        yield from decode_requests(data, start, end)
+
+
+def find_requests(data: bytes, prefix: Request) -> list[Request]:
+    """Return the requests in an encoded entry whose first arguments are `prefix`."""
+    if prefix[-1] not in data:
+        return []  # much faster than parsing
+    return [request for request in decode_entry_requests(data) if request[: len(prefix)] == prefix]
+
+
 def decode_stamp(data: bytes) -> int:
     """Return the timestamp in the header of an encoded entry."""
     version, stamp_ms = HEADER.unpack_from(data)

@@ -1,0 +1,64 @@
+"""The data directory for the first node of a new cluster, as `restore` and `repair` create it."""
+
+import os
+from argparse import ArgumentTypeError
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+from leto.server.settings import InvalidSettings, Settings
+from leto_adapters.commands.subcommand import Failed, Parser
+from leto_adapters.directory import DataDirectory, DirectoryUnusable
+
+
+def add_new_node_flags(parser: Parser) -> None:
+    """Add `-raftdir`, and `-id`, whose value becomes default `Settings` with that name."""
+    parser.add_argument(
+        *("-raftdir", "--raftdir"),
+        type=Path,
+        required=True,
+        metavar="DIR",
+        help="data directory to create; it must be empty or not exist",
+    )
+    parser.add_argument(
+        *("-id", "--id"),
+        type=_parse_node_name,
+        required=True,
+        metavar="NAME",
+        help="name of the node",
+    )
+
+
+def _parse_node_name(name: str) -> Settings:
+    """Validate a node name, and return default settings with that name."""
+    try:
+        return Settings(name=name)
+    except InvalidSettings as error:
+        raise ArgumentTypeError(str(error)) from error
+
+
+@contextmanager
+def create_empty_directory(path: Path) -> Iterator[DataDirectory]:
+    """Create and lock a data directory for the caller to fill; on failure, leave it empty.
+
+    Raises:
+        Failed: The directory is not empty, or cannot be used.
+    """
+    try:
+        directory = DataDirectory(path)
+    except DirectoryUnusable as error:
+        raise Failed(str(error)) from error
+    with closing(directory):
+        existing_files = directory.files()
+        if existing_files:
+            raise Failed(
+                f"{path} is not empty, it has {existing_files[0].name}: give another directory"
+            )
+        try:
+            yield directory
+        except BaseException:
+            # Delete the partial data, so that no node starts from it.
+            for file in directory.files():
+                with suppress(OSError):
+                    os.unlink(file.name, dir_fd=directory.descriptor)
+            raise
