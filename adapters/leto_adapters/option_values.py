@@ -62,6 +62,7 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             join=flags["join"] or None,
             reads=reads,
             writes=writes,
+            standalone=_parse_yes_no(flags, "standalone"),
             secret=secrets[0] if secrets else "",
             also_secrets=secrets[1:],
             secret_optional=_parse_yes_no(flags, "secret-optional"),

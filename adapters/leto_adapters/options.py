@@ -93,6 +93,11 @@ FLAGS: Final = (
         is_secret=True,
     ),
     Flag("secret-optional", "yes: accept nodes without the secret, while you introduce it", "no"),
+    Flag(
+        "standalone",
+        "yes: look like one standalone Redis primary to clients; implies -writes forward",
+        "no",
+    ),
     Flag("timeout", "close connections that are idle for this long, such as 5min; 0: never", "0"),
     Flag("tls-auth-clients", "whether clients need a certificate: yes, no or optional", "no"),
     Flag("tls-ca", "certificate of the CA that signs all certificates (PEM)"),
@@ -190,10 +195,7 @@ def read_options(arguments: Sequence[str], environment: Mapping[str, str]) -> Op
     config_path = from_flags.get("config") or from_environment.get("config")
     from_file = read_file(Path(config_path)) if config_path else {}
     return Options(
-        values={flag.name: flag.default for flag in FLAGS}
-        | from_file
-        | from_environment
-        | from_flags,
+        values=_with_defaults({**from_file, **from_environment, **from_flags}),
         sources={flag.name: SOURCE_DEFAULT for flag in FLAGS}
         | dict.fromkeys(from_file, str(config_path))
         | {flag.name: flag.variable for flag in FLAGS if flag.name in from_environment}
@@ -223,7 +225,15 @@ def parse_flags(arguments: Sequence[str]) -> Mapping[str, str]:
     Raises:
         WrongOption: A flag is unknown or lacks its value, or an argument is not a flag.
     """
-    return {flag.name: flag.default for flag in FLAGS} | _parse_arguments(arguments)
+    return _with_defaults(_parse_arguments(arguments))
+
+
+def _with_defaults(given: Mapping[str, str]) -> dict[str, str]:
+    """Complete the given values with the defaults. That of `-writes` depends on `-standalone`."""
+    defaults = {flag.name: flag.default for flag in FLAGS}
+    if given.get("standalone") == "yes":
+        defaults["writes"] = "forward"
+    return {**defaults, **given}
 
 
 def _parse_arguments(arguments: Sequence[str]) -> dict[str, str]:

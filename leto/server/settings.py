@@ -175,6 +175,8 @@ class Settings:
         join: The client addresses of the members to join, separated by commas.
         reads: The consistency guarantee of reads.
         writes: The way in which a follower handles writes.
+        standalone: If true, the node presents itself as a standalone Redis primary, and answers for
+            all shards. This requires `WriteMode.FORWARD`.
         secret: The shared secret with which the nodes of the cluster authenticate each other.
         also_secrets: Further secrets to accept while the secret is being rotated.
         secret_optional: If true, also accept nodes that have no secret.
@@ -199,6 +201,7 @@ class Settings:
     join: str | None = None
     reads: ReadMode = ReadMode.LINEARIZABLE
     writes: WriteMode = WriteMode.REFUSE
+    standalone: bool = False
     secret: str = attrs.field(default="", repr=False)
     also_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
     secret_optional: bool = False
@@ -211,7 +214,12 @@ class Settings:
     program_version: int = 0
 
     def __attrs_post_init__(self) -> None:
-        """Raise `InvalidSettings` if a name or an address is invalid."""
+        """Raise `InvalidSettings` if a name or an address is invalid, or settings conflict."""
+        if self.standalone and self.writes is not WriteMode.FORWARD:
+            raise InvalidSettings(
+                f"-writes {self.writes.value} conflicts with -standalone yes, because a standalone"
+                " primary accepts all writes: use -writes forward"
+            )
         _check_name("-id", self.name, "give every node its own short name, such as -id id1")
         _check_name("-master-name", self.master_name, "give the one that clients ask for")
         _parse_flag_address("-listen", self.listen, CLIENT_PORT)

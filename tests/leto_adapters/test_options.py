@@ -138,3 +138,11 @@ def test_a_number_with_thousands_of_digits_gives_no_traceback_in_any_flag(suffix
             assert repr(options.settings())  # fails for a number that is too long to print
             watchdog_s(options.values)
             http_address(options.values)
+
+
+def test_standalone_implies_forwarding_unless_another_mode_is_given():
+    settings = read_options(["-id", "a"], {"LETO_STANDALONE": "yes"}).settings()
+
+    assert (True, "forward") == (settings.standalone, settings.writes.value)
+    with pytest.raises(WrongOption, match="-writes refuse conflicts with -standalone yes"):
+        read_options(["-id", "a", "-standalone", "yes", "-writes", "refuse"], {}).settings()

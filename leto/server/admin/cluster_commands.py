@@ -2,7 +2,7 @@
 
 The leader of each shard appears as its master, and the followers as replicas. A subcommand whose
 reply names the master waits until a leader is known, because a client would connect to whichever
-node the reply names.
+node the reply names. With `-standalone`, CLUSTER fails as it does on a standalone Redis.
 """
 
 from typing import Final
@@ -40,6 +40,7 @@ command("CLUSTER SLOTS", "3.0.0", "List the slots and their nodes")
 
 # The subcommands that list nodes, and the length of their requests.
 _TOPOLOGY_ARITIES: Final = {b"SLOTS": 2, b"SHARDS": 2, b"NODES": 2, b"REPLICAS": 3, b"SLAVES": 3}
+_CLUSTER_DISABLED: Final = ErrorReply("ERR This instance has cluster support disabled")
 _INVALID_SLOT: Final = ErrorReply("ERR Invalid slot")
 _INVALID_SLOT_OR_COUNT: Final = ErrorReply("ERR Invalid slot or number of keys")
 _NOT_A_MASTER: Final = ErrorReply("ERR The specified node is not a master")
@@ -62,6 +63,9 @@ class ClusterCommands:
 
         They also mark the connection as a Redis Cluster client, which can follow `MOVED`.
         """
+        if self._topology.status.settings.standalone:
+            pending.reply(_CLUSTER_DISABLED)
+            return
         subcommand = request[1].upper()
         if _TOPOLOGY_ARITIES.get(subcommand) != len(request):
             pending.reply(self._local_reply(subcommand, request))

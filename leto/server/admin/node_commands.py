@@ -186,18 +186,23 @@ class NodeCommands:
 
     # --- commands that reply immediately ---
 
-    def _serve_hello(self, connection: ClientConnection, request: Request) -> Reply:
-        """Serve HELLO, reporting the role `master` if this node is the leader."""
+    @property
+    def _appears_as_master(self) -> bool:
+        """True if this node is the leader, or presents itself as a standalone primary."""
         member = self._status.member
         is_leader = member is not None and member.raft_driver.is_leading
-        return hello(connection, request, self._status.access_control, is_leader=is_leader)
+        return is_leader or self._status.settings.standalone
+
+    def _serve_hello(self, connection: ClientConnection, request: Request) -> Reply:
+        """Serve HELLO, which reports this node's role."""
+        access_control = self._status.access_control
+        return hello(connection, request, access_control, is_master=self._appears_as_master)
 
     def _serve_replicaof(self, _connection: ClientConnection, request: Request) -> Reply:
-        """Serve REPLICAOF: NO ONE succeeds on the leader, and everything else is rejected."""
+        """Serve REPLICAOF: NO ONE succeeds on a master, and everything else is rejected."""
         if [arg.upper() for arg in request[1:]] != [b"NO", b"ONE"]:
             return _REPLICAOF_UNSUPPORTED
-        member = self._status.member
-        return OK if member is not None and member.raft_driver.is_leading else _NOT_PROMOTED
+        return OK if self._appears_as_master else _NOT_PROMOTED
 
     def _serve_lastsave(self, _connection: ClientConnection, _request: Request) -> Reply:
         """Serve LASTSAVE: return the Unix time of the last snapshot, in seconds."""

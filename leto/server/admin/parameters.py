@@ -280,14 +280,15 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
         status.cluster_view,
     )
     is_follower = cluster_view is not None and not cluster_view.is_master
-    leader_address = (status.leader_address or "") if is_follower else ""
+    is_replica = is_follower and not settings.standalone
+    leader_address = (status.leader_address or "") if is_replica else ""
     has_password = not status.access_control.default_user.needs_no_password
     tuning = {**TUNING_DEFAULTS, **runtime_config.tuning}
     parameters = {
         b"appendfsync": b"always",
         b"appendonly": b"yes",
         b"bind": settings.listen_address.host.encode() or b"*",
-        b"cluster-enabled": b"yes",
+        b"cluster-enabled": b"no" if settings.standalone else b"yes",
         b"daemonize": b"no",
         b"databases": b"%d" % DATABASE_COUNT,
         b"io-threads": b"1",

@@ -70,7 +70,7 @@ def select(connection: ClientConnection, request: Request) -> Reply:
     "Choose the protocol and introduce the connection",
 ).server_handler
 def hello(
-    connection: ClientConnection, request: Request, access: AccessControl, *, is_leader: bool
+    connection: ClientConnection, request: Request, access: AccessControl, *, is_master: bool
 ) -> Reply:
     """Serve HELLO: optionally authenticate, name the client and switch the protocol version.
 
@@ -113,7 +113,7 @@ def hello(
             b"proto": protocol,
             b"id": connection.id,
             b"mode": b"standalone",
-            b"role": b"master" if is_leader else b"replica",
+            b"role": b"master" if is_master else b"replica",
             b"modules": (),
         }
     )
