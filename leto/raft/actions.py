@@ -94,9 +94,13 @@ class TakeSnapshot:
     Attributes:
         last_included: The last entry that the state machine has applied. It identifies the
             snapshot.
+        needs_content: Always True unless `Config.snapshots_on_demand` is set. If False, this is a
+            *checkpoint*: the driver writes no snapshot, and only makes the machine's own files
+            durable up to `last_included`.
     """
 
     last_included: EntryId
+    needs_content: bool = True
 
 
 @attrs.define

@@ -1,7 +1,8 @@
 """Construction of a node's initial state from what was stored on disk (§3.8).
 
-The stored data is validated first. Entries that the snapshot covers are known to be committed. The
-commit index is not stored, so the node has to learn again which later entries are committed.
+The stored data is validated first. Entries that the snapshot covers, or that a state machine on
+disk has applied, are known to be committed. The commit index is not stored, so the node has to
+learn again which later entries are committed.
 """
 
 from leto.raft.config import Config
@@ -21,7 +22,9 @@ def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
     """Build the state of a starting node. Its clock and timers are set by the first event."""
     snapshot = restored.snapshot
     log = _restore_log(restored)
-    needs_restore = snapshot is not None and snapshot.last_included.index > 0
+    snapshot_index = snapshot.last_included.index if snapshot is not None else 0
+    needs_restore = restored.applied.index < snapshot_index
+    _check_applied(restored, log)
     return State(
         config=config,
         node_id=restored.node_id,
@@ -34,12 +37,30 @@ def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
         snapshot=snapshot,
         write_queue=WriteQueue(durable_index=log.last.index),
         role=Follower(leader=None, deadline=0),
-        commit_index=snapshot.last_included.index if snapshot is not None else 0,
-        last_applied=0,
+        commit_index=max(snapshot_index, restored.applied.index),
+        last_applied=0 if needs_restore else restored.applied.index,
         snapshots=SnapshotState(
-            to_restore=snapshot if needs_restore else None, partial=restored.part
+            to_restore=snapshot if needs_restore else None,
+            partial=restored.part,
+            may_be_awaited=config.has_initial_state,
         ),
     )
+
+
+def _check_applied(restored: Restored, log: Log) -> None:
+    """Raise `InvalidRestored` if the state machine's own files do not fit the snapshot and log."""
+    applied, snapshot = restored.applied, restored.snapshot
+    if snapshot is not None and applied.index < snapshot.last_included.index:
+        if snapshot.is_checkpoint:
+            raise InvalidRestored(
+                f"the state machine has applied the log only up to entry {applied}, but was synced"
+                f" at entry {snapshot.last_included}"
+            )
+    elif not log.contains(applied):
+        raise InvalidRestored(
+            f"the state machine has applied entry {applied}, which is not in the log"
+            f" {log.before_log}..{log.last}"
+        )
 
 
 def _restore_log(restored: Restored) -> Log:

@@ -54,6 +54,12 @@ class Config:
         trailing_entries: The maximum number of entries to keep in the log although a snapshot
             covers them, so that a follower that was briefly offline needs no snapshot.
         trailing_bytes: The maximum total size of those entries.
+        snapshots_on_demand: Whether the state machine keeps its state in its own files. A snapshot
+            is then a *checkpoint*, which has no content, unless a follower needs one; see
+            `TakeSnapshot.needs_content` and `Restored.applied`.
+        has_initial_state: Whether the state machine may hold data that no log entry has put there.
+            The only member of a cluster then takes a snapshot before it accepts a membership
+            change, so that every new member starts from that snapshot.
 
     Raises:
         InvalidConfig: A value is invalid, or two values conflict. The message lists the problems,
@@ -87,6 +93,8 @@ class Config:
     snapshot_after_bytes: int = 64 * MIB
     trailing_entries: int = 10_000
     trailing_bytes: int = 16 * MIB
+    snapshots_on_demand: bool = False
+    has_initial_state: bool = False
 
     def __attrs_post_init__(self) -> None:
         problems = [*self._check_values()] or [*self._check_relations()]
@@ -94,11 +102,14 @@ class Config:
             raise InvalidConfig("; ".join(problems))
 
     def _check_values(self) -> Iterator[str]:
-        """Yield an error message for each setting that is not an int or is below its minimum."""
+        """Yield an error message for each setting that has a wrong type or is too small."""
         for field in attrs.fields(Config):
             value: object = getattr(self, field.name)
             minimum = 0 if field.name.startswith(_MAY_BE_ZERO_PREFIXES) else 1
-            if type(value) is not int:
+            if type(field.default) is bool:
+                if type(value) is not bool:
+                    yield f"{field.name} must be True or False: {value!r}"
+            elif type(value) is not int:
                 yield f"{field.name} must be an int: {value!r}"
             elif value < minimum:
                 yield f"{field.name} must be at least {minimum}: {value}"

@@ -4,7 +4,7 @@ This module only defines the values. `leto.raft.write_queue` decides when they a
 `leto.wal` defines the format on disk.
 """
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -15,6 +15,12 @@ ENTRY_OVERHEAD_BYTES = 64
 """The estimated size of an entry apart from its command, in memory and on the wire.
 
 It makes empty commands count towards the size limits.
+"""
+
+CHECKPOINT_CHECKSUM: Final = 1
+"""The checksum in the metadata of a checkpoint, whose size is 0.
+
+The CRC-32 of empty content is 0, so no follower can install a checkpoint as an empty snapshot.
 """
 
 
@@ -100,6 +106,11 @@ class SnapshotMark:
     checksum: int = 0
     before_log: EntryId = BEFORE_LOG
 
+    @property
+    def is_checkpoint(self) -> bool:
+        """True if there is no content, because the state machine's own files hold the state."""
+        return self.size_bytes == 0 and self.checksum == CHECKPOINT_CHECKSUM
+
 
 @attrs.frozen(kw_only=True)
 class SnapshotChunk:
@@ -149,6 +160,9 @@ class Restored:
         snapshot: The metadata of the current snapshot, or None.
         entries: The stored log. It must follow the snapshot's `before_log` without a gap.
         part: A partly received snapshot whose transfer can be resumed, if the driver keeps those.
+        applied: The last entry that a state machine on disk has applied, as recorded in its own
+            files. The node applies only later entries. If the snapshot is newer and has content,
+            the node restores that first.
     """
 
     node_id: NodeId
@@ -157,3 +171,4 @@ class Restored:
     snapshot: SnapshotMark | None = None
     entries: tuple[Entry, ...] = ()
     part: SnapshotPart | None = None
+    applied: EntryId = BEFORE_LOG

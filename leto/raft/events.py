@@ -239,8 +239,11 @@ class SnapshotTaken:
 
     Attributes:
         last_included: The value from the action.
-        size_bytes: The size of the content.
-        checksum: The CRC-32 of the content.
+        size_bytes: The size of the content; ignored for a checkpoint.
+        checksum: The CRC-32 of the content; ignored for a checkpoint. With
+            `Config.snapshots_on_demand`, a driver that cannot write the content may make a
+            checkpoint instead, and report the size 0 and `leto.raft.entries.CHECKPOINT_CHECKSUM`.
+            The node then orders the content again.
     """
 
     last_included: EntryId

@@ -32,6 +32,7 @@ from leto.raft.leases import LEASE_MAX_US, shorten_leases
 from leto.raft.log_updates import extend_log
 from leto.raft.progress import Mode, Progress
 from leto.raft.roles import Leader
+from leto.raft.snapshots import lacks_initial_snapshot
 from leto.raft.state import State
 from leto.raft.traces.cluster import MemberPromoted
 from leto.raft.types import EntryId, Micros
@@ -145,6 +146,8 @@ def _check_change_request(state: State, changes: tuple[ConfigurationChange, ...]
     """Return why this node cannot propose `changes` now, or None if it can."""
     if not isinstance(state.role, Leader):
         return Refusal.NOT_LEADER
+    if lacks_initial_snapshot(state):
+        return Refusal.LEADER_NOT_READY
     refusal = _check_ready_for_change(state, state.role)
     if refusal is None and state.configuration.is_joint:
         refusal = Refusal.CHANGE_PENDING

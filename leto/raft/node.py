@@ -344,6 +344,7 @@ class Node:
         # postpone this periodic work.
         leader.heartbeat_deadline = state.now + state.config.heartbeat_interval_us
         membership.promote_caught_up_members(state, leader, previous_heartbeat_at)
+        snapshots.take_snapshot_if_awaited(state)
         snapshot_sending.resend_lost_chunks(state, leader)
         replication.reset_probes(leader)
         replication.send_heartbeats(state, leader)

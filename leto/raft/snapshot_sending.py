@@ -28,6 +28,8 @@ def start_transfer(state: State, progress: Progress) -> None:
     assert state.snapshot is not None, "compacted entries are in a snapshot"
     if state.snapshots.is_storage_damaged:
         return  # wait for the snapshot that replaces the damaged files
+    if state.snapshot.is_checkpoint:
+        return  # wait for a snapshot with content, which the next heartbeat orders
     progress.become_snapshot(
         SnapshotTransfer(
             state.new_id(), state.snapshot, offset=0, is_reading=False, requested_at=state.now

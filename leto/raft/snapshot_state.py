@@ -16,6 +16,7 @@ class OwnSnapshot:
 
     last_included: EntryId
     configuration: Configuration
+    needs_content: bool
 
 
 @attrs.define
@@ -50,6 +51,7 @@ class SnapshotState:
     restoring: SnapshotMark | None = None  # a RestoreSnapshot action is pending
     reading: dict[int, EntryId] = attrs.field(factory=dict[int, EntryId])  # keyed by transfer id
     needs_compaction: bool = False
+    may_be_awaited: bool = False  # check after the next `Apply` whether other nodes need a snapshot
     # The stored snapshot or log is damaged. Nothing is read for followers until a snapshot that was
     # ordered after the damage was found has become current.
     is_storage_damaged: bool = False

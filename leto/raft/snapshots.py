@@ -4,6 +4,10 @@ The driver writes and reads the content, which the core does not interpret. When
 snapshot's metadata is durable, it becomes the current snapshot. This applies both to local
 snapshots and to those from `leto.raft.snapshot_receiving`. See chapter 5.
 
+A state machine on disk needs no copy of its state to compact the log (§5.2). Its snapshots are
+*checkpoints*, for which the driver only syncs the machine's files. A leader orders a snapshot with
+content when a follower needs one, and the next checkpoint supersedes it.
+
 Invariants:
     1. A snapshot becomes current only when its metadata is durable, and its content is durable
        before that.
@@ -23,10 +27,11 @@ from leto.raft.actions import (
     TakeSnapshot,
     Unknown,
 )
-from leto.raft.entries import SnapshotMark
+from leto.raft.entries import CHECKPOINT_CHECKSUM, SnapshotMark
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import ReadFailed, SnapshotRequested, SnapshotRestored, SnapshotTaken
 from leto.raft.messages import InstallSnapshotResponse
+from leto.raft.progress import Progress
 from leto.raft.roles import Leader
 from leto.raft.snapshot_state import OwnSnapshot, SnapshotRecordWrite
 from leto.raft.state import State
@@ -60,15 +65,84 @@ def take_snapshot_if_needed(state: State) -> None:
 
     This runs after `Applied` and before the next `Apply`, while the state machine is idle.
     """
-    snapshot_index = state.snapshot.last_included.index if state.snapshot is not None else 0
-    snapshot_bytes = state.snapshot.size_bytes if state.snapshot is not None else 0
-    has_enough_entries = state.last_applied - snapshot_index >= state.config.snapshot_after_entries
-    has_enough_bytes = state.applied_bytes >= max(state.config.snapshot_after_bytes, snapshot_bytes)
-    is_waited_for = state.snapshots.needs_replacement or state.snapshots.requested_by
-    if (has_enough_entries or has_enough_bytes or is_waited_for) and not _is_snapshot_in_progress(
-        state
+    snapshot, snapshot_state, config = state.snapshot, state.snapshots, state.config
+    snapshot_index = snapshot.last_included.index if snapshot is not None else 0
+    if snapshot_state.needs_replacement or snapshot_state.requested_by:
+        if not _is_snapshot_in_progress(state):
+            _take_snapshot(state)
+    elif (
+        (
+            state.last_applied - snapshot_index >= config.snapshot_after_entries
+            or state.applied_bytes >= config.snapshot_after_bytes
+        )
+        and not _is_snapshot_in_progress(state)
+        and _is_worth_compacting(state)
     ):
         _take_snapshot(state)
+    if snapshot_state.may_be_awaited:
+        take_snapshot_if_awaited(state)
+
+
+def _is_worth_compacting(state: State) -> bool:
+    """Return whether to take a snapshot of a log that has reached one of its thresholds.
+
+    It is, once the log is larger than the last snapshot. Before that, a checkpoint waits for the
+    followers that are catching up from that snapshot. Otherwise a long transfer would end behind
+    the log, and the next one would begin.
+    """
+    snapshot, config = state.snapshot, state.config
+    if snapshot is None or state.applied_bytes >= snapshot.size_bytes:
+        return True
+    if not config.snapshots_on_demand:
+        return state.last_applied - snapshot.last_included.index >= config.snapshot_after_entries
+    before_log = _trailing_start(state, state.log.id_at(state.last_applied))
+    return all(follower.match_index >= before_log.index for follower in _live_followers(state))
+
+
+def take_snapshot_if_awaited(state: State) -> None:
+    """Take the snapshot that a follower or a future member needs, as soon as that is possible.
+
+    This runs at each heartbeat, because an idle leader applies nothing.
+    """
+    is_awaited = lacks_initial_snapshot(state) or _is_content_awaited(state)
+    state.snapshots.may_be_awaited = is_awaited
+    is_machine_idle = state.last_applied > 0 and not state.applying_index
+    if is_awaited and is_machine_idle and not _is_snapshot_in_progress(state):
+        _take_snapshot(state)
+
+
+def lacks_initial_snapshot(state: State) -> bool:
+    """Return whether this node is alone, and a new member would miss the initial state.
+
+    It would as long as the log starts with entry 1, because it would then get no snapshot.
+    """
+    return (
+        state.config.has_initial_state
+        and state.log.before_log.index == 0
+        and [member.node_id for member in state.configuration.members] == [state.node_id]
+    )
+
+
+def _is_content_awaited(state: State) -> bool:
+    """Return whether a responsive follower needs a snapshot, and there is only a checkpoint."""
+    if state.snapshot is None or not state.snapshot.is_checkpoint:
+        return False
+    return any(
+        follower.next_index <= state.log.before_log.index and follower.transfer is None
+        for follower in _live_followers(state)
+    )
+
+
+def _live_followers(state: State) -> list[Progress]:
+    """Return the followers of this leader that respond and have disk space."""
+    if not isinstance(state.role, Leader):
+        return []
+    responded_since = state.now - state.config.election_timeout_min_us
+    return [
+        follower
+        for follower in state.role.progress.values()
+        if follower.last_ack_at >= responded_since and not follower.is_disk_full
+    ]
 
 
 def on_read_failed(state: State, event: ReadFailed) -> None:
@@ -138,11 +212,12 @@ def _take_snapshot(state: State) -> None:
         # Splitting members need the log entries, not a snapshot; see `leto.raft.split`.
         _reject_requests(state, Refusal.SPLIT_PENDING)
         return
-    state.snapshots.taking = OwnSnapshot(last_included, configuration)
+    needs_content = not state.config.snapshots_on_demand or _is_content_awaited(state)
+    state.snapshots.taking = OwnSnapshot(last_included, configuration, needs_content)
     state.snapshots.needs_replacement = False
     state.applied_bytes = 0
     state.trace(SnapshotOrdered, last_included)
-    state.actions.append(TakeSnapshot(last_included))
+    state.actions.append(TakeSnapshot(last_included, needs_content))
 
 
 def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
@@ -162,20 +237,28 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
         _complete_requests(state)  # a newer snapshot from the leader is already current
         _replace_damaged_data(state)
         return
-    # On a full disk, freeing space matters more than serving slow followers.
-    keeps_trailing_entries = state.has_disk_space and not snapshot_state.is_storage_damaged
     snapshot = SnapshotMark(
         last_included=taking.last_included,
         configuration=taking.configuration,
-        size_bytes=event.size_bytes,
-        checksum=event.checksum,
-        before_log=state.log.trailing_start(
-            taking.last_included,
-            entries_max=state.config.trailing_entries if keeps_trailing_entries else 0,
-            bytes_max=state.config.trailing_bytes,
-        ),
+        size_bytes=event.size_bytes if taking.needs_content else 0,
+        checksum=event.checksum if taking.needs_content else CHECKPOINT_CHECKSUM,
+        before_log=_trailing_start(state, taking.last_included),
     )
     record_snapshot(state, snapshot)
+
+
+def _trailing_start(state: State, last_included: EntryId) -> EntryId:
+    """Return the last entry that a snapshot at `last_included` removes from the log."""
+    keeps_trailing_entries = (
+        state.has_disk_space  # freeing space matters more than serving slow followers
+        and not state.snapshots.is_storage_damaged
+        and not lacks_initial_snapshot(state)
+    )
+    return state.log.trailing_start(
+        last_included,
+        entries_max=state.config.trailing_entries if keeps_trailing_entries else 0,
+        bytes_max=state.config.trailing_bytes,
+    )
 
 
 def record_snapshot(

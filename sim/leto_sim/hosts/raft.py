@@ -102,6 +102,8 @@ class WatchedNode:
         )
         self._checkers.on_write_durable(self, restored_as_write)
         self._checkers.on_node_started(self)
+        # A state machine on disk continues where its own files end.
+        self._checkers.safety.on_node_started(self, self.status.last_applied)
 
     def on_handled(self, event: ev.Event, actions: Sequence[act.Action] | None) -> None:
         """Check an event and the actions that it caused."""

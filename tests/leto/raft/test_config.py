@@ -7,7 +7,9 @@ from leto.raft.config import Config
 from leto.raft.errors import InvalidConfig, LetoError
 
 
-@pytest.mark.parametrize("name", [field.name for field in attrs.fields(Config)])
+@pytest.mark.parametrize(
+    "name", [name for name, value in attrs.asdict(Config()).items() if type(value) is int]
+)
 def test_a_setting_that_makes_no_sense_is_named(name):
     too_small = -1 if name.startswith(("trailing", "commit_delay", "log_memory")) else 0
 
