@@ -16,6 +16,8 @@ _MAY_BE_ZERO_PREFIXES = (
     "trailing",
     "commit_delay",
     "log_memory",
+    "hand_back",
+    "snapshot_amplification",
 )  # prefixes of the names of settings for which 0 is valid
 
 
@@ -33,6 +35,9 @@ class Config:
             the round that confirms them carries the index (§6.4). This is also how long a leader
             waits for its fastest followers to confirm reads before it contacts all of them. 0
             disables both delays.
+        hand_back_after_us: How long a voter with a higher priority must have kept up with the
+            leader before the leader transfers the leadership to it. With 0 it never does, and
+            priorities only bias elections.
         append_bytes_max: The maximum size of the entries in one `AppendEntries`. A single larger
             entry is still sent.
         appends_in_flight_max: The maximum number of unacknowledged `AppendEntries` messages for
@@ -49,6 +54,9 @@ class Config:
             unacknowledged, for all followers together. It leaves network and disk bandwidth for
             heartbeats and entries.
         snapshot_after_entries: The number of applied entries that triggers a snapshot (§5.1.2).
+        snapshot_amplification_max: If not 0, the number of entries triggers a snapshot only once
+            the previous snapshot is at most this many times as large as those entries. A large
+            state is then not rewritten after a few small changes.
         snapshot_after_bytes: The size of applied entries that triggers a snapshot, provided that it
             has also reached the size of the previous snapshot.
         trailing_entries: The maximum number of entries to keep in the log although a snapshot
@@ -74,6 +82,7 @@ class Config:
     heartbeat_interval_us: int = 100_000  # ten heartbeats per minimum election timeout
 
     commit_delay_us: int = 0
+    hand_back_after_us: int = 0
 
     append_bytes_max: int = 1 * MIB
     appends_in_flight_max: int = 64
@@ -88,8 +97,9 @@ class Config:
     snapshot_chunk_bytes: int = 1 * MIB
     snapshot_bytes_in_flight_max: int = 2 * MIB
     # The byte threshold grows with the snapshot, so that snapshots cost no more I/O than the log.
-    # The entry threshold does not, because replaying many small entries slows down a restart.
+    # By default the entry threshold does not, because many small entries slow down a restart.
     snapshot_after_entries: int = 100_000
+    snapshot_amplification_max: int = 0
     snapshot_after_bytes: int = 64 * MIB
     trailing_entries: int = 10_000
     trailing_bytes: int = 16 * MIB

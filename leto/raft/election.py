@@ -156,8 +156,8 @@ def start_pre_vote(state: State) -> None:
 def start_disk_space_pre_vote(state: State, role: Follower) -> None:
     """Start a pre-vote while staying a follower, because the leader wants to hand over.
 
-    The leader requests this when full disks keep it from committing. Only voters with free disk
-    space grant the pre-vote. See `leto.raft.transfer`.
+    The leader requests this when full disks keep it from committing, or to hand back. Only voters
+    with free disk space grant the pre-vote. See `leto.raft.transfer`.
     """
     role.pre_vote = PreVoteRound(round=state.new_id(), grants={state.node_id})
     role.pre_vote_deadline = state.now + state.config.election_timeout_min_us
@@ -167,7 +167,7 @@ def start_disk_space_pre_vote(state: State, role: Follower) -> None:
 def _send_pre_votes(state: State, pre_vote: PreVoteRound, *, needs_space: bool = False) -> None:
     """Send PreVote to the other voters; start the election at once if no other vote is needed.
 
-    `needs_space` means that the leader wants to hand over because of full disks. Only voters with
+    `needs_space` means that the leader has started a transfer without a request. Only voters with
     free disk space then grant the pre-vote, and the election counts as a leadership transfer.
     """
     request = PreVote(
@@ -186,7 +186,7 @@ def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
     """Respond whether this node would vote for the sender; keep the term and the vote (§9.6).
 
     Normally the node refuses while a live leader or a lease promise binds it. `message.needs_space`
-    means that the leader itself wants to hand over because of full disks; the node then refuses
+    means that the leader itself has started a transfer without a request; the node then refuses
     only if its own disk is full. In both cases the sender's term and log must be up to date.
     """
     if message.last < state.log.last and not is_bound_to_leader(state):

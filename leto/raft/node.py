@@ -339,6 +339,8 @@ class Node:
             return
         transfer.abort_if_timed_out(state, leader)
         transfer.transfer_if_disk_full(state, leader)
+        if state.config.hand_back_after_us:
+            transfer.hand_back_if_due(state, leader)
         previous_heartbeat_at = leader.heartbeat_deadline - state.config.heartbeat_interval_us
         # Reset the timer only here. Heartbeat rounds for reads can be very frequent, and must not
         # postpone this periodic work.

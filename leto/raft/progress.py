@@ -69,6 +69,7 @@ class Progress:
     is_disk_full: bool = False  # the follower has reported a full disk
     is_lagging: bool = False  # the follower has reported many unapplied entries
     failed_transfer_count: int = 0  # leadership transfers to this follower that timed out
+    hand_back_at: Micros | None = None  # when it gets the leadership, if it keeps up until then
     leaving_since: Micros | None = None  # when it was removed from the configuration
     # The last index and the size in bytes of each unacknowledged batch of entries.
     in_flight: deque[tuple[Index, int]] = attrs.field(factory=deque[tuple[Index, int]])

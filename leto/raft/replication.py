@@ -435,6 +435,15 @@ def has_lost_quorum(state: State, leader: Leader) -> bool:
     return not _is_recent_ack(state, state.configuration.quorum_value(last_ack_at))
 
 
+def is_caught_up(state: State, progress: Progress) -> bool:
+    """Return whether a follower receives pipelined entries, and lacks few committed ones."""
+    return (
+        progress.mode is _REPLICATE
+        and not progress.has_lost_entries
+        and state.commit_index - progress.match_index <= _LAG_THRESHOLD_ENTRIES
+    )
+
+
 def must_step_down_for_hung_disk(state: State) -> bool:
     """Return whether the leader should step down because its disk has hung for an election timeout.
 
@@ -492,6 +501,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         return
     role.deadline = now + state.election_timeout()
     role.leader_seen_at = now
+    role.leader_commit = message.leader_commit  # also if the logs differ, so that the lag shows
     if role.pre_vote is not None and now >= role.pre_vote_deadline:
         role.pre_vote = None  # the pre-vote for a transfer has timed out
     if message.lease_us > 0:
@@ -512,7 +522,6 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     role.matched_index = max(role.matched_index, last_new_index)
     # Do not use the log's last index: entries after `last_new_index` may conflict.
     state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
-    role.leader_commit = message.leader_commit
     if message.round > role.acked_round or (not appended and _needs_response(state, role, message)):
         _send_append_response(state, sender, role, message.round, None)
     if appended:

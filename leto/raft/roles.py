@@ -42,7 +42,7 @@ class Follower:
     ahead_since: Micros | None = None  # when it rejected a candidate whose log was behind
     deferred_since: Micros | None = None  # when it let others campaign first, to apply its log
     takeover_deadline: Micros = 0  # until when it obeys a TimeoutNow after applying its log
-    pre_vote: PreVoteRound | None = None  # requested by the leader because of full disks
+    pre_vote: PreVoteRound | None = None  # requested by a leader that wants to hand over
     pre_vote_deadline: Micros = 0  # when that pre-vote times out
     name = RoleName.FOLLOWER
 
@@ -87,9 +87,10 @@ class Candidate:
 class LeadershipTransfer:
     """A leadership transfer in progress (§3.10)."""
 
-    request_id: RequestId | None  # None if the leader started it because of full disks
+    request_id: RequestId | None  # None if the leader started it by itself
     to: NodeId
     deadline: Micros
+    is_hand_back: bool = False  # the reason is the target's higher priority
     has_sent_timeout_now: bool = False
 
 

@@ -94,7 +94,11 @@ def _is_worth_compacting(state: State) -> bool:
     if snapshot is None or state.applied_bytes >= snapshot.size_bytes:
         return True
     if not config.snapshots_on_demand:
-        return state.last_applied - snapshot.last_included.index >= config.snapshot_after_entries
+        entry_count = state.last_applied - snapshot.last_included.index
+        is_too_costly = (
+            0 < config.snapshot_amplification_max * state.applied_bytes < snapshot.size_bytes
+        )
+        return entry_count >= config.snapshot_after_entries and not is_too_costly
     before_log = _trailing_start(state, state.log.id_at(state.last_applied))
     return all(follower.match_index >= before_log.index for follower in _live_followers(state))
 

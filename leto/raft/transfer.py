@@ -3,7 +3,9 @@
 The leader chooses a target, rejects proposals while the target catches up, and then sends it
 TimeoutNow. If the target does not take over in time, the leader resumes normal operation. A leader
 also starts a transfer by itself if it cannot commit commands because its own disk, or too many of
-its followers' disks, are full.
+its followers' disks, are full. With `Config.hand_back_after_us`, it also hands the leadership back
+to a voter with a higher priority. The target of such an automatic transfer first runs a pre-vote,
+so one that cannot win does not end the term.
 
 Invariants:
     1. TimeoutNow is sent only when the leader's whole log is durable on the target.
@@ -12,20 +14,26 @@ Invariants:
     3. A node with many unapplied entries is never the target, because the cluster could serve no
        commands until it had applied them. A target with a few applies them first.
     4. A leader starts a transfer by itself only after full disks have blocked commands for an
-       election timeout. It succeeds only if a quorum with free space would vote for the target.
+       election timeout, or to hand back. Either succeeds only if a quorum with free space would
+       vote for the target.
+    5. A hand-back goes only to a higher priority, so the leadership comes to rest.
 """
+
+from typing import Final
 
 from leto.raft.actions import Answer, Outcome, Refusal, Refused, Transferred, Unknown
 from leto.raft.election import start_disk_space_pre_vote, start_election
 from leto.raft.events import TransferRequested
 from leto.raft.messages import TimeoutNow
 from leto.raft.progress import Mode, Progress
-from leto.raft.replication import quorum_lacks_space
+from leto.raft.replication import check_disk_space, is_caught_up, quorum_lacks_space
 from leto.raft.roles import Follower, Leader, LeadershipTransfer
 from leto.raft.state import State
 from leto.raft.traces.cluster import TransferAsked, TransferGivenUp, TransferStarted
 from leto.raft.traces.reads import LeaseVoided
 from leto.raft.types import NodeId, RequestId
+
+_HAND_BACK_DOUBLINGS_MAX: Final = 6
 
 
 def on_transfer_requested(state: State, event: TransferRequested) -> None:
@@ -71,6 +79,53 @@ def transfer_if_disk_full(state: State, leader: Leader) -> None:
         _start_transfer(state, leader, None, target)
 
 
+def hand_back_if_due(state: State, leader: Leader) -> None:
+    """Transfer the leadership to the highest priority that has kept up for long enough.
+
+    This runs at each heartbeat. A follower's wait starts anew whenever it fails to keep up, and in
+    each term. The wait doubles with each failed transfer, because an attempt stops writes for up to
+    an election timeout, and lease reads for the rest of the term.
+    """
+    now, config = state.now, state.config
+    own_priority = _priority_of(state, state.node_id)
+    due_targets: list[tuple[int, int, NodeId]] = []
+    for node_id, progress in leader.progress.items():
+        priority = _priority_of(state, node_id)
+        if priority <= own_priority or not _is_ready_to_take_over(state, leader, progress):
+            progress.hand_back_at = None
+        elif progress.hand_back_at is None:
+            doublings = min(progress.failed_transfer_count, _HAND_BACK_DOUBLINGS_MAX)
+            progress.hand_back_at = now + (config.hand_back_after_us << doublings)
+        elif (
+            now >= progress.hand_back_at
+            # Do not stop writes for a follower that may just have failed.
+            and now - progress.last_ack_at <= 2 * config.heartbeat_interval_us
+        ):
+            due_targets.append((priority, progress.match_index, node_id))
+    is_changing_members = (
+        leader.is_changing_membership or state.configurations.effective_index > state.commit_index
+    )
+    if due_targets and not is_changing_members and check_disk_space(state, leader) is None:
+        _, _, target = max(due_targets)
+        _start_transfer(state, leader, None, target, is_hand_back=True)
+
+
+def _is_ready_to_take_over(state: State, leader: Leader, progress: Progress) -> bool:
+    """Return whether a transfer to this follower could start now, and would be quick."""
+    return (
+        leader.leadership_transfer is None
+        and _can_lead(state, leader, progress.node_id)
+        and is_caught_up(state, progress)
+        and _follower_has_space(state, leader, progress)
+    )
+
+
+def _priority_of(state: State, node_id: NodeId) -> int:
+    """Return a node's election priority, or 0 if it is not a member."""
+    member = state.configuration.member(node_id)
+    return member.priority if member is not None else 0
+
+
 def send_timeout_now_when_ready(state: State, leader: Leader) -> None:
     """Send TimeoutNow to the transfer's target once it has the leader's whole log (§3.10)."""
     transfer = leader.leadership_transfer
@@ -82,7 +137,7 @@ def send_timeout_now_when_ready(state: State, leader: Leader) -> None:
         state.trace(TransferAsked, transfer.to)
         if state.configuration.lease_us:
             state.trace(LeaseVoided)
-        # A transfer without a request is due to full disks, so the target must check for space.
+        # In an automatic transfer, the target first runs a pre-vote among the nodes with space.
         needs_space = transfer.request_id is None
         state.send(transfer.to, TimeoutNow(term=state.current_term, needs_space=needs_space))
 
@@ -119,7 +174,7 @@ def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
     """Start an election at the leader's request (§3.10).
 
     If there are unapplied entries, the election waits until they are applied, but at most until
-    `takeover_deadline`. If the leader hands over because of full disks (`needs_space`), start with
+    `takeover_deadline`. If the leader has started the transfer itself (`needs_space`), start with
     a pre-vote among the nodes that have free space.
     """
     role = state.role
@@ -148,11 +203,16 @@ def on_log_applied(state: State, role: Follower) -> None:
 
 
 def _start_transfer(
-    state: State, leader: Leader, request_id: RequestId | None, target: NodeId
+    state: State,
+    leader: Leader,
+    request_id: RequestId | None,
+    target: NodeId,
+    *,
+    is_hand_back: bool = False,
 ) -> None:
     """Begin a transfer to `target`. `request_id` is None if the leader started it by itself."""
     deadline = state.now + state.config.election_timeout_max_us
-    leader.leadership_transfer = LeadershipTransfer(request_id, target, deadline)
+    leader.leadership_transfer = LeadershipTransfer(request_id, target, deadline, is_hand_back)
     state.trace(TransferStarted, target)
 
 
@@ -170,8 +230,7 @@ def _best_target(state: State, leader: Leader) -> NodeId | None:
     """
 
     def rank(progress: Progress) -> tuple[bool, int, int, int, int]:
-        member = state.configuration.member(progress.node_id)
-        priority = member.priority if member is not None else 0
+        priority = _priority_of(state, progress.node_id)
         has_space = _follower_has_space(state, leader, progress)
         failure_count = progress.failed_transfer_count
         return has_space, -failure_count, priority, progress.match_index, -progress.node_id

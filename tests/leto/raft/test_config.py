@@ -11,7 +11,13 @@ from leto.raft.errors import InvalidConfig, LetoError
     "name", [name for name, value in attrs.asdict(Config()).items() if type(value) is int]
 )
 def test_a_setting_that_makes_no_sense_is_named(name):
-    too_small = -1 if name.startswith(("trailing", "commit_delay", "log_memory")) else 0
+    too_small = (
+        -1
+        if name.startswith(
+            ("trailing", "commit_delay", "log_memory", "hand_back", "snapshot_amplification")
+        )
+        else 0
+    )
 
     with pytest.raises(InvalidConfig, match=f"{name} must be at least .*: {too_small}"):
         Config(**{name: too_small})

@@ -200,3 +200,21 @@ def test_who_learns_of_its_removal_by_a_snapshot_knows_that_it_was_a_member(make
 
     assert (4, EntryId(1, 5)) == (follower.term, follower.snapshot.last_included)
     assert (True, True) == (at_once, follower.restarted().status.was_admitted)
+
+
+def test_a_limit_on_amplification_keeps_a_few_small_entries_from_rewriting_a_large_state(make):
+    leader = make.leader(config=Config(snapshot_after_entries=3, snapshot_amplification_max=4))
+    leader.propose(b"1", b"2")
+    leader.written()
+    leader.apply()
+    leader.take(bytes(4000))
+    leader.work_all()
+    first_index = leader.snapshot.last_included.index
+
+    leader.propose(b"3", b"4", b"5", b"6")
+    leader.work_all()
+    assert first_index == leader.snapshot.last_included.index
+    leader.propose(bytes(1000))
+    leader.work_all()
+
+    assert first_index + 5 == leader.snapshot.last_included.index

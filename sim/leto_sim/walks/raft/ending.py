@@ -2,7 +2,7 @@
 
 First a bare quorum may have to commit a write while the other nodes stay faulty. Then everything is
 healed: a write must be committed, every request answered, and all members must converge, serve
-reads and free their disks.
+reads and free their disks. With hand-back, a voter of the highest priority must come to lead.
 """
 
 from collections.abc import Callable
@@ -76,6 +76,8 @@ class WalkedCluster(NodeLevelRun):
             self._healed_quorum = ()
         self.nemesis.heal_all()
         self.wait_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
+        if cluster.scenario.config.hand_back_after_us:
+            self.wait_until(self._leads_with_highest_priority, "the leadership is not handed back")
         self._require_committed_write(rng)
         self.wait_until(self._are_clients_answered, "requests are not answered")
         self.wait_until(
@@ -91,6 +93,19 @@ class WalkedCluster(NodeLevelRun):
         if watches:
             self._check_liveness()
             self._check_idle_memory()
+
+    def _leads_with_highest_priority(self) -> bool:
+        """Return whether there is a leader, and no running voter has a higher priority."""
+        leader = self.cluster.leader
+        if leader is None:
+            return False
+        running_ids = [process.node_id for process in self.cluster.live_processes]
+        priorities = {
+            member.node_id: member.priority
+            for member in leader.status.configuration.members
+            if member.is_voter and member.node_id in running_ids
+        }
+        return priorities.get(leader.node_id) == max(priorities.values(), default=0)
 
     def _require_committed_write(self, rng: Random) -> None:
         """Fail the test unless a write commits, retrying at every leader once per heartbeat.

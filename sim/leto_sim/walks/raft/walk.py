@@ -56,10 +56,12 @@ class RaftWalk(Walk):
         "raft.uncommitted_bytes_max": (None, None, 300),
         "raft.apply_bytes_max": (None, 1),
         "raft.commit_delay_us": (None, None, 10 * MS),
+        "raft.hand_back_after_us": (None, None, None, HEARTBEAT_US, 4 * HEARTBEAT_US),
         "raft.log_memory_bytes": (None, 1, 200),
         "raft.snapshot_chunk_bytes": (None, 7, 16),
         "raft.snapshot_bytes_in_flight_max": (None, 1),
         "raft.snapshot_after_entries": (None, None, 1, 2, 5),
+        "raft.snapshot_amplification_max": (None, None, None, 1),
         "raft.snapshot_after_bytes": (None, None, None, 300),
         "raft.trailing_entries": (None, 0, 0, 2),
         "raft.trailing_bytes": (None, None, 100),
@@ -76,6 +78,7 @@ class RaftWalk(Walk):
         "watches_healthy_cluster": (*[None] * 30, 1),
         "DELAYED_MESSAGES_MAX": (None, None, 4),
         "_LAG_THRESHOLD_ENTRIES": (None, 2),
+        "_HAND_BACK_DOUBLINGS_MAX": (None, 1),
         "HEARTBEATS_BEFORE_RESENDING": (None, 2),
     }
 
@@ -395,11 +398,14 @@ def _node_scenario(walk: WalkScenario) -> Scenario:
     and `snapshot_us` are simulated processing times of the state machine. `tells_deaths` reports a
     crash to the node's peers, and `heals_core_only` first heals only a quorum in the end.
     """
+    config, priority_rng = walk.settings("raft", _CONFIG), stream(walk.seed, "priorities")
+    priorities = [priority_rng.randint(1, 3) for _ in range(walk.nodes)]
     return Scenario(
         seed=walk.seed,
+        priorities=tuple(priorities) if config.hand_back_after_us else (),
         nodes=walk.nodes,
         learners=min(walk.option("learners"), walk.nodes - 1),
-        config=walk.settings("raft", _CONFIG),
+        config=config,
         weather=walk.settings("network", NetworkConditions()),
         disk=walk.settings("disk", DiskSpeed()),
         machine_us=walk.option("machine_us", 100),
