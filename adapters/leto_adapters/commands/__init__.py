@@ -5,6 +5,7 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 
 - `status` reports the health of every member of a cluster.
 - `backup` saves all data to a file, and `restore` creates a new cluster from that file.
+- `repair` creates a new cluster from the damaged data directories of stopped nodes.
 - `check` and `inspect` read the data directory of a stopped node.
 - `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
 - `certs` creates TLS certificates.
@@ -22,6 +23,7 @@ COMMANDS: Final[Mapping[str, str]] = {
     "status": "Show the members of a cluster and their problems.",
     "backup": "Write all data of a running cluster to a file.",
     "restore": "Create the data directory for the first node of a new cluster from a backup.",
+    "repair": "Create the first node of a new cluster from the damaged directories of all voters.",
     "split": "Turn some members into a new shard, which owns half of the data.",
     "move": "Replace a member of a shard by a new node.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",

@@ -1,0 +1,248 @@
+"""`leto repair`: create a new single-node cluster from the damaged directories of stopped nodes.
+
+The old directories are only read. `leto.salvage` combines their logs, and the new node applies the
+result when it starts, so this works for any state machine that the log and a snapshot describe.
+"""
+
+import random
+import time
+from argparse import Namespace
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from leto.control_commands import control_command
+from leto.kv import KeyValueMachine
+from leto.kv.sharding import changes
+from leto.raft.actions import Write
+from leto.raft.entries import Command, Entry, HardState, SnapshotMark
+from leto.raft.types import EntryId
+from leto.resp import encode_request
+from leto.salvage.merge import MergedLog, find_missing_voters, merge_logs
+from leto.salvage.scan import CannotSalvage, LogScan
+from leto.server.log.boot import bootstrap_log
+from leto.server.log.entries import encode_entry, find_requests
+from leto.server.settings import Settings
+from leto.wal import (
+    Recovered,
+    Rename,
+    SnapshotReader,
+    Step,
+    SyncDirectory,
+    SyncFile,
+    WriteAt,
+    has_file,
+    segment_name,
+    segment_number,
+    snapshot_name,
+)
+from leto_adapters.commands import subcommand
+from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
+from leto_adapters.commands.stored_node import open_stopped_directory, read_snapshot
+from leto_adapters.commands.subcommand import Failed
+from leto_adapters.disk import Files
+
+_CHUNK_BYTES: Final = 1 << 20
+_SECTOR_BYTES: Final = 4096
+_UNFINISHED_LOG_NAME: Final = "repaired-log.partial"
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run `leto repair`; return 0 once the new data directory is ready."""
+    parser = subcommand.Parser("repair")
+    parser.add_argument(
+        "directories",
+        type=Path,
+        nargs="+",
+        metavar="DIR",
+        help="data directories of all voters, or copies of them; they are not changed",
+    )
+    add_new_node_flags(parser)
+    parser.add_switch(
+        "--accept-loss",
+        "continue although a voter's directory is missing, or an entry is damaged everywhere;"
+        " acknowledged writes may be lost",
+    )
+    options = parser.parse_args(arguments)
+    return subcommand.run("repair", lambda: _repair_and_report(options))
+
+
+def _repair_and_report(options: Namespace) -> int:
+    """Merge the directories, write the new one, print the next steps, and return 0."""
+    with ExitStack() as locks:
+        paths = list({path.resolve(): path for path in options.directories}.values())
+        descriptors = {path: locks.enter_context(open_stopped_directory(path)) for path in paths}
+        try:
+            scans = [_scan_directory(path) for path in paths]
+            snapshot_homes = _locate_intact_snapshots(paths, scans)
+            merged = merge_logs(scans, list(snapshot_homes))
+        except CannotSalvage as error:
+            raise Failed(str(error)) from error
+        _check_for_loss(merged, scans, is_loss_accepted=options.accept_loss)
+        snapshot_home = snapshot_homes.get(merged.snapshot, paths[0])
+        is_shard = _is_shard(merged, descriptors[snapshot_home])
+        _write_new_node(merged, snapshot_home, options.raftdir, options.id, is_shard=is_shard)
+    print(
+        f"{options.raftdir}: the log up to entry {merged.last_id.index}, in a new cluster of one."
+        f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
+    )
+    if is_shard:
+        print("This is one shard. Send it RAFT MEET with the address of a node of another shard.")
+    return 0
+
+
+def _scan_directory(path: Path) -> LogScan:
+    """Scan the log in a data directory, and print where it is damaged."""
+    numbers = [segment_number(file.name) for file in path.iterdir()]
+    segment_numbers = sorted([number for number in numbers if number is not None])
+    if not segment_numbers:
+        raise Failed(f"{path} holds no log of a node: leave it out")
+    scan = LogScan()
+    for number in segment_numbers:
+        scan.add_segment(number, _read_around_bad_sectors(path / segment_name(number)))
+    scan.finish()
+    owner_text = "unknown node" if scan.owner is None else f"node {scan.owner.name}"
+    print(f"{path}: {owner_text}, {len(scan.entries)} intact entries")
+    for position in scan.damaged_at:
+        print(f"  {segment_name(position.segment)} is damaged at offset {position.offset}")
+    return scan
+
+
+def _read_around_bad_sectors(path: Path) -> bytes:
+    """Return a file's content, with invalid bytes in place of sectors that cannot be read."""
+    with path.open("rb", buffering=0) as file:
+        try:
+            return file.readall()
+        except OSError:
+            size_bytes = path.stat().st_size
+        sectors: list[bytes] = []
+        for offset in range(0, size_bytes, _SECTOR_BYTES):
+            try:
+                file.seek(offset)
+                sectors.append(file.read(_SECTOR_BYTES))
+            except OSError:
+                sectors.append(b"\xff" * _SECTOR_BYTES)
+        return b"".join(sectors)
+
+
+def _locate_intact_snapshots(
+    paths: Sequence[Path], scans: Sequence[LogScan]
+) -> Mapping[SnapshotMark, Path]:
+    """Return each snapshot that some log mentions and some directory has intact, with its place."""
+    homes: dict[SnapshotMark, Path] = {}
+    for snapshot in dict.fromkeys([snapshot for scan in scans for snapshot in scan.snapshots]):
+        home = next((path for path in paths if _has_intact_snapshot(path, snapshot)), None)
+        if home is not None:
+            homes[snapshot] = home
+    return homes
+
+
+def _has_intact_snapshot(directory: Path, snapshot: SnapshotMark) -> bool:
+    """Return whether the directory has content with the snapshot's size and checksum."""
+    if not has_file(snapshot):
+        return not snapshot.is_checkpoint
+    reader = SnapshotReader(snapshot)
+    try:
+        with (directory / reader.file).open("rb") as file:
+            while reader.step is not None:
+                if reader.feed(file.read(reader.step.size_bytes)) is not None:
+                    return False
+    except OSError:
+        return False
+    return True
+
+
+def _check_for_loss(merged: MergedLog, scans: Sequence[LogScan], *, is_loss_accepted: bool) -> None:
+    """Raise `Failed` if acknowledged writes may be missing; if that is accepted, only warn."""
+    last_index = merged.last_id.index
+    if not last_index:
+        raise Failed("no directory has an intact snapshot or first entry: restore a backup")
+    losses: list[str] = []
+    if missing_voters := find_missing_voters(merged, scans):
+        names = ", ".join([member.name for member in missing_voters])
+        losses.append(f"the directory of {names} is missing, and may have acknowledged writes")
+    if merged.gap is not None:
+        losses.append(
+            f"entry {merged.gap.index}, or the frame that links it to the next, is damaged in every"
+            f" directory, so the entries {last_index + 1} to {merged.gap.last_index} are lost"
+        )
+    if losses and not is_loss_accepted:
+        raise Failed(f"{'; '.join(losses)}. Add --accept-loss to continue without them")
+    if 2 * sum([scan.is_end_damaged for scan in scans]) > len(merged.configuration.voters):
+        losses.append(f"most logs end with damage, so writes after entry {last_index} may be lost")
+    for loss in losses:
+        print(f"warning: {loss}")
+
+
+def _is_shard(merged: MergedLog, snapshot_directory: int) -> bool:
+    """Return whether the snapshot or the entries show that the cluster has been split."""
+    change_prefix = control_command(changes.CHANGE_SHARD_MAP)
+    for entry in merged.entries:
+        if isinstance(entry.payload, Command) and find_requests(entry.payload.data, change_prefix):
+            return True
+    machine = read_snapshot(snapshot_directory, merged.snapshot)
+    return isinstance(machine, KeyValueMachine) and machine.shard_map is not None
+
+
+def _write_new_node(
+    merged: MergedLog, snapshot_home: Path, path: Path, settings: Settings, *, is_shard: bool
+) -> None:
+    """Create a data directory with the merged log, and a copy of its snapshot.
+
+    The log gets its name last, so that no node can start with a part of it.
+    """
+    first_segment = segment_name(1)
+    with create_empty_directory(path) as directory, closing(Files(directory.descriptor)) as files:
+        for disk_op in _copy_snapshot(merged.snapshot, snapshot_home):
+            files.perform(disk_op)
+        for disk_op in _write_log(merged, settings, is_shard=is_shard):
+            if not isinstance(disk_op, SyncDirectory) and disk_op.file == first_segment:
+                files.perform(attrs.evolve(disk_op, file=_UNFINISHED_LOG_NAME))
+            else:
+                files.perform(disk_op)
+        files.perform(Rename(_UNFINISHED_LOG_NAME, first_segment))
+        files.perform(SyncDirectory())
+
+
+def _copy_snapshot(snapshot: SnapshotMark, home: Path) -> Iterator[Step]:
+    """Yield the file operations that copy a snapshot from the directory `home`."""
+    if not has_file(snapshot):
+        return
+    file_name = snapshot_name(snapshot.last_included)
+    with (home / file_name).open("rb") as file:
+        for offset in range(0, snapshot.size_bytes, _CHUNK_BYTES):
+            chunk = file.read(min(_CHUNK_BYTES, snapshot.size_bytes - offset))
+            yield WriteAt(file_name, offset, chunk)
+    yield SyncFile(file_name)
+
+
+def _write_log(merged: MergedLog, settings: Settings, *, is_shard: bool) -> Iterator[Step]:
+    """Yield the file operations that bootstrap a cluster whose log has the merged entries."""
+    snapshot = attrs.evolve(merged.snapshot, before_log=merged.snapshot.last_included)
+    opened = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
+    yield from opened.steps
+    entries, last_id = merged.entries_without_configurations(), merged.last_id
+    if is_shard:  # the shard map must learn this shard's new cluster id
+        request = changes.restored_shard_command(opened.log.cluster_id, time.time_ns() // 1_000_000)
+        command = Command(encode_entry(0, [encode_request(request)]).joined())
+        entries.append(Entry(EntryId(last_id.term, last_id.index + 1), command))
+    hard_state = HardState(current_term=last_id.term)
+    for seq, batch in enumerate(_split_into_batches(entries), 1):
+        yield from opened.log.steps_for(Write(seq=seq, hard_state=hard_state, entries=batch))
+        opened.log.synced(opened.log.end)
+    yield from opened.log.steps_to_stop()
+
+
+def _split_into_batches(entries: Sequence[Entry]) -> Iterator[tuple[Entry, ...]]:
+    """Yield batches of about `_CHUNK_BYTES`, because a node reads each frame as a whole."""
+    batch: list[Entry] = []
+    size_bytes = 0
+    for entry in entries:
+        batch.append(entry)
+        size_bytes += entry.size_bytes
+        if size_bytes >= _CHUNK_BYTES or entry is entries[-1]:
+            yield tuple(batch)
+            batch, size_bytes = [], 0
