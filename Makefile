@@ -22,9 +22,9 @@ help: ## Show this list
 demo: $(VENV)/run.stamp ## Start a cluster of three nodes here; Ctrl-C stops it
 	@exec $(BIN)/python -m leto_adapters.demo
 
-playground: $(VENV)/test.stamp tools/playground/node_modules ## Three servers in a web page, on 127.0.0.1:8000 (needs npm)
-	$(BIN)/python tools/playground/build.py
-	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/playground 8000
+playground: docs ## Serve the site with the playground, three servers in a web page (needs npm)
+	@echo "Open http://127.0.0.1:8000/playground/"
+	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/site 8000
 
 docs: $(VENV)/docs.stamp tools/playground/node_modules tools/site/node_modules ## Build the documentation site in build/site (needs npm)
 	$(BIN)/python -m tools.site.build

@@ -162,6 +162,12 @@ class Status:
         return role.leader_seen_at if isinstance(role, Follower) else None
 
     @property
+    def election_deadline(self) -> Micros | None:
+        """When this node's election timer expires; None on a leader, which has no such timer."""
+        role = self._state.role
+        return None if isinstance(role, Leader) else role.deadline
+
+    @property
     def is_ready(self) -> bool:
         """True if the node is the leader and has committed an entry of its own term."""
         role = self._state.role

@@ -34,11 +34,13 @@ PACKAGES: Final = (
     "typing_extensions",
 )
 VIEW: Final = ROOT / "sim" / "leto_sim" / "reports" / "view"
-# The playground reuses the drawing code of the page that `leto-sim view` writes.
+# The playground reuses the colours and canvas helpers of the page that `leto-sim view` writes.
 PROGRAM: Final = (
     VIEW / "program" / "colours.js",
-    VIEW / "program" / "log.js",
     HERE / "lessons.js",
+    HERE / "diagram.js",
+    HERE / "logs.js",
+    HERE / "terminals.js",
     HERE / "main.js",
 )
 

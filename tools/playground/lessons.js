@@ -1,101 +1,120 @@
-// Six lessons. A task is done when its function says so: it gets the cluster, and what the lesson has noted.
+// The lessons. Each begins with a new cluster of three healthy servers, made from the lesson's seed.
+// A task is done when its function returns true. The function gets the cluster's state, and an object
+// in which the lesson keeps notes. With `pausedTasks`, time stands still during the first tasks.
 
-const up = (cluster) => cluster.nodes.filter((node) => node.up);
-const leaderOf = (cluster) => up(cluster).filter((node) => node.role === "leader")
+const running = (cluster) => cluster.nodes.filter((node) => node.up);
+const leaderOf = (cluster) => running(cluster).filter((node) => node.role === "leader")
   .sort((one, other) => other.term - one.term)[0];
-const replies = (cluster, asked) => cluster.shown.filter((reply) => asked.test(reply.asked));
+const isCutOff = (cluster, name) => cluster.nodes.every((other) => (
+  other.name === name || cluster.cuts.some(([source, target]) => source === name && target === other.name)));
+const replies = (cluster, command) => cluster.replies.filter((reply) => command.test(reply.command));
 const isError = (reply) => reply.text.startsWith("(error)");
+const isOk = (reply) => reply.text === "OK";
 
 const LESSONS = [
   {
     title: "Elect a leader",
-    text: "Three servers hold the same data. One of them, the leader, decides the order of all changes. The other servers are called followers. If they hear from no leader for about two seconds, they elect a new one.",
+    text: "Three servers hold the same data. One of them, the leader, decides the order of all writes. The others are followers. Each heartbeat from the leader resets their election timers. If a timer runs out, that server starts an election.",
     tasks: [
-      ["Kill all three servers.", (cluster) => !up(cluster).length],
-      ["Start two of them, and wait until one leads.", leaderOf],
-      ["Start the third server.", (cluster) => up(cluster).length >= 3],
+      ["Kill all three servers.", (cluster) => !running(cluster).length],
+      ["Start two of them. Watch their timers until one leads.", leaderOf],
+      ["Start the third server.", (cluster) => running(cluster).length >= 3],
     ],
-    end: "A server leads when more than half of all servers have voted for it. Two of three are enough.",
+    end: "A server leads when a majority of all servers has voted for it. Two of three are enough.",
   },
   {
     title: "Lose the leader",
-    text: "The leader answers a write only after two of the three servers have it on disk. So the write survives the leader.",
+    text: "The leader acknowledges a write only after two of the three servers have it on disk. So the write survives the leader.",
     tasks: [
       ["At the leader, type: set greeting hello", (cluster, notes) => {
-        const leader = leaderOf(cluster);
-        notes.first = leader?.name ?? notes.first;
-        return replies(cluster, /^set greeting /i).some((reply) => reply.text === "OK");
+        notes.oldLeader = leaderOf(cluster)?.name ?? notes.oldLeader;
+        return replies(cluster, /^set greeting /i).some(isOk);
       }],
-      ["Kill the leader.", (cluster, notes) => !up(cluster).some((node) => node.name === notes.first)],
+      ["Kill the leader.", (cluster, notes) => !running(cluster).some((node) => node.name === notes.oldLeader)],
       ["Wait for a new leader, and type there: get greeting", (cluster) => (
         replies(cluster, /^get greeting$/i).some((reply) => reply.text.startsWith('"')))],
-      ["Start the old leader again.", (cluster) => up(cluster).length >= 3],
+      ["Start the old leader again.", (cluster) => running(cluster).length >= 3],
     ],
-    end: "The value is still there, because a server that lacks the value cannot win the election. The old leader is a follower now, and gets everything that it has missed.",
+    end: "The value is still there, because a server that lacks it cannot win the election. The old leader is a follower now, and receives everything that it has missed.",
   },
   {
     title: "Two of three are enough",
-    text: "The cluster accepts writes as long as more than half of its servers can talk to each other.",
+    text: "The cluster accepts writes as long as a majority of its servers can reach each other.",
     tasks: [
       ["Kill a follower. Then type at the leader: set a 1", (cluster) => (
-        up(cluster).length === 2 && replies(cluster, /^set /i).some((reply) => reply.text === "OK"))],
-      ["Kill the other follower. At the last server, type: set a 2. The server answers with an error.", (cluster) => (
-        up(cluster).length === 1 && replies(cluster, /^set /i).some(isError))],
+        running(cluster).length === 2 && replies(cluster, /^set /i).some(isOk))],
+      ["Kill the other follower. At the last server, type: set a 2", (cluster) => (
+        running(cluster).length === 1 && replies(cluster, /^set /i).some(isError))],
       ["Start one server, wait for a leader, and type there: set a 3", (cluster) => (
-        up(cluster).length >= 2 && replies(cluster, /^set /i).some((reply) => reply.text === "OK"))],
+        running(cluster).length >= 2 && replies(cluster, /^set /i).some(isOk))],
     ],
-    end: "The last server cannot know whether the others are dead or only cut off. If they are only cut off, those two can elect a leader and accept other writes. So one server alone never answers a write with OK. Two servers can go on, because the third server cannot elect a leader alone.",
+    end: "A server that is alone cannot know whether the others are dead or only cut off. In the second case they can elect a leader and accept other writes. So one server alone never answers a write with OK.",
   },
   {
     title: "A write without an answer",
-    text: "A leader that is cut off from the others does not know at once that it is alone. What happens to a write that it receives now?",
+    text: "A leader that is cut off does not notice it at once. What happens to a write that it receives now? Time is paused until you have sent that write.",
+    pausedTasks: 2,
     tasks: [
-      ["At the leader, type “set color red”, but do not press Enter yet. Press “Cut off” there, and then Enter in the terminal.", (cluster, notes) => {
-        notes.old = notes.old ?? leaderOf(cluster)?.name;
-        return replies(cluster, /^set color /i).some((reply) => reply.node === notes.old && isError(reply));
+      ["Press “Cut off” at the leader.", (cluster, notes) => {
+        notes.oldLeader = leaderOf(cluster)?.name;
+        return isCutOff(cluster, notes.oldLeader);
       }],
-      ["Wait for the new leader, and type there: set size big", (cluster, notes) => (
-        replies(cluster, /^set size /i).some((reply) => reply.node !== notes.old && reply.text === "OK"))],
-      ["Press “Repair the network”. At the server that you cut off, type: get color", (cluster, notes) => (
-        replies(cluster, /^get color$/i).some((reply) => reply.node === notes.old && !isError(reply)))],
+      ["At the same server, type: set color red", (cluster, notes) => (
+        cluster.typed.some(({ node, line }) => node === notes.oldLeader && /^set color /i.test(line)))],
+      ["Wait for a new leader, and type there: set size big", (cluster, notes) => (
+        replies(cluster, /^set size /i).some((reply) => reply.node !== notes.oldLeader && isOk(reply)))],
+      ["Wait for the old leader's error. Then press “Repair the network”, and type there: get color", (cluster, notes) => (
+        replies(cluster, /^get color$/i).some((reply) => reply.node === notes.oldLeader && !isError(reply)))],
     ],
-    end: "The old leader never answered OK to “set color red”, and the new leader never had that write. So the write is gone. UNKNOWN means that a server cannot say what will become of a write. A write that was answered with OK is never lost.",
+    end: "The old leader appended the write to its log, but could not commit it, and the new leader's entries replaced it. UNKNOWN means that a server cannot tell whether a write will take effect. A write that was answered with OK is never lost.",
   },
   {
-    title: "A snapshot for a server that was away",
-    text: "Each server keeps a list of all changes, the log. The small numbered boxes show its entries. A log that only grows would fill the disk. So a server saves a copy of its data, a snapshot, and deletes old entries.",
+    title: "Catch up from a snapshot",
+    text: "Each server keeps a list of all writes, the log; the table at the bottom shows it. A log that only grows would fill the disk. So a server saves a copy of its data, a snapshot, and deletes old entries.",
     tasks: [
-      ["Kill a follower.", (cluster) => up(cluster).length < cluster.nodes.length],
-      ["At the leader, type “incr n” eight times. The arrow key ↑ repeats a command.", (cluster, notes) => {
+      ["Kill a follower.", (cluster) => running(cluster).length < cluster.nodes.length],
+      ["At the leader, type “incr n” eight times. The ↑ key repeats a command.", (cluster, notes) => {
         notes.count = (notes.count ?? 0) + replies(cluster, /^incr /i).filter((reply) => !isError(reply)).length;
         return notes.count >= 8;
       }],
-      ["Press “Snapshot” at the leader. The log now begins later.", (cluster, notes) => {
-        const leader = leaderOf(cluster), away = cluster.nodes.find((node) => !node.up);
-        notes.away = away?.name;
-        return leader && away && leader.log[0] > endOf(away.disk);
+      ["Press “Snapshot” at the leader. Its oldest entries disappear.", (cluster, notes) => {
+        const stopped = cluster.nodes.find((node) => !node.up);
+        notes.stopped = stopped?.name;
+        return stopped && leaderOf(cluster)?.snapshotIndex > stopped.lastIndex;
       }],
-      ["Start the follower, and watch its log.", (cluster, notes) => {
-        const node = cluster.nodes.find((each) => each.name === notes.away);
-        return node?.up && node.log[0] > 0;
-      }],
+      ["Start the follower, and watch its log.", (cluster, notes) => (
+        running(cluster).some((node) => node.name === notes.stopped && node.snapshotIndex > 0))],
     ],
     end: "The leader no longer has the entries that the follower lacks. So it sends its snapshot, and then the entries after it.",
   },
   {
     title: "Never two leaders in a term",
-    text: "Each election begins a new term with a higher number. In each term, a server votes at most once. Look at the term beside “leader”.",
+    text: "Each election begins a new term with a higher number. In each term, a server votes at most once. Each server shows its term.",
     tasks: [
       ["Press “Cut off” at the leader, and wait until another server leads.", (cluster, notes) => {
         const leader = leaderOf(cluster);
-        notes.old = notes.old ?? leader;
-        return leader && leader.name !== notes.old.name && leader.term > notes.old.term;
+        notes.oldLeader ??= leader;
+        return leader && leader.name !== notes.oldLeader.name && leader.term > notes.oldLeader.term;
       }],
       ["Press “Repair the network”, and look at the old leader.", (cluster, notes) => {
-        const old = cluster.nodes.find((node) => node.name === notes.old.name);
-        return old?.role === "follower" && old.term > notes.old.term;
+        const node = cluster.nodes.find(({ name }) => name === notes.oldLeader.name);
+        return node?.role === "follower" && node.term > notes.oldLeader.term;
       }],
     ],
-    end: "The new leader has a later term, and the old one gives way. A leader needs two of three votes. Two leaders in one term would need four votes, but three servers have only three.",
+    end: "The old leader sees a later term, and follows. A leader needs two of three votes. Two leaders in one term would need four votes, but three servers have only three.",
+  },
+  {
+    title: "Let the simulator find a bug",
+    text: "These servers run in a deterministic simulator. One number, the seed, chooses every fault and every delay. After each event, checkers test Raft's safety properties.",
+    seed: 5,
+    tasks: [
+      ["Press “Start random faults”, and watch for ten seconds. Servers crash and are cut off, but no property is violated.", (cluster, notes) => {
+        if (cluster.hasFaults) notes.since ??= cluster.seconds;
+        return cluster.seconds - notes.since >= 10 || cluster.violation;
+      }],
+      ["Press “Plant a bug”. Servers then vote for a candidate without comparing its log with their own.", (cluster) => cluster.hasBug],
+      ["Wait until a checker reports a violation. “Fast forward” helps.", (cluster) => cluster.violation],
+    ],
+    end: "A server voted for a candidate that lacks some of its entries. As the leader, that candidate could overwrite acknowledged writes. The bug is harmless until the right servers fail in the right order, which is why ordinary tests miss it. “History” shows every event, and “Copy link” replays this run exactly.",
   },
 ];

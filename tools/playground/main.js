@@ -1,28 +1,35 @@
-// The page: it draws what the worker reports, and sends it what visitors do.
+// The page: it shows the states that the worker reports, and sends the worker the visitor's actions.
 
 const $ = (id) => document.getElementById(id);
-const FLIGHT_MS = { fast: 200, full: 350, slow: 700, step: 700 };  // of a message, on the screen
-const LOST_MS = 700;
+const STATES_MAX = 3000;  // kept for the slider; two minutes of real time
+const STORY_LINES = 9;
+if (location.protocol === "file:") {
+  $("loading-text").textContent = "Browsers run the playground only from a web server: use `make playground`.";
+}
 const worker = new Worker("worker.js");
-const servers = new Map();  // name -> its element, and what was typed there
-const messages = new Map();  // number -> a message in flight
-let cluster = null;  // the last state that the worker has reported
+let states = [];  // of the current cluster, oldest first
+let pastState = null;  // the state that the slider has selected; null in the present
+let typed = [];  // the lines that the visitor has entered since the last state
 let speed = "full";
+let generation = 0;  // counts clusters, so that late reports about an earlier one are ignored
 
-function describeLogs() {}  // the common drawing code calls these when a canvas changes its size
+function describeLogs() {}  // the shared canvas helpers call these two after a resize
 function requestDraw() {}
 
-const act = (...action) => worker.postMessage({ action });
+function act(...action) {
+  pastState = null;
+  worker.postMessage({ action });
+}
 
-// --- what the worker says -------------------------------------------------------------------
+// --- reports from the worker ------------------------------------------------------------------
 
 worker.onmessage = ({ data }) => {
   if (data.progress !== undefined) showProgress(data);
-  if (data.state) take(JSON.parse(data.state));
+  if (data.state && data.generation === generation) receiveState(JSON.parse(data.state));
   if (data.files) showFiles(data.node, JSON.parse(data.files));
   if (data.history) open(data.history, "_blank", "noopener");
-  if (data.address) share(data.address);
-  if (data.notice) { $("notice").textContent = data.notice; $("notice").hidden = false; }
+  if (data.address) copyLink(data.address);
+  if (data.notice) showNotice(data.notice);
 };
 
 function showProgress({ progress, text }) {
@@ -30,243 +37,174 @@ function showProgress({ progress, text }) {
   $("loading-text").textContent = text;
 }
 
-function take(state) {
-  const isFirst = !cluster;
-  cluster = state;
-  const now = performance.now();
-  for (const [number, ...rest] of state.messages) {
-    if (rest.length === 3) {
-      const [source, target, text] = rest;
-      messages.set(number, { source, target, text, left: now });
-    } else if (messages.has(number)) {
-      Object.assign(messages.get(number), { hasArrived: rest[0], ended: now });
-    }
-  }
-  for (const node of state.nodes) describeServer(node);
-  for (const reply of state.shown) showReply(reply);
-  if (!/^terminal| timer$/.test(state.latest)) $("latest").textContent = state.latest;
-  checkLesson();
-  if (!isFirst) return;
+function showNotice(text) {
+  $("notice").textContent = text;
+  $("notice").hidden = false;
+}
+
+function receiveState(cluster) {
+  const previous = states.at(-1);
+  const explained = speed === "slow" || speed === "step" ? cluster.messages : [];  // too many otherwise
+  const news = [...cluster.sentences, ...explained.flatMap((message) => message.sentence ?? [])];
+  cluster.story = [...previous?.story ?? [], ...news].slice(-STORY_LINES);
+  cluster.typed = typed.splice(0);
+  if (previous?.seconds === cluster.seconds) states.pop();
+  states = [...states.slice(1 - STATES_MAX), cluster];
+
+  updateMessages(cluster.messages);
+  for (const node of cluster.nodes) showServer(cluster, node);
+  cluster.replies.forEach(showReply);
+  showSimulatorControls(cluster);
+  checkTask(cluster);
+  if (previous) return;
+  selectCard((leaderOf(cluster) ?? cluster.nodes[0]).name);
   $("loading").hidden = true;
   $("visit").hidden = false;
-  requestAnimationFrame(draw);
 }
 
-// --- servers and their terminals ------------------------------------------------------------
-
-function describeServer(node) {
-  if (!servers.has(node.name)) servers.set(node.name, openServer(node.name));
-  const { element, kill } = servers.get(node.name);
-  element.className = `server ${node.up ? node.role : "down"}`;
-  const role = node.up ? `${node.role || "starting"} · term ${node.term}` : "down";
-  element.querySelector(".role").textContent = role;
-  kill.textContent = node.up ? "Kill" : "Start";
-  kill.dataset.do = node.up ? "kill" : "start";
+function showSimulatorControls({ hasFaults, hasBug, violation }) {
+  setText($("faults"), hasFaults ? "Stop random faults" : "Start random faults");
+  $("bug").disabled = hasBug;
+  $("violation").hidden = !violation;
+  if (!violation) return;
+  const [property, explanation] = violation;
+  setText($("violation"), `The simulator has stopped. Violated property: “${property}”. ${explanation}`
+    + " (the last entries of the logs, as index@term).");
 }
 
-function openServer(name) {
-  const element = $("server").content.cloneNode(true).firstElementChild;
-  element.querySelector("h3").textContent = name;
-  element.querySelector(".prompt").textContent = `${name}>`;
-  const input = element.querySelector("input"), lines = [];
-  input.setAttribute("aria-label", `Command for ${name}`);
-  let at = 0;
-  element.querySelector("form").addEventListener("submit", (event) => {
-    event.preventDefault();
-    const line = input.value.trim();
-    if (!line) return;
-    lines.push(line);
-    at = lines.length;
-    input.value = "";
-    write(name, `${name}> ${line}`, "asked");
-    act("type", name, line);
-  });
-  input.addEventListener("keydown", (event) => {
-    const by = { ArrowUp: -1, ArrowDown: 1 }[event.key];
-    if (!by) return;
-    event.preventDefault();
-    at = Math.max(0, Math.min(lines.length, at + by));
-    input.value = lines[at] ?? "";
-  });
-  element.querySelector(".buttons").addEventListener("click", ({ target }) => {
-    const what = target.dataset.do;
-    if (what === "files") worker.postMessage({ files: name });
-    else if (what) act(what, name);
-  });
-  $("servers").append(element);
-  return { element, kill: element.querySelector("[data-do=kill]"), log: element.querySelector(".log") };
-}
-
-function write(name, text, kind = "") {
-  const output = servers.get(name).element.querySelector(".output");
-  const line = document.createElement("div");
-  line.textContent = text;  // never markup: it may come from anybody
-  line.className = kind;
-  output.append(line);
-  while (output.childElementCount > 300) output.firstElementChild.remove();
-  output.scrollTop = output.scrollHeight;
-}
-
-function showReply({ node, text, wire }) {
-  if ($("bytes").checked && wire[0]) write(node, `→ ${wire[0]}`, "wire");
-  if ($("bytes").checked && wire[1]) write(node, `← ${wire[1]}`, "wire");
-  write(node, text, /^\(error\)|^Error|^Could not/.test(text) ? "error" : "");
-}
-
-function showFiles(name, files) {
-  $("files-title").textContent = `The files of ${name}`;
-  $("files-list").replaceChildren(...files.flatMap(([file, size, bytes]) => {
-    const title = document.createElement("p"), content = document.createElement("pre");
-    title.textContent = `${file}: ${size.toLocaleString("en")} bytes, of which these are the last`;
-    content.textContent = bytes;
-    return [title, content];
-  }));
-  $("files").showModal();
-}
-
-// --- the picture ------------------------------------------------------------------------------
-
-function places(width, height) {
-  const names = cluster.nodes.map((node) => node.name), step = width / names.length;
-  return new Map(names.map((name, at) => [name, {
-    x: step * (at + 0.5), y: height * (at % 2 ? 0.3 : 0.68),
-  }]));
-}
-
-function draw(now) {
-  const [c, width, height] = prepare($("sky")), place = places(width, height);
-  const radius = Math.min(34, width / cluster.nodes.length / 3);
-  c.strokeStyle = colours.line;
-  c.lineWidth = 1;
-  const spots = [...place.values()];
-  spots.forEach((one, at) => spots.slice(at + 1).forEach((other) => line(c, one.x, one.y, other.x, other.y)));
-  for (const [number, message] of messages) if (!drawFlight(c, place, message, now)) messages.delete(number);
-  for (const node of cluster.nodes) drawServer(c, node, place.get(node.name), radius);
-  const highest = Math.max(1, ...cluster.nodes.map((node) => endOf(node.role ? node.log : node.disk)));
-  for (const node of cluster.nodes) {
-    const canvas = servers.get(node.name).log, count = Math.max(4, Math.floor(sizeOf(canvas).width / 21));
-    drawLog(canvas, node, Math.max(1, highest - count + 1), count);
+function drawFrame(now) {
+  requestAnimationFrame(drawFrame);
+  const cluster = pastState ?? states.at(-1);
+  if (!cluster) return;
+  drawDiagram($("diagram"), cluster, { isPresent: !pastState, speed, now });
+  showLogs(document.querySelector("#logs table"), cluster);
+  if ($("story").textContent !== cluster.story.join("")) {
+    $("story").replaceChildren(...cluster.story.map((sentence) => createElement("li", sentence)));
   }
-  requestAnimationFrame(draw);
-}
-
-function drawServer(c, node, { x, y }, radius) {
-  c.beginPath();
-  c.arc(x, y, radius, 0, 7);
-  c.fillStyle = node.role && node.up ? termFill(node.term, strengthOf(node)) : colours.down;
-  c.fill();
-  c.strokeStyle = node.role === "leader" ? colours.accent : colours.hatch;
-  c.lineWidth = node.role === "leader" ? 3 : 1;
-  c.stroke();
-  c.fillStyle = colours.ink;
-  c.textAlign = "center";
-  c.font = font(13, 700);
-  c.fillText(node.name, x, y - 6);
-  c.font = font(11, 500);
-  c.fillText(node.up ? node.role === "leader" ? "leader" : `term ${node.term}` : "down", x, y + 10);
-  c.textAlign = "left";
-}
-
-/** Draws a message on its way; false when there is nothing more to draw. */
-function drawFlight(c, place, message, now) {
-  const from = place.get(message.source), to = place.get(message.target);
-  if (!from || !to) return false;
-  const flown = Math.min(1, (now - message.left) / FLIGHT_MS[speed]);
-  const isLost = message.hasArrived === false;
-  if (isLost && now - message.ended > LOST_MS) return false;
-  if (!isLost && flown === 1 && message.hasArrived) return false;
-  const share = isLost ? 0.5 : message.hasArrived ? flown : Math.min(flown, 0.85);
-  const x = from.x + (to.x - from.x) * share, y = from.y + (to.y - from.y) * share;
-  c.fillStyle = colourOfMessage(message.text);
-  if (isLost) { c.font = font(14, 700); c.fillStyle = colours.bad; c.fillText("✕", x - 5, y); return true; }
-  const isHeartbeat = / \[\] /.test(message.text) || /^appended/.test(message.text);
-  c.beginPath();
-  c.arc(x, y, isHeartbeat ? 3 : 6, 0, 7);
-  c.fill();
-  return true;
+  setText($("clock"), `${cluster.seconds.toFixed(1)} s`);
+  $("past").max = states.length - 1;
+  if (!pastState) $("past").value = states.length - 1;
 }
 
 // --- lessons ------------------------------------------------------------------------------------
 
-let lesson = 0, task = 0, notes = {};
-const finished = new Set();
+let lessonIndex = 0, taskIndex = 0, notes = {};
+const finishedLessons = new Set();
 
-function beginLesson(number) {
-  [lesson, task, notes] = [number, 0, {}];
-  const { title, text, tasks, end } = LESSONS[number];
-  $("lesson-title").textContent = `${number + 1}. ${title}`;
+function beginLesson(index) {
+  generation += 1;
+  [states, pastState, typed] = [[], null, []];
+  messages.clear();
+  removeCards();
+  if (LESSONS[index].pausedTasks) setSpeed("step");
+  else if (speed === "step") setSpeed("full");
+  worker.postMessage({ restart: LESSONS[index].seed ?? 1, generation });
+  openLesson(index);
+}
+
+function openLesson(index) {
+  [lessonIndex, taskIndex, notes] = [index, 0, {}];
+  const { title, text, tasks, end } = LESSONS[index];
+  $("lesson-title").textContent = `${index + 1}. ${title}`;
   $("lesson-text").textContent = text;
   $("lesson-end").textContent = end;
-  $("tasks").replaceChildren(...tasks.map(([words]) => {
-    const item = document.createElement("li");
-    item.textContent = words;
-    return item;
-  }));
-  showLesson();
+  $("tasks").replaceChildren(...tasks.map(([instruction]) => createElement("li", instruction)));
+  showLessonProgress();
 }
 
-function showLesson() {
-  const isOver = task === LESSONS[lesson].tasks.length;
-  if (isOver) finished.add(lesson);
-  [...$("tasks").children].forEach((item, at) => {
-    item.className = at < task ? "done" : at === task ? "now" : "";
+function showLessonProgress() {
+  const isFinished = taskIndex === LESSONS[lessonIndex].tasks.length, isLast = lessonIndex === LESSONS.length - 1;
+  if (isFinished) finishedLessons.add(lessonIndex);
+  [...$("tasks").children].forEach((item, index) => {
+    item.className = index < taskIndex ? "done" : index === taskIndex ? "now" : "";
   });
-  $("lesson-end").hidden = !isOver;
-  $("next-lesson").hidden = !isOver || lesson === LESSONS.length - 1;
-  [...$("chapters").children].forEach((button, at) => {
-    button.setAttribute("aria-current", String(at === lesson));
-    button.classList.toggle("done", finished.has(at));
+  $("lessons").classList.toggle("begun", taskIndex > 0);
+  $("lesson-end").hidden = !isFinished;
+  $("next-lesson").hidden = !isFinished || isLast;
+  $("onward").hidden = !isFinished || !isLast;
+  [...$("chapters").children].forEach((button, index) => {
+    button.setAttribute("aria-current", String(index === lessonIndex));
+    button.classList.toggle("done", finishedLessons.has(index));
   });
 }
 
-function checkLesson() {
-  const next = LESSONS[lesson].tasks[task];
-  if (!next || !next[1](cluster, notes)) return;
-  task += 1;
-  showLesson();
+function checkTask(cluster) {
+  const { tasks, pausedTasks } = LESSONS[lessonIndex];
+  if (!tasks[taskIndex]?.[1](cluster, notes)) return;
+  taskIndex += 1;
+  if (taskIndex === pausedTasks) setSpeed("full");
+  showLessonProgress();
 }
 
-$("chapters").append(...LESSONS.map(({ title }, number) => {
-  const button = document.createElement("button");
-  button.type = "button";
-  button.textContent = number + 1;
+$("chapters").append(...LESSONS.map(({ title }, index) => {
+  const button = createElement("button", index + 1);
   button.title = title;
-  button.setAttribute("aria-label", `Lesson ${number + 1}: ${title}`);
-  button.addEventListener("click", () => beginLesson(number));
+  button.setAttribute("aria-label", `Lesson ${index + 1}: ${title}`);
+  button.addEventListener("click", () => beginLesson(index));
   return button;
 }));
-$("next-lesson").addEventListener("click", () => beginLesson(lesson + 1));
 
-// --- buttons --------------------------------------------------------------------------------------
+// --- controls -------------------------------------------------------------------------------------
 
-for (const button of document.querySelectorAll("[name=speed]"))
-  button.addEventListener("change", () => {
-    speed = button.value;
-    $("step").hidden = speed !== "step";
-    worker.postMessage({ speed });
-  });
-$("step").addEventListener("click", () => worker.postMessage({ step: true }));
-$("mend").addEventListener("click", () => act("mend"));
-$("add").addEventListener("click", () => act("add"));
-$("machine").addEventListener("click", () => worker.postMessage({ history: true }));
-$("share").addEventListener("click", () => worker.postMessage({ share: true }));
+function setSpeed(newSpeed) {
+  speed = newSpeed;
+  if (speed !== "step") pastState = null;
+  document.querySelector(`[name=speed][value=${speed}]`).checked = true;
+  $("step").hidden = speed !== "step";
+  worker.postMessage({ speed });
+}
 
-async function share(address) {
-  location.hash = address;
-  try { await navigator.clipboard.writeText(location.href); } catch { return; }  // it stands in the address
+function showMessage({ offsetX, offsetY }) {
+  const message = messageAt(offsetX, offsetY);
+  if (!message) return;
+  const earlierSpeed = speed;
+  setSpeed("step");
+  $("message-sentence").textContent = message.sentence;
+  $("message-text").textContent = message.text;
+  $("message").returnValue = "";
+  $("message").onclose = () => {
+    if ($("message").returnValue === "reset") act("reset", message.source, message.target);
+    setSpeed(earlierSpeed);
+  };
+  $("message").showModal();
+}
+
+async function copyLink(address) {
+  location.hash = `lesson=${lessonIndex + 1}&${address}`;
+  try { await navigator.clipboard.writeText(location.href); } catch { return; }  // the address bar has it
   $("share").textContent = "Copied";
   setTimeout(() => { $("share").textContent = "Copy link"; }, 1500);
 }
 
-function changeTheme(name) {
+function setTheme(name) {
   document.documentElement.dataset.theme = name;
   readColours();
-  try { localStorage.setItem("leto-theme", name); } catch { /* a private window may keep nothing */ }
 }
-let kept = null;
-try { kept = localStorage.getItem("leto-theme"); } catch { /* as above */ }
-changeTheme(kept ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light"));
-$("theme").addEventListener("click", () => changeTheme(colours.isDark ? "light" : "dark"));
 
-beginLesson(0);
+const CLICK_HANDLERS = {
+  "next-lesson": () => beginLesson(lessonIndex + 1),
+  restart: () => beginLesson(lessonIndex),
+  step: () => { pastState = null; worker.postMessage({ step: true }); },
+  repair: () => act("mend"),
+  faults: () => act("toggle faults"),
+  bug: () => act("plant bug"),
+  add: () => act("add"),
+  history: () => worker.postMessage({ history: true }),
+  share: () => worker.postMessage({ share: true }),
+  theme: () => setTheme(colours.isDark ? "light" : "dark"),
+  diagram: showMessage,
+};
+for (const [id, handler] of Object.entries(CLICK_HANDLERS)) $(id).addEventListener("click", handler);
+for (const button of document.querySelectorAll("[name=speed]")) {
+  button.addEventListener("change", () => setSpeed(button.value));
+}
+$("past").addEventListener("input", () => {
+  setSpeed("step");
+  pastState = states.slice(0, -1)[$("past").value] ?? null;
+});
+
+const linkedLessonIndex = new URLSearchParams(location.hash.slice(1)).get("lesson") - 1;
+setTheme(matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
+openLesson(LESSONS[linkedLessonIndex] ? linkedLessonIndex : 0);
 worker.postMessage({ begin: location.hash.slice(1) });
+requestAnimationFrame(drawFrame);

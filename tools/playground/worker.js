@@ -6,9 +6,10 @@ const VERSION = "@@VERSION@@";
 const FILES = JSON.parse('@@FILES@@');  // name -> bytes
 const SLICE_MS = 25;
 const REPORT_MS = 40;
-// Virtual time for each real one. Slow motion is slow while something happens that is worth watching.
+// Simulated seconds per real second. Slow motion is slow only during an election or a command.
 const RATES = { fast: 8, full: 1, slow: 1 }, SLOW = 0.004;
-let playground = null, speed = "full", isBusy = false, seen = 0, reported = 0;
+let Playground = null, playground = null, generation = 0;
+let speed = "full", isBusy = false, advancedAt = 0, reportedAt = 0;
 
 async function download() {
   const whole = Object.values(FILES).reduce((sum, size) => sum + size, 0), done = {};
@@ -30,16 +31,16 @@ async function begin(address) {
   python.unpackArchive(await (await fetch("leto.zip")).arrayBuffer(), "zip", { extractDir: "/leto" });
   postMessage({ progress: 90, text: "Starting three servers…" });
   python.runPython("import sys; sys.path.insert(0, '/leto')");
-  const { Playground } = python.pyimport("leto_sim.api.playground");
+  ({ Playground } = python.pyimport("leto_sim.api.playground"));
   const visit = read(address);
   playground = Playground(visit.seed);
   if (visit.version !== VERSION && visit.actions.length)
-    postMessage({ notice: `This link was made with Leto ${visit.version}, and this is ${VERSION}: the visit may go another way.` });
+    postMessage({ notice: `This link was made with Leto ${visit.version}, and this is ${VERSION}: the replay may differ.` });
   const replay = playground.replay(python.toPy(visit.actions));
   for (const number of replay)
-    postMessage({ progress: 90 + 10 * number / visit.actions.length, text: "Repeating the visit…" });
-  seen = performance.now();
-  setInterval(goOn, 10);
+    postMessage({ progress: 90 + 10 * number / visit.actions.length, text: "Replaying the linked visit…" });
+  advancedAt = performance.now();
+  setInterval(advance, 10);
 }
 
 function read(address) {
@@ -48,26 +49,26 @@ function read(address) {
     const actions = JSON.parse(parts.get("do") ?? "[]");
     return { seed: Number(parts.get("seed") ?? 1), version: parts.get("version"), actions };
   } catch {
-    postMessage({ notice: "This link is damaged, so the visit begins anew." });
+    postMessage({ notice: "This link is damaged, so the playground starts from the beginning." });
     return { seed: 1, version: VERSION, actions: [] };
   }
 }
 
-function goOn() {
-  const now = performance.now(), passed = Math.min(now - seen, 100);
-  seen = now;
+function advance() {
+  const now = performance.now(), passed = Math.min(now - advancedAt, 100);
+  advancedAt = now;
   if (speed !== "step") {
     const rate = speed === "slow" && isBusy ? SLOW : RATES[speed];
     const until = playground.now_us + passed * 1000 * rate;
-    while (playground.now_us < until && performance.now() < now + SLICE_MS) playground.advance(until, 20);
+    while (!playground.has_failed && playground.now_us < until && performance.now() < now + SLICE_MS) playground.advance(until, 20);
   }
-  if (now - reported >= REPORT_MS) report();
+  if (now - reportedAt >= REPORT_MS) report();
 }
 
 function report() {
-  reported = performance.now();
+  reportedAt = performance.now();
   isBusy = playground.is_busy;
-  postMessage({ state: playground.state() });
+  postMessage({ state: playground.state(), generation });
 }
 
 self.onmessage = ({ data }) => {
@@ -75,11 +76,15 @@ self.onmessage = ({ data }) => {
   if (!playground) return;
   try {
     if (data.speed) speed = data.speed;
+    if (data.restart) {
+      playground.destroy();
+      [playground, generation] = [Playground(data.restart), data.generation];
+    }
     if (data.action) playground.do(data.action);
     if (data.step) playground.next_event();
     if (data.files) postMessage({ node: data.files, files: playground.files(data.files) });
     if (data.history) {
-      const page = new Blob([playground.page()], { type: "text/html" });
+      const page = new Blob([playground.history_page()], { type: "text/html" });
       postMessage({ history: URL.createObjectURL(page) });
     }
     if (data.share) {

@@ -63,7 +63,7 @@ class Visitor:
 
     def leader(self, *, but=None):
         """Wait for a leader, and return its name."""
-        others = self.page.locator(".server.leader")
+        others = self.page.locator(".server[data-role=leader]")
         if but is not None:
             others = others.filter(has_not=self.page.get_by_role("heading", name=but))
         expect(others.first).to_be_visible(timeout=PATIENCE_MS)
@@ -95,7 +95,8 @@ def test_each_server_answers_and_the_value_survives_the_leader(visitor):
     for name in visitor.followers():
         visitor.type(name, "get greeting", '"<b>hello</b>"')
         visitor.type(name, "set greeting x", "(error) not leader")
-    visitor.type(leader, "eval 'return 1' 0", "lupa is not installed")
+    visitor.type(leader, "eval 'return 1' 0", "Scripts need Lua")
+    visitor.type(leader, "help", "Type Redis commands")
 
     visitor.press(leader, "Kill")
     visitor.type(visitor.leader(but=leader), "get greeting", '"<b>hello</b>"')
@@ -118,7 +119,12 @@ def test_a_link_repeats_the_visit(visitor, address):
 
 
 def begin(visitor, lesson):
-    visitor.page.get_by_label(f"Lesson {lesson}:").click()
+    """Continue from the previous lesson if that is finished, as a visitor does."""
+    next_lesson = visitor.page.get_by_role("button", name="Next lesson")
+    (
+        next_lesson if next_lesson.is_visible() else visitor.page.get_by_label(f"Lesson {lesson}:")
+    ).click()
+    expect(visitor.page.locator("#lesson-title")).to_contain_text(f"{lesson}. ")
     return visitor.leader()
 
 
@@ -161,22 +167,22 @@ def test_lesson_3_two_of_three_are_enough(visitor):
     visitor.press(one, "Start")
     visitor.type(visitor.leader(), "set a 3")
     visitor.has_done(3)
-    visitor.press(other, "Start")
 
 
 def test_lesson_4_a_write_without_an_answer(visitor):
     leader = begin(visitor, 4)
     visitor.press(leader, "Cut off")
-    visitor.type(leader, "set color red", "(error)")
     visitor.has_done(1)
+    visitor.page.wait_for_timeout(4_000)  # a slow visitor, for whom the leader would step down
+    visitor.type(leader, "set color red", "(error) UNKNOWN")
+    visitor.page.get_by_label("Fast").check()
     visitor.type(visitor.leader(but=leader), "set size big", "OK")
     repair(visitor)
-    visitor.type(leader, "get size", '"big"')  # it knows by now what was written meanwhile
     visitor.type(leader, "get color", "(nil)")
-    visitor.has_done(3)
+    visitor.has_done(4)
 
 
-def test_lesson_5_a_snapshot_for_a_server_that_was_away(visitor):
+def test_lesson_5_catch_up_from_a_snapshot(visitor):
     leader = begin(visitor, 5)
     away = visitor.followers()[0]
     visitor.press(away, "Kill")
@@ -195,3 +201,23 @@ def test_lesson_6_never_two_leaders_in_a_term(visitor):
     visitor.has_done(1)
     repair(visitor)
     visitor.has_done(2)
+
+
+def test_lesson_7_let_the_simulator_find_a_bug(visitor):
+    begin(visitor, 7)
+    visitor.page.get_by_role("button", name="Start random faults").click()
+    visitor.has_done(1)
+    expect(visitor.page.locator("#violation")).to_be_hidden()
+    visitor.page.get_by_role("button", name="Plant a bug").click()
+    visitor.has_done(3)
+    expect(visitor.page.locator("#violation")).to_contain_text("whose log is up to date")
+    expect(visitor.page.locator("#notice")).to_be_hidden()
+
+
+def test_a_phone_shows_the_task_the_picture_and_a_terminal_together(visitor):
+    visitor.page.set_viewport_size({"width": 390, "height": 844})
+
+    begin(visitor, 2)
+
+    for part in ("#tasks .now", "#diagram", ".server.selected input"):
+        expect(visitor.page.locator(part)).to_be_in_viewport(ratio=1)

@@ -26,3 +26,33 @@ def test_a_value_survives_the_leader_and_a_link_repeats_the_visit():
 
     assert leader != visit.leader.name == again.leader.name
     assert [True, True] == [r'"\"hello\""' in one.state() for one in (visit, again)]
+
+
+def test_random_faults_violate_a_property_only_with_the_planted_bug():
+    visit = Playground(seed=5)
+    visit.do(("toggle faults",))
+    visit.advance(visit.now_us + 15_000_000, steps_max=100_000)
+    assert not visit.has_failed
+
+    visit.do(("plant bug",))
+    visit.advance(visit.now_us + 300_000_000, steps_max=1_000_000)
+
+    violated_property, _ = json.loads(visit.state())["violation"]
+    assert "a vote goes only to a candidate whose log is up to date" == violated_property
+
+
+def test_the_state_shows_a_partition_a_command_and_an_election():
+    visit = Playground()
+    leader = visit.leader.name
+    visit.do(("cut off", leader))
+    visit.do(("type", leader, "set color red"))
+    wait(visit)
+
+    state = json.loads(visit.state())
+
+    [entries] = [node["entries"] for node in state["nodes"] if node["name"] == leader]
+    assert "set color red" == entries[-1][2]
+    assert 4 == len(state["cuts"])
+    assert (
+        f"{visit.leader.name} has the votes of a majority, and leads term 2." in state["sentences"]
+    )

@@ -1,4 +1,4 @@
-// A node's log as cells, one for each entry. The playground draws logs with these functions, too.
+// A node's log as cells, one for each entry.
 
 /** The index at which a log ends, which is `[after, [[term, count], ...]]`. */
 function endOf([after, runs]) { return after + runs.reduce((sum, [, count]) => sum + count, 0); }

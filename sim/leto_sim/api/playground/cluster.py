@@ -1,0 +1,324 @@
+"""The playground's cluster: three simulated servers that a visitor's actions control.
+
+The page's JavaScript calls `do`, `advance` and `state` in a Web Worker, so actions and state are
+plain data.
+
+Each action is stored with the number of scheduler steps before it. A visit can therefore be
+replayed exactly from its seed and its actions, which the page puts into its URL.
+"""
+
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
+from random import Random
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from leto.raft import Config
+from leto_sim.api.playground.narration import explain_change, explain_message, label_entry
+from leto_sim.api.playground.planted_bug import votes_ignore_logs
+from leto_sim.api.playground.terminal import Terminal
+from leto_sim.api.simulated_cluster import SimulatedCluster
+from leto_sim.reports.text import NodeSummary
+from leto_sim.server_level.redis_client import ClientBehaviour
+from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.server_level.workloads import Workload
+from leto_sim.world.result import RunResult, SimulationFailed
+from leto_sim.world.time import MS, SECOND
+
+if TYPE_CHECKING:
+    from leto_sim.lincheck.history import Json
+    from leto_sim.reports.view.recording import MessageFlight, Recording
+    from leto_sim.server_level.cluster import ServerCluster
+
+_CONFIG: Final = Config(  # slow elections to watch, and a short log to force snapshots
+    heartbeat_interval_us=250 * MS,
+    election_timeout_min_us=1_500 * MS,
+    election_timeout_max_us=3_000 * MS,
+    trailing_entries=5,
+)
+_TERMINAL_BEHAVIOUR: Final = ClientBehaviour(
+    think_us=1 * MS,
+    idle_us=50 * MS,
+    patience_us=86_400 * SECOND,
+    hurry_chance=0.0,
+    leave_chance=0.0,
+    follows=False,
+)
+_SLOW_DISK_US: Final = 5 * SECOND
+_FILE_TAIL_BYTES: Final = 256  # how much of each file's end is shown
+_LOST_AFTER_EVENTS: Final = 40  # a message still in flight after this many is shown as lost
+_ENTRIES_SHOWN: Final = 12  # at the end of each log
+_FAULT_INTERVAL_US: Final = 1_500 * MS  # between two random faults
+
+Action: TypeAlias = Sequence[str]
+"""A visitor's action and its arguments: `("type", "id1", "SET a b")`, `("kill", "id2")`."""
+
+
+class Playground(SimulatedCluster):
+    """A cluster of three servers with a terminal each, controlled by a visitor's actions.
+
+    Attributes:
+        actions: The visitor's actions, each with the number of scheduler steps before it.
+    """
+
+    def __init__(self, seed: int = 1) -> None:
+        """Start a recorded cluster of three servers, and open a terminal for each."""
+        scenario = ServerScenario(seed=seed, nodes=3, config=_CONFIG, workload=Workload(clients=0))
+        super().__init__(scenario=scenario, recorded=True)
+        assert self._recording is not None, "the playground is always recorded"
+        self._history: Recording = self._recording
+        self._servers: ServerCluster = self._run.cluster  # type: ignore[attr-defined]  # server level
+        self.seed = seed
+        self.step_count = 0
+        self.actions: list[tuple[int, Action]] = []
+        self._failure: RunResult | None = None
+        self._terminals: dict[str, Terminal] = {}
+        self._has_bug = False
+        self._fault_rng = Random(seed)
+        self._next_fault_us: int | None = None  # None while random faults are off
+        # What the next call of `state` reports, and how much of the recording it has reported.
+        self._terminal_output: list[Json] = []
+        self._sentences: list[str] = []
+        self._flights: dict[int, MessageFlight] = {}  # by their position in the recording
+        self._reported_flight_count = len(self._history.flights)
+        self._narrated_change_count = len(self._history.changes)
+        self._narrated_summaries = {node.name: node for node in self._run.node_summaries()}
+        self._open_terminals()
+
+    # --- Time -----------------------------------------------------------------------------
+
+    def advance(self, until_us: int, steps_max: int) -> None:
+        """Advance virtual time to `until_us`, but by at most `steps_max` scheduler steps."""
+        for _ in range(steps_max):
+            if self.now_us >= until_us or self._failure:
+                return
+            self._run_next_callback()
+
+    def next_event(self) -> None:
+        """Advance until a server sends a message or changes its state, or for one second."""
+        history, until_us = self._history, self.now_us + SECOND
+        flight_count, change_count = len(history.flights), len(history.changes)
+        while (len(history.flights), len(history.changes)) == (flight_count, change_count):
+            if self.now_us >= until_us or self._failure:
+                return
+            self._run_next_callback()
+
+    def replay(self, actions: Sequence[tuple[int, Action]]) -> Iterator[int]:
+        """Replay the result of `link`, and periodically yield how many actions are done."""
+        for done_count, (step_count, action) in enumerate(actions):
+            while self.step_count < step_count and not self._failure:
+                self._run_next_callback()
+                if self.step_count % 1_000 == 0:
+                    yield done_count
+            self.do(action)
+
+    def link(self) -> str:
+        """Return this visit's actions as JSON, for the page's URL."""
+        return json.dumps(self.actions, separators=(",", ":"))
+
+    def _run_next_callback(self) -> None:
+        """Run the scheduler's next callback, or a random fault if one is due."""
+        is_fault_due = self._next_fault_us is not None and self.now_us >= self._next_fault_us
+        try:
+            with votes_ignore_logs() if self._has_bug else nullcontext():
+                self._call_checked(
+                    self._inject_random_fault if is_fault_due else self._run.scheduler.step
+                )
+        except SimulationFailed as error:
+            self._failure = error.result
+        self.step_count += 1
+        self._narrate_changes()
+
+    # --- Visitors' actions ------------------------------------------------------------------
+
+    def do(self, action: Action) -> None:
+        """Perform an action now, and record it for replay. A failed run ignores all actions."""
+        if self._failure:
+            return
+        self.actions.append((self.step_count, tuple(action)))
+        action_name, *arguments = action
+        self._action_handlers[action_name](*arguments)
+        self._open_terminals()
+        self._narrate_changes()
+
+    @property
+    def _action_handlers(self) -> Mapping[str, Callable[..., None]]:
+        """The function that performs each kind of action, by the name that the page sends."""
+        return {
+            "type": self._type,
+            "kill": lambda name: self.crash(name, with_power=False),
+            "start": self.start,
+            "cut off": self._cut_off,
+            "mend": self._repair_network,
+            "reset": self._reset_connection,
+            "slow disk": lambda name: self.stall_disk(name, _SLOW_DISK_US),
+            "snapshot": self.take_snapshot,
+            "add": self.add_node,
+            "remove": self.remove_node,
+            "toggle faults": self._toggle_random_faults,
+            "plant bug": self._plant_bug,
+        }
+
+    def _type(self, name: str, line: str) -> None:
+        """Type a line into a node's terminal; print a connection error if the node is down."""
+        terminal, machine = self._terminals[name], self._nemesis.machine(name)
+        if machine.process is None:
+            terminal.write(
+                f"Could not connect to Redis at {machine.client_address}: Connection refused"
+            )
+        else:
+            terminal.type(line)
+
+    def _cut_off(self, name: str) -> None:
+        self.isolate(name)
+        self._sentences.append(f"{name} is cut off from the other servers.")
+
+    def _repair_network(self) -> None:
+        self.heal_links()
+        self._sentences.append("The network is repaired.")
+
+    def _reset_connection(self, name: str, other_name: str) -> None:
+        """Break the connection between two servers, which loses the messages on their way."""
+        hosts = [machine.host for machine in map(self._nemesis.machine, (name, other_name))]
+        self._servers.network.reset(*hosts)
+        self._sentences.append(f"The connection between {name} and {other_name} breaks.")
+
+    def _toggle_random_faults(self) -> None:
+        self._next_fault_us = self.now_us if self._next_fault_us is None else None
+
+    def _plant_bug(self) -> None:
+        self._has_bug = True
+        self._sentences.append("The bug is planted: servers now vote without comparing logs.")
+
+    def _inject_random_fault(self) -> None:
+        """Start or end a fault that the seed chooses, and send a write to the leader."""
+        self._next_fault_us = self.now_us + _FAULT_INTERVAL_US
+        rng = self._fault_rng
+        stopped = [node.name for node in self.nodes if not node.is_running]
+        if stopped and rng.random() < 0.6:  # noqa: PLR2004 - most crashes are short
+            self.start(rng.choice(stopped))
+        elif self._cut_links and rng.random() < 0.6:  # noqa: PLR2004 - and most partitions
+            self._repair_network()
+        elif running := self.running:
+            action_name = rng.choice(("kill", "kill", "cut off"))
+            self._action_handlers[action_name](rng.choice(running).name)
+        if (leader := self.leader) is not None:
+            self._terminals[leader.name].type("incr n")
+
+    def _open_terminals(self) -> None:
+        """Start a terminal client for each node that has none yet."""
+        for machine in self._servers.machines:
+            if machine.name not in self._terminals:
+                terminal = Terminal(machine.name, lambda: self.now_us, self._terminal_output.append)
+                name = f"terminal of {machine.name}"
+                self._servers.run_client(
+                    name, [machine.client_address], terminal, _TERMINAL_BEHAVIOUR
+                )
+                self._terminals[machine.name] = terminal
+
+    # --- State for the page -------------------------------------------------------------------
+
+    def state(self) -> str:
+        """Return all that the page draws as JSON, with what has happened since the last call."""
+        violation = self._failure and self._failure.violation
+        state = {
+            "seconds": self.now_us / SECOND,
+            "nodes": [self._node_as_json(summary) for summary in self._run.node_summaries()],
+            "cuts": self._cut_links,
+            "messages": list(self._message_updates()),
+            "replies": self._terminal_output,
+            "sentences": self._sentences,
+            "hasFaults": self._next_fault_us is not None,
+            "hasBug": self._has_bug,
+            "violation": violation and [violation.property_name, violation.explanation],
+        }
+        text = json.dumps(state)
+        self._terminal_output.clear()
+        self._sentences.clear()
+        return text
+
+    @property
+    def is_busy(self) -> bool:
+        """True while an election or a command is worth watching in slow motion."""
+        votes = ["vote" in flight.text.lower() for flight in self._flights.values()]
+        return any(votes) or any(terminal.is_busy for terminal in self._terminals.values())
+
+    @property
+    def has_failed(self) -> bool:
+        """True once a checker has stopped the run."""
+        return self._failure is not None
+
+    def history_page(self) -> str | None:
+        """Render the whole visit as the page of `leto-sim view`, with the violation if any."""
+        return self.page(self._failure)
+
+    @property
+    def _cut_links(self) -> Sequence[tuple[str, str]]:
+        """The pairs of servers between which the network is cut now."""
+        return next(reversed(self._history.cuts.values()), ())
+
+    def _narrate_changes(self) -> None:
+        """Add a sentence for each change of a node that the recording has gained."""
+        for change in self._history.changes[self._narrated_change_count :]:
+            after = change.summary
+            before = self._narrated_summaries.get(after.name, NodeSummary(after.name))
+            self._sentences += explain_change(before, after)
+            self._narrated_summaries[after.name] = after
+        self._narrated_change_count = len(self._history.changes)
+
+    def _node_as_json(self, summary: NodeSummary) -> Mapping[str, object]:
+        """Describe a node, with the end of its log as `[index, term, label, is durable]`."""
+        machine = self._nemesis.machine(summary.name)
+        node_state = next(
+            state for state in self._run.operator.machine_states() if state.name == summary.name
+        )
+        log = node_state.memory_log or node_state.durable_state.log
+        durable_ids = {entry.id for entry in node_state.durable_state.log.entries}
+        deadline = node_state.status and node_state.status.election_deadline
+        timer_us = deadline - machine.clock.now(self.now_us) if deadline else 0
+        return {
+            "name": summary.name,
+            "up": summary.is_up,
+            "role": summary.role,
+            "term": summary.term,
+            "votedFor": summary.voted_for,
+            "commitIndex": summary.commit_index,
+            "timerLeft": timer_us / _CONFIG.election_timeout_max_us,
+            "snapshotIndex": log.before_log.index,
+            "lastIndex": log.last.index,
+            "entries": [
+                [entry.id.index, entry.id.term, label_entry(entry.payload), entry.id in durable_ids]
+                for entry in log.entries[-_ENTRIES_SHOWN:]
+            ],
+        }
+
+    def _message_updates(self) -> Iterator[Mapping[str, object]]:
+        """Yield the messages that were sent, have arrived or were lost since the last call."""
+        flights = self._history.flights
+        for position in range(self._reported_flight_count, len(flights)):
+            flight = self._flights[position] = flights[position]
+            kind, sentence = explain_message(flight)
+            yield {
+                "id": position,
+                "source": flight.source,
+                "target": flight.target,
+                "kind": kind,
+                "sentence": sentence,
+                "text": flight.text,
+            }
+        self._reported_flight_count = len(flights)
+        for position, flight in list(self._flights.items()):
+            is_lost = self.events - flight.sent_event > _LOST_AFTER_EVENTS
+            if flight.arrivals or is_lost:
+                del self._flights[position]
+                yield {"id": position, "hasArrived": bool(flight.arrivals)}
+
+    def files(self, name: str) -> str:
+        """Return the name, size and last bytes of each of a node's files, as JSON."""
+        directory = self._nemesis.machine(name).directory
+        return json.dumps(
+            [
+                [file.name, file.size_bytes, directory.read(file.name)[-_FILE_TAIL_BYTES:].hex(" ")]
+                for file in directory.listing()
+            ]
+        )
