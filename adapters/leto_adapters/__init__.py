@@ -14,6 +14,7 @@ The server, in reading order:
 - `tls`, `certificates` and `reload`: encryption, and reloading certificates and secrets
 - `logs`, `version`, `gc_control` and `watchdog`: logging, the version string, garbage collection,
   and detection of a stalled event loop
+- `systemd`: reports to the service manager when the node serves
 
 Tools for operators:
 

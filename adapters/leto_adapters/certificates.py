@@ -129,7 +129,7 @@ class Tls:
 
     @property
     def expires_at_ms(self) -> int:
-        """The Unix time at which the certificate expires."""
+        """The Unix time at which the certificate, an intermediate one or the CA's expires."""
         return int(self._expires_at * 1000)
 
     @property
@@ -203,7 +203,8 @@ def _verify_by_self_handshake(
 ) -> float:
     """Verify the certificate with an in-memory handshake, and return its expiry as Unix time.
 
-    The node plays both sides, so it finds the errors that its peers would find.
+    The node plays both sides, so it finds the errors that its peers would find. The expiry is the
+    earliest in the chain up to the CA; other certificates in the CA's file do not count.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = dial_context.wrap_bio(to_client, to_server)
@@ -217,9 +218,9 @@ def _verify_by_self_handshake(
         raise TlsUnusable(
             f"-tls-cert {files.certificate}: {reason}, so other nodes would refuse it: {remedy}"
         ) from error
-    certificate = client.getpeercert()
-    assert certificate, "the handshake demands a certificate"
-    return ssl.cert_time_to_seconds(str(certificate["notAfter"]))
+    # The public `get_verified_chain` needs Python 3.13, and does not decode the certificates.
+    chain = client._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
+    return min(ssl.cert_time_to_seconds(link.get_info()["notAfter"]) for link in chain)
 
 
 def _advance_handshake(side: ssl.SSLObject) -> bool:

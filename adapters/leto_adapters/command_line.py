@@ -63,6 +63,7 @@ from leto_adapters.options import (
 from leto_adapters.reload import ReadSecrets, Reloader
 from leto_adapters.resources import raise_file_limit
 from leto_adapters.runtime import Listeners, Runtime, process_use
+from leto_adapters.systemd import SystemdNotifier
 from leto_adapters.version import running_version
 from leto_adapters.watchdog import Watchdog
 
@@ -184,6 +185,8 @@ async def _serve(
             watchdog = new_watchdog(lambda: server.status.applier.running_index)
             exit_stack.enter_context(closing(watchdog))
         exit_stack.enter_context(collect_garbage_between_turns(loop))
+        if notify_socket := os.environ.get("NOTIFY_SOCKET"):
+            exit_stack.enter_context(closing(SystemdNotifier(notify_socket, server.status)))
         if http_sockets:
             from leto_adapters.http import HttpPort  # noqa: PLC0415 - a slow import, rarely needed
 

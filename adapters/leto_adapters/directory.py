@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from leto.server.world import FileFound
+from leto_adapters.disk import sync_descriptor
 
 LOCK_FILE = "LOCK"
 _PERMANENT_ERRNOS: Final = frozenset({errno.EACCES, errno.EEXIST, errno.ENOTDIR, errno.EPERM})
@@ -122,6 +123,6 @@ def sync_directory(path: Path) -> None:
     """Sync a directory, so that the creation, renaming and deletion of its files are durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)

@@ -57,6 +57,10 @@ SWITCH_INTERVAL_S = 50e-6
 WRITE_DURABLY: int = getattr(os, "RWF_DSYNC", 0)
 # macOS has no fdatasync, and its fsync does not flush the drive's cache. None on other systems.
 FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+# The errors of file systems that lack it, such as network shares. Any other error is a failed sync.
+_UNSUPPORTED_ERRNOS: Final = frozenset(
+    {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}
+)
 
 
 class Files:
@@ -100,10 +104,10 @@ class Files:
                     self._write(file, offset, data)
             case SyncFile(file=file):
                 if file not in self._synced_files:
-                    _sync(self._descriptor(file), data_only=True)
+                    sync_descriptor(self._descriptor(file), data_only=True)
                     self._synced_files.add(file)
             case SyncDirectory():
-                _sync(self._directory)
+                sync_descriptor(self._directory)
             case Rename(file=file, to=new_name):
                 self._rename(file, new_name)
             case Truncate(file=file, size_bytes=size_bytes):
@@ -341,10 +345,18 @@ class Disk:
                 raise _Closing
 
 
-def _sync(descriptor: int, *, data_only: bool = False) -> None:
-    """Flush a file or directory to stable storage, with the right call for this platform."""
+def sync_descriptor(descriptor: int, *, data_only: bool = False) -> None:
+    """Flush a file or directory to stable storage, with the strongest call that is supported.
+
+    With `data_only`, metadata that is not needed to read the data back may stay unwritten.
+    """
     if FULL_SYNC is not None:
-        fcntl.fcntl(descriptor, FULL_SYNC)
+        try:
+            fcntl.fcntl(descriptor, FULL_SYNC)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED_ERRNOS:
+                raise
+            os.fsync(descriptor)
     elif data_only:
         os.fdatasync(descriptor)
     else:

@@ -12,9 +12,16 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
   stop_grace_period: 30s
+  mem_limit: 1g  # the node derives -maxmemory from this limit
+  healthcheck:  # healthy while this node stores and serves; the image has no curl
+    test: [CMD, python, -c, "import urllib.request as web; web.urlopen('http://127.0.0.1:9379/readyz')"]
+    interval: 5s
+    timeout: 4s
+    start_period: 5m
 x-settings: &settings
   LETO_JOIN: leto1,leto2,leto3
   LETO_WRITES: forward
+  LETO_HTTP: 127.0.0.1:9379
   LETO_REQUIREPASS: file:/etc/leto/password
   LETO_SECRET: file:/etc/leto/secret
   LETO_TLS_CERT: /etc/leto/node.crt

@@ -50,7 +50,9 @@ spec:
             - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: leto}}}
       containers:
         - name: leto
-          image: leto
+          # Build examples/deploy/Dockerfile, push the image to your registry, and name it here.
+          image: registry.example.com/leto:0.2.0
+          imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -67,7 +69,7 @@ spec:
             - {name: LETO_TLS_CERT, value: /etc/leto/node.crt}
             - {name: LETO_TLS_KEY, value: /etc/leto/node.key}
             - {name: LETO_TLS_CA, value: /etc/leto/ca.crt}
-          # A node is ready if it knows a leader, has disk space, and is not far behind.
+          # A node is ready while it stores and serves. With a full disk, it stays ready for deletions.
           readinessProbe: {httpGet: {path: /readyz, port: 9379}, periodSeconds: 5}
           startupProbe: {httpGet: {path: /healthz, port: 9379}, failureThreshold: 100}
           volumeMounts:

@@ -52,7 +52,41 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot serve clients."
-          remedy: "`leto status` shows the reason: the node is still starting, has no leader, is far behind, or its disk is full."
+          remedy: "`leto status` and `/readyz` show the reason, and name the disk or link at fault. Stop no other node."
+      - alert: LetoDiskHangs
+        expr: leto_health_condition{condition="disk_hangs"}
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs, so the node serves no clients."
+          remedy: "Check that disk or volume (`dmesg`, `iostat -x`). Stop no other node."
+      - alert: LetoDiskIsFull
+        expr: leto_health_condition{condition="disk_full"}
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, so the node refuses writes that add data."
+          remedy: "Delete keys or other files, or enlarge the disk."
+      - alert: LetoMemberStoresNothing
+        # A member without a link is reported by LetoNodeIsAway.
+        expr: >-
+          max by (job, subject) (leto_health_condition{condition=~"member_unresponsive|member_behind", severity="problem"})
+          unless on (job, subject) label_replace(leto_member_linked == 0, "subject", "$1", "member", "(.*)")
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} of {{ $labels.job }} is connected, but does not store new writes in time."
+          remedy: "`leto status` names the disk or link at fault. Stop no other node."
+      - alert: LetoNodeHasProblem
+        # All problems that have no alert of their own.
+        expr: >-
+          leto_health_condition{severity="problem",
+          condition!~"disk_full|memory_full|two_clusters|certificate_expires|member_unresponsive|member_behind"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports the problem {{ $labels.condition }}."
+          remedy: "`leto status` explains the problem and its remedy."
       - alert: LetoMemberIsBehind
         expr: max by (job, member) (leto_member_behind_entries) > 10000
         for: 5m
@@ -87,8 +121,8 @@ groups:
         expr: leto_certificate_ends_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          remedy: "`leto certs cluster` with all addresses creates new certificates. Copy node.crt and node.key to /etc/leto; the node uses them within a minute."
+          summary: "The certificate of {{ $labels.instance }}, or one that signs it, expires in {{ $value | humanizeDuration }}."
+          remedy: "`leto certs cluster` with all addresses creates new certificates. Copy node.crt and node.key to /etc/leto; the node uses them within a minute. If the CA expires, replace ca.crt as well."
       - alert: LetoClockIsOff
         expr: abs(leto_clock_off_seconds) > 1
         for: 5m
@@ -104,7 +138,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} keeps electing new leaders."
-          remedy: "Check the network and the disks. `RAFT PRIORITY name 0` prevents a slow node from becoming the leader."
+          remedy: "Check the network and the disks. If a slow node keeps becoming the leader, give the others a higher priority: `RAFT PRIORITY name 2`."
       - alert: LetoStartsAgainAndAgain
         expr: changes(process_start_time_seconds{job=~"leto.*"}[15m]) > 3
         labels: {severity: warning}

@@ -310,11 +310,11 @@ class Status:
     def is_transferring_for_full_disk(self) -> bool:
         """True if the leader has started a leadership transfer because full disks block commits.
 
-        That is the only kind of transfer that no client has requested, so it has no request id.
+        Like a hand-back, such a transfer has no request id.
         """
         role = self._state.role
         transfer = role.leadership_transfer if isinstance(role, Leader) else None
-        return transfer is not None and transfer.request_id is None
+        return transfer is not None and transfer.request_id is None and not transfer.is_hand_back
 
     @property
     def leased_until(self) -> Micros | None:

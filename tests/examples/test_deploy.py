@@ -3,11 +3,14 @@
 import ctypes.util
 import re
 import shutil
+import socket
 import subprocess
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
+import yaml
 
 from leto_adapters.options import FLAGS, read_options
 from leto_adapters.processes import wait_until
@@ -26,6 +29,36 @@ def test_containers_are_given_settings_that_exist_and_protect_them(name):
 
         assert set(environment) <= {flag.variable for flag in FLAGS}
         assert PROTECTED_BY <= {flag for flag, value in options.values.items() if value}
+
+
+def test_containers_have_a_memory_limit_a_health_check_and_a_fixed_image():
+    compose = yaml.safe_load((HERE / "compose.yaml").read_text("utf-8"))
+    *_, stateful_set = yaml.safe_load_all((HERE / "statefulset.yaml").read_text("utf-8"))
+    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+
+    for service in compose["services"].values():
+        assert service["mem_limit"]
+        assert f"{service['environment']['LETO_HTTP']}/readyz" in service["healthcheck"]["test"][-1]
+    assert re.search(r":\d[\d.]+$", container["image"])
+    assert "IfNotPresent" == container["imagePullPolicy"]
+
+
+def test_a_node_notifies_systemd_when_it_serves(new_node, monkeypatch):
+    assert "\nType=notify\n" in (HERE / "leto.service").read_text("utf-8")
+    with (
+        TemporaryDirectory() as directory,
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
+    ):
+        manager.bind(f"{directory}/notify")  # `tmp_path` can be too long for a socket
+        manager.settimeout(60)
+        monkeypatch.setenv("NOTIFY_SOCKET", f"{directory}/notify")
+        node = new_node("id1")
+
+        node.start()
+        while b"READY=1" not in manager.recv(4096).split(b"\n"):
+            pass
+
+    assert b"ready:1" in node.execute("INFO", "health")
 
 
 def test_the_unit_starts_a_node_with_a_file_that_protects_it():

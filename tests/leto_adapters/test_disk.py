@@ -3,13 +3,14 @@
 import errno
 import os
 import time
-from contextlib import closing
+from contextlib import closing, nullcontext
 from threading import Semaphore
 
 import pytest
 
 from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
+from leto_adapters.directory import sync_directory
 from leto_adapters.disk import MEASURE_BUSY_S, MEASURE_BYTES, Disk, Files, FreeSpaceMonitor
 
 
@@ -180,6 +181,24 @@ def test_where_there_is_no_fdatasync_the_drives_memory_is_written_too(directory,
     perform(directory, WriteAt("log", 0, b"a"), SyncFile("log"), SyncDirectory())
 
     assert [51, 51] == calls
+
+
+@pytest.mark.parametrize("error, fsync_count", [(errno.ENOTSUP, 1), (errno.EIO, 0)])
+def test_only_an_unsupported_full_sync_falls_back_to_fsync(
+    error, fsync_count, tmp_path, monkeypatch
+):
+    def refuse(_descriptor, _command):
+        raise OSError(error, os.strerror(error))
+
+    synced = []
+    monkeypatch.setattr("leto_adapters.disk.FULL_SYNC", 51)
+    monkeypatch.setattr("fcntl.fcntl", refuse)
+    monkeypatch.setattr(os, "fsync", synced.append)
+
+    with nullcontext() if fsync_count else pytest.raises(OSError, match="Input/output error"):
+        sync_directory(tmp_path)
+
+    assert fsync_count == len(synced)
 
 
 class SmallDisk:

@@ -6,6 +6,7 @@ import re
 import shutil
 import socket
 import ssl
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
@@ -327,6 +328,29 @@ def test_new_certificates_are_found_by_themselves(tmp_path, monkeypatch, logged)
     assert "node.key holds no private key" in logged[1]["reason"]
     before, after = told
     assert before.certificate_ends_ms > after.certificate_ends_ms
+
+
+@pytest.mark.parametrize(
+    "ca_days, intermediate_days, node_days", [(2, 30, 40), (30, 2, 40), (30, 40, 2)]
+)
+def test_the_earliest_expiry_in_the_chain_counts(ca_days, intermediate_days, node_days, tmp_path):
+    if shutil.which("openssl") is None:
+        pytest.skip("openssl is not installed")
+
+    def issue(name, days, signer=None):
+        command = (
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+            f" -keyout {name}.key -out {name}.crt -days {days} -subj /CN={name}"
+            " -addext keyUsage=critical,keyCertSign,digitalSignature"
+        ) + (f" -CA {signer}.crt -CAkey {signer}.key" if signer else "")
+        subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
+        return (tmp_path / f"{name}.crt").read_text()
+
+    (tmp_path / "ca.crt").write_text(issue("retired", 1) + issue("root", ca_days))
+    intermediate = issue("intermediate", intermediate_days, "root")
+    (tmp_path / "node.crt").write_text(issue("node", node_days, "intermediate") + intermediate)
+
+    assert 1 == Tls(files_in(tmp_path)).days_left  # a little less than two days
 
 
 def test_new_secrets_are_found_by_themselves_and_a_missing_file_changes_nothing(tmp_path, logged):

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from leto_adapters.commands import status
+from leto_adapters.commands import status, subcommand
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import is_free, start
 
@@ -35,6 +35,24 @@ def test_it_shows_every_member_and_tells_by_its_exit_code_if_one_is_down(
         member["role"] for member in well["members"]
     )
     assert f"problem: id3: 127.0.0.1:{last.port} does not answer" in table
+
+
+@pytest.mark.thorough
+def test_a_node_that_does_not_answer_is_waited_for_only_once(cluster_of_three, monkeypatch, capsys):
+    addresses = [f"127.0.0.1:{node.port}" for node in cluster_of_three]
+    fetch_info_at, attempts = subcommand.fetch_info_at, []
+
+    def time_out_at_first_node(address, *arguments):
+        if str(address) != addresses[0]:
+            return fetch_info_at(address, *arguments)
+        attempts.append(address)
+        raise subcommand.Unreachable(f"{address} does not answer: timed out")
+
+    assert wait_until(lambda: status.main([addresses[1]]) == 0, timeout_s=60)
+    monkeypatch.setattr(subcommand, "fetch_info_at", time_out_at_first_node)
+
+    assert (1, 1) == (status.main([",".join(addresses)]), len(attempts))
+    assert f"problem: id1: {addresses[0]} does not answer" in capsys.readouterr().out
 
 
 @pytest.mark.thorough

@@ -57,6 +57,28 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="LetoStartsAgainAndAgain"}', value: 1}]
 
+  - name: Each health problem fires one alert
+    interval: 10s
+    input_series:
+      - {series: 'up{job="leto", instance="a1"}', values: 1x60}
+      - {series: 'leto_leader{job="leto", instance="a1"}', values: 1x60}
+      - {series: 'leto_health_condition{job="leto", instance="a2", condition="disk_hangs", severity="not_serving"}', values: 1x60}
+      - {series: 'leto_health_condition{job="leto", instance="a3", condition="disk_full", severity="problem"}', values: 1x60}
+      - {series: 'leto_health_condition{job="leto", instance="a1", condition="member_unresponsive", severity="problem", subject="a2"}', values: 1x60}
+      - {series: 'leto_health_condition{job="leto", instance="a1", condition="member_unresponsive", severity="problem", subject="a4"}', values: 1x60}
+      - {series: 'leto_member_linked{job="leto", instance="a1", member="a4"}', values: 0x60}
+      - {series: 'leto_health_condition{job="leto", instance="a1", condition="any_other", severity="problem"}', values: 1x60}
+      - {series: 'leto_health_condition{job="leto", instance="a1", condition="has_no_join", severity="warning"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="LetoDiskHangs"}', value: 1}
+          - {labels: '{alertname="LetoDiskIsFull"}', value: 1}
+          - {labels: '{alertname="LetoMemberStoresNothing"}', value: 1}
+          - {labels: '{alertname="LetoNodeIsAway"}', value: 1}
+          - {labels: '{alertname="LetoNodeHasProblem"}', value: 1}
+
   - name: All nodes are dead
     interval: 10s
     input_series:

@@ -82,7 +82,13 @@ def table_of_alerts():
 
 def general(text):
     """What Prometheus fills in, in general words."""
-    words = {"job": "the cluster", "instance": "the node", "member": "the member"}
+    words = {
+        "job": "the cluster",
+        "instance": "the node",
+        "member": "the member",
+        "subject": "the member",
+        "condition": "NAME",
+    }
     text = re.sub(r"\{\{ \$labels\.(\w+) \}\}", lambda label: words[label[1]], text)
     text = re.sub(r"\{\{ \$value[^}]*\}\}", "N", text)
     return text[0].upper() + text[1:]

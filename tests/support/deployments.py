@@ -2,14 +2,13 @@
 
 from pathlib import Path
 
-import pytest
+import yaml
 
 HERE = Path(__file__).parents[2] / "examples/deploy"
 
 
 def environments(name):
     """What each node of that file finds in its environment, by the host's name."""
-    yaml = pytest.importorskip("yaml")
     documents = list(yaml.safe_load_all((HERE / name).read_text("utf-8")))
     if name == "compose.yaml":
         return {host: service["environment"] for host, service in documents[0]["services"].items()}

@@ -29,6 +29,7 @@ import attrs
 
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import sync_directory
+from leto_adapters.disk import sync_descriptor
 
 Description: TypeAlias = Mapping[str, str | int]
 
@@ -106,7 +107,7 @@ def atomic_write(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
             with os.fdopen(descriptor, "wb") as file:
                 yield file, temporary_path
                 file.flush()
-                os.fsync(descriptor)
+                sync_descriptor(descriptor)
             temporary_path.replace(path)
         finally:
             temporary_path.unlink(missing_ok=True)

@@ -5,7 +5,6 @@ already has a CA from this command, that CA signs the new certificates. An organ
 CA does not need this command.
 """
 
-import os
 import re
 from argparse import ArgumentTypeError
 from collections.abc import Sequence
@@ -16,6 +15,7 @@ from typing import Final
 
 from leto_adapters.commands.subcommand import Failed, Parser, run
 from leto_adapters.directory import sync_directory
+from leto_adapters.disk import sync_descriptor
 
 try:
     from cryptography import x509
@@ -209,6 +209,6 @@ def _write_atomically(path: Path, content: bytes) -> None:
     with temporary_path.open("wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())  # otherwise a power failure could leave an empty file at `path`
+        sync_descriptor(file.fileno())  # or a power failure could leave an empty file at `path`
     temporary_path.replace(path)
     sync_directory(path.parent)

@@ -26,9 +26,9 @@ from leto_adapters.commands.shards import (
     parse_other_shards,
     parse_slot_range,
 )
-from leto_adapters.commands.subcommand import Credentials, Failed
+from leto_adapters.commands.subcommand import Credentials, Failed, Unreachable
 
-MEMBER_TIMEOUT_S: Final = 3.0
+MEMBER_TIMEOUT_S: Final = 2.0  # the time after which a node counts its own disk or peers as stalled
 PARALLEL_REQUESTS_MAX: Final = 16
 LAG_MAX: Final = 1_000  # log entries; about half a second, as members are not queried at once
 
@@ -78,6 +78,28 @@ class Report:
         return next((member.info for member in self.members if member.name == self.leader), {})
 
 
+@attrs.frozen
+class _InfoFetcher:
+    """A source of the nodes' INFO, which waits only once for a node that does not answer."""
+
+    _credentials: Credentials
+    errors: dict[Address, Unreachable] = attrs.field(factory=dict[Address, Unreachable])
+
+    def fetch(self, address: Address) -> InfoFields:
+        """Return the INFO of the node at `address`.
+
+        Raises:
+            Failed: The node does not respond, or replies with an error.
+        """
+        if address in self.errors:
+            raise self.errors[address]
+        try:
+            return subcommand.fetch_info_at(address, self._credentials, MEMBER_TIMEOUT_S)
+        except Unreachable as error:
+            self.errors[address] = error
+            raise
+
+
 def main(arguments: Sequence[str]) -> int:
     """Run `leto status`; return 0 if there are no problems."""
     parser = subcommand.Parser("status")
@@ -115,23 +137,11 @@ def main(arguments: Sequence[str]) -> int:
 def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Report:
     """Build the report of one shard from the INFO of all its members.
 
-    The list of members comes from the seed: the first node that knows a leader, or failing that,
-    one that responds.
-
     Raises:
         Failed: No node responds, or the seed is not in a cluster yet.
     """
-    with subcommand.connect(addresses, credentials) as client:
-        seed_info, seed_address = subcommand.fetch_info(client), client.address
-    # If the seed knows no leader, try the others: it may have only just started.
-    for address in [] if seed_info.get("leader") else addresses:
-        with suppress(Failed):
-            info = subcommand.fetch_info_at(address, credentials, MEMBER_TIMEOUT_S)
-            if info.get("leader"):
-                seed_info, seed_address = info, address
-                break
-            if "member0" in info and "member0" not in seed_info:
-                seed_info, seed_address = info, address
+    fetcher = _InfoFetcher(credentials)
+    seed_address, seed_info = _find_seed(addresses, fetcher)
     members = parse_members(seed_info, seed_address)
     if not members:
         state = (
@@ -142,9 +152,9 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
             f"the node at {seed_address} {state}" + (f": {waits_for}" if waits_for else "")
         )
     if any(not member.address for member in members):
-        _find_missing_addresses(members, addresses, credentials)
+        _find_missing_addresses(members, addresses, fetcher)
     with ThreadPoolExecutor(PARALLEL_REQUESTS_MAX) as threads:
-        list(threads.map(lambda member: _fetch_member_info(member, credentials), members))
+        list(threads.map(lambda member: _fetch_member_info(member, fetcher), members))
     last_index = max([_int_field(member, "commit_index") or 0 for member in members])
     return Report(
         cluster=seed_info["cluster_id"],
@@ -157,6 +167,27 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
         slots=seed_info.get("slots") or ALL_SLOTS,
         other_shards=parse_other_shards(seed_info),
     )
+
+
+def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Address, InfoFields]:
+    """Return the address and INFO of the node from which to take the list of members.
+
+    That is the first node that knows a leader. Failing that, it is the first that knows any
+    members, or else the first that responds.
+
+    Raises:
+        Failed: No node responds, or the first one that does replies with an error.
+    """
+    leaderless: list[tuple[Address, InfoFields]] = []
+    for address in addresses:
+        with suppress(Failed if leaderless else Unreachable):
+            info = fetcher.fetch(address)
+            if info.get("leader"):
+                return address, info
+            leaderless.append((address, info))
+    if not leaderless:
+        raise subcommand.merge_unreachable(fetcher.errors)
+    return next((seed for seed in leaderless if "member0" in seed[1]), leaderless[0])
 
 
 def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
@@ -208,7 +239,7 @@ def parse_members(info: InfoFields, node_address: Address) -> Sequence[Member]:
 
 
 def _find_missing_addresses(
-    members: Sequence[Member], addresses: Sequence[Address], credentials: Credentials
+    members: Sequence[Member], addresses: Sequence[Address], fetcher: _InfoFetcher
 ) -> None:
     """Fill in members' client addresses by querying the addresses that the user gave.
 
@@ -216,7 +247,7 @@ def _find_missing_addresses(
     """
     for address in addresses:
         with suppress(Failed):
-            info = subcommand.fetch_info_at(address, credentials, MEMBER_TIMEOUT_S)
+            info = fetcher.fetch(address)
             for member in members:
                 if member.node_id == info.get("node_id"):
                     member.address, member.info = str(address), info
@@ -224,7 +255,7 @@ def _find_missing_addresses(
                     member.address = str(address)  # `_fetch_member_info` reports the mismatch
 
 
-def _fetch_member_info(member: Member, credentials: Credentials) -> None:
+def _fetch_member_info(member: Member, fetcher: _InfoFetcher) -> None:
     """Fetch a member's INFO into `member.info`, or record the failure in `member.error`."""
     if member.info:
         return  # already fetched
@@ -233,7 +264,7 @@ def _fetch_member_info(member: Member, credentials: Credentials) -> None:
         member.error = "its address for clients is unknown, because the node that was asked has not reached it yet"
         return
     try:
-        info = subcommand.fetch_info_at(address, credentials, MEMBER_TIMEOUT_S)
+        info = fetcher.fetch(address)
     except Failed as error:
         member.error = str(error)
         return

@@ -331,19 +331,25 @@ def connect(addresses: Iterable[Address], credentials: Credentials) -> Client:
         Unreachable: No node responds.
         Failed: Authentication failed.
     """
-    addresses_by_reason: dict[str, list[str]] = {}
+    errors: dict[Address, Unreachable] = {}
     for address in addresses:
         try:
             return Client(address, credentials)
         except Unreachable as unreachable:
-            reason = str(unreachable).removeprefix(f"{address} ")
-            addresses_by_reason.setdefault(reason, []).append(str(address))
-    raise Unreachable(
+            errors[address] = unreachable
+    raise merge_unreachable(errors)
+
+
+def merge_unreachable(errors: Mapping[Address, Unreachable]) -> Unreachable:
+    """Return one error for several addresses, which lists those with the same reason together."""
+    addresses_by_reason: dict[str, list[str]] = {}
+    for address, error in errors.items():
+        reason = str(error).removeprefix(f"{address} ")
+        addresses_by_reason.setdefault(reason, []).append(str(address))
+    return Unreachable(
         "; ".join(
-            [
-                f"{', '.join(failed_addresses)} {reason}"
-                for reason, failed_addresses in addresses_by_reason.items()
-            ]
+            f"{', '.join(failed_addresses)} {reason}"
+            for reason, failed_addresses in addresses_by_reason.items()
         )
     )
 

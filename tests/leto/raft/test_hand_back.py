@@ -170,7 +170,7 @@ def test_a_hand_back_waits_for_a_change_of_members_that_is_under_way():
     assert isinstance(list(leader.answers.values())[-1], Committed)
 
 
-def test_a_hand_back_voids_the_lease():
+def test_a_hand_back_voids_the_lease_and_does_not_blame_the_disk():
     cluster = cluster_led_by(SITE_B)
     leader = cluster[SITE_B]
     leader.change(ChangeLease(5 * SECOND))
@@ -181,6 +181,6 @@ def test_a_hand_back_voids_the_lease():
         cluster.settle()
         leader.tick()
 
-    assert leader.status.leased_until is None
+    assert (None, False) == (leader.status.leased_until, leader.status.is_withdrawing)
     cluster.settle()
     assert cluster[SITE_A].plays(RoleName.LEADER)  # without waiting for the promises to expire

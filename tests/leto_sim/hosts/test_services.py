@@ -72,7 +72,10 @@ def test_a_seed_gives_the_same_run_in_another_process(services):
             getattr(os, "RWF_HIPRI", 0),
             marks=pytest.mark.skipif(not disk.WRITE_DURABLY, reason="needs RWF_DSYNC"),
         ),
-        ("_sync", lambda descriptor, data_only=False: data_only and os.fdatasync(descriptor)),
+        (
+            "sync_descriptor",
+            lambda descriptor, data_only=False: data_only and os.fdatasync(descriptor),
+        ),
     ],
     ids=["no RWF_DSYNC", "no directory sync"],
 )
