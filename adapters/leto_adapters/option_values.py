@@ -11,9 +11,12 @@ from enum import Enum
 from pathlib import Path
 from typing import Final, TypeVar
 
+import attrs
+
+from leto.raft import Config
 from leto.server import InvalidSettings, Limits, ReadMode, Settings, WriteMode
 from leto.server.addresses import Address, parse_partial_address
-from leto.server.settings import CLIENT_PORT, PEER_PORT
+from leto.server.settings import CLIENT_PORT, DEFAULT_RAFT_CONFIG, PEER_PORT
 from leto_adapters.certificates import AuthClients, TlsFiles
 from leto_adapters.logs import FORMATS, LEVELS
 from leto_adapters.resources import memory_bytes
@@ -71,6 +74,7 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             version=running_version(),
             pass_over=parse_indexes(flags["pass-over"]),
             limits=_limits_from(flags),
+            raft=_raft_config_from(flags),
         )
     except InvalidSettings as error:
         raise WrongOption(str(error)) from error
@@ -173,6 +177,19 @@ def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
     if not lines or not lines[0]:
         raise FileMissing(f"-{name} {path}: its first line is empty")
     return lines
+
+
+def _raft_config_from(flags: Mapping[str, str]) -> Config:
+    """Parse the flags that configure the Raft core.
+
+    Raises:
+        WrongOption: A value is invalid.
+    """
+    text = flags["hand-back"].strip()
+    hand_back_after_us = 0 if text == "0" else parse_duration_us(text)
+    if hand_back_after_us is None:
+        raise WrongOption(f"-hand-back {text!r} is not a time: write it as 10s, or 0 for never")
+    return attrs.evolve(DEFAULT_RAFT_CONFIG, hand_back_after_us=hand_back_after_us)
 
 
 def _limits_from(flags: Mapping[str, str]) -> Limits:

@@ -54,6 +54,11 @@ FLAGS: Final = (
     Flag("announce", "address at which clients reach this node, if it differs from -advertise"),
     Flag("config", "file with settings (TOML); flags and LETO_* variables override it"),
     Flag("diskreserve", "disk space that writes must leave free, such as 512mb", "64mb"),
+    Flag(
+        "hand-back",
+        "transfer the leadership to a node of higher priority that has kept up for this long, such as 10s; 0: never",
+        "0",
+    ),
     Flag("http", "address of a web page about the node, and of /metrics for Prometheus"),
     Flag("id", "node id"),
     Flag("join", "join to already exist cluster"),

@@ -9,6 +9,7 @@ from typing import Final
 import attrs
 
 from leto.raft.config import KIB, MIB, Config
+from leto.raft.configuration import MemberRole
 from leto.raft.errors import LetoError
 from leto.server.addresses import Address, parse_partial_address
 from leto.version import NUMBER
@@ -18,11 +19,16 @@ NAME_LENGTH_MAX = 64
 CLIENT_PORT: Final = 5379
 PEER_PORT: Final = 15379
 
-DEFAULT_RAFT_CONFIG: Final = Config(commit_delay_us=10_000, log_memory_bytes=16 * MIB)
+DEFAULT_RAFT_CONFIG: Final = Config(
+    commit_delay_us=10_000, log_memory_bytes=16 * MIB, snapshot_amplification_max=4
+)
 """The server's default Raft configuration.
 
 A client that writes sequentially sends its next write within `commit_delay_us`, so the commit index
 of one write reaches the followers with the entry of the next one.
+
+Snapshots write at most four times as many bytes as the log does. A restart replays at most 100,000
+entries or a quarter of the snapshot's size, whichever is more.
 """
 
 
@@ -184,6 +190,9 @@ class Settings:
         requirepass: The password of the default user in a new cluster.
         limits: The size limits and timeouts.
         raft: The configuration of the Raft core.
+        role: The role that the node requests at each start, voter or learner. With None, it keeps
+            the one that it has.
+        priority: The election priority that it requests at each start, or None to keep its own.
         version: The version that the node reports. A build may add its commit.
         pass_over: The indexes of log entries to skip because no node can apply them.
         program_version: The version of the embedding program, if it defines its own commands.
@@ -209,6 +218,8 @@ class Settings:
     requirepass: str = attrs.field(default="", repr=False)
     limits: Limits = attrs.field(factory=Limits)
     raft: Config = DEFAULT_RAFT_CONFIG
+    role: MemberRole | None = None
+    priority: int | None = None
     version: str = NUMBER
     pass_over: tuple[int, ...] = ()
     program_version: int = 0

@@ -81,6 +81,14 @@ def test_flags_become_settings():
     assert (WriteMode.FORWARD, 500_000) == (settings.writes, settings.limits.leader_wait_us)
 
 
+def test_the_leadership_is_handed_back_only_on_request():
+    configs = [
+        settings_from(parse_flags(["-id=a", *flags])).raft for flags in ([], ["-hand-back=10s"])
+    ]
+
+    assert [0, 10_000_000] == [config.hand_back_after_us for config in configs]
+
+
 def test_limits_are_said_as_redis_says_them():
     flags = "-id x -maxclients 100 -timeout 300 -maxmemory 100mb -maxmemory-clients 1kb"
 
@@ -130,6 +138,7 @@ def test_sizes_are_spelled_as_in_redis_configuration(size, size_bytes):
             "-id x -leader-wait 5s",
             "-leader-wait '5s' is not a time up to 4s: write it as 500ms or 3s",
         ),
+        ("-id x -hand-back yes", "-hand-back 'yes' is not a time: write it as 10s, or 0 for never"),
         ("-id x -diskreserve much", "-diskreserve 'much' is not a size: write it as 512mb or 2gb"),
         ("-id x -maxclients 0", "-maxclients '0' is not a number of clients"),
         (

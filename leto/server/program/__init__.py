@@ -2,7 +2,7 @@
 
 Read these first: `failures` (the errors of requests), `program` (the request API), `watchers`
 (waiting for a change), `consistency_check` (detects nodes whose results diverge) and `base_machine`
-(the base class of both kinds of state machine).
+(the base class of both kinds of state machine). `own_role` requests the node's role and priority.
 
 `bytes_machine` adapts a state machine whose commands are bytes, and `rollback` undoes its commands
 when they raise.

@@ -32,6 +32,7 @@ from leto.server.program.consistency_check import (
     is_check_supported,
 )
 from leto.server.program.failures import NotDone, Refused, error_from_outcome, error_from_reply
+from leto.server.program.own_role import OwnRole
 from leto.server.program.watchers import Watchers
 
 ResultCallback: TypeAlias = Callable[[bytes | NotDone], None]
@@ -55,6 +56,8 @@ class Program:
         self._checksum = checksum  # None for a key-value node
         self.queued_work = deque[Callable[[LocalMember], None]]()  # to run in the next turn
         self.watchers = Watchers()
+        self._own_role = OwnRole(frontend.status, frontend.leader_commands, host.timers)
+        self.schedule(self._own_role.start)
         self._checksum_exchange: ChecksumExchange | None = None
         if checksum is not None:
             self._checksum_exchange = ChecksumExchange(checksum, host.timers, log, frontend.status)
@@ -63,10 +66,11 @@ class Program:
     def is_ready(self) -> bool:
         """True if the node has booted and is a full member of its cluster.
 
-        The only voter of a cluster must also have become its leader.
+        The only voter of a cluster must also have become its leader. While a leader is known, the
+        node also waits for the role and priority of its settings.
         """
         local_member = self._status.member
-        if local_member is None:
+        if local_member is None or self._own_role.is_worth_waiting_for:
             return False
         status, own_id = local_member.raft_driver.status, local_member.identity.node_id
         own_member = status.committed_configuration.member(own_id)
