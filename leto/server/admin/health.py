@@ -116,8 +116,8 @@ def _check_certificate(server: ServerStatus) -> Iterator[Condition]:
     yield Condition(
         "certificate_expires",
         Severity.PROBLEM if days_left < 0 else Severity.WARNING,
-        f"the certificate of {server.settings.name} {expiry_text}: create a new one with leto certs;"
-        " the node will use it automatically",
+        f"the certificate of {server.settings.name}, or one that signs it, {expiry_text}: create new"
+        " ones with leto certs or your CA; the node will use them automatically",
     )
 
 
@@ -234,6 +234,7 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
         if member is None or member.role is MemberRole.SPLITTING:
             continue
         is_linked = cluster_view.links.is_up(follower.node_id)
+        is_log_known = is_linked and follower.acked_round > 0  # it has responded in this term
         silence_us = server.turn.now - follower.last_ack_at
         lag_entries = raft.commit_index - follower.match_index
         lag_us = server.commit_lag_us(follower.match_index)
@@ -250,7 +251,7 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
                 f" {silence_us // _SECOND_US} s: {cause}",
                 member.name,
             )
-        elif is_linked and (lag_entries > LAG_MAX or lag_us >= STALL_US):
+        elif is_log_known and (lag_entries > LAG_MAX or lag_us >= STALL_US):
             yield Condition(
                 "member_behind",
                 Severity.PROBLEM if lag_us >= STALL_US else Severity.WARNING,
@@ -314,6 +315,19 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
         )
 
 
+def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that every voter may lead, since any of them can be the only one with the whole log."""
+    for member in cluster_view.raft.configuration.members:
+        if member.is_voter and member.priority == 0:
+            yield Condition(
+                "priority_zero",
+                Severity.WARNING,
+                f"{member.name} has priority 0, so a running majority can be left without a leader:"
+                f" send RAFT PRIORITY {member.name} 1, give the others more, and use -hand-back 10s",
+                member.name,
+            )
+
+
 def _check_join_setting(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
     """Check that a node with peers would not start a new cluster after the loss of its disk."""
     members, own_id = cluster_view.raft.configuration.members, cluster_view.identity.node_id
@@ -338,6 +352,7 @@ _CLUSTER_CHECKS: Final[tuple[Callable[[ServerStatus, ClusterView], Iterator[Cond
     _check_upgrade,
     _check_divergence,
     _check_quorum,
+    _check_priorities,
     _check_join_setting,
 )
 

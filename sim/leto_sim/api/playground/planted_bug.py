@@ -22,7 +22,8 @@ from leto.raft.types import NodeId
 def votes_ignore_logs() -> Iterator[None]:
     """Let every node in this process vote without comparing logs, until the block ends."""
     handlers = cast("dict[type, Callable[..., None]]", _HANDLER_OF)
-    originals = {kind: handlers[kind] for kind in (PreVote, RequestVote)}
+    kinds: tuple[type, ...] = (PreVote, RequestVote)
+    originals = {kind: handlers[kind] for kind in kinds}
     for kind, handler in originals.items():
         handlers[kind] = partial(_treat_log_as_up_to_date, handler)
     try:

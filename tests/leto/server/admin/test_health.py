@@ -72,6 +72,28 @@ def test_a_node_that_cannot_reach_the_leader_names_the_links(world):
     assert "the link between them is down" in problems(leader)["member_unresponsive"]
 
 
+def test_a_new_leader_does_not_guess_the_lag_of_a_follower_that_has_not_responded(world):
+    leader, successor, silent = world.cluster()
+    world.run(3_000)
+    silent.is_frozen = True
+
+    assert OK == world.client(leader).execute("RAFT TRANSFER id2")
+    world.leader(among=[successor])
+
+    assert {} == problems(successor)
+    world.run(2_000)
+    assert ["member_unresponsive"] == list(problems(successor))
+
+
+def test_a_voter_with_priority_zero_is_warned_of(world):
+    leader, *_ = world.cluster()
+
+    assert OK == world.client(leader).execute("RAFT PRIORITY id3 0")
+    assert "send RAFT PRIORITY id3 1" in warnings(leader)["priority_zero"]
+    assert OK == world.client(leader).execute("RAFT ROLE id3 LEARNER")
+    assert "priority_zero" not in warnings(leader)
+
+
 def test_a_node_that_stops_is_not_ready(world):
     leader, *others = world.cluster()
     for machine in others:
