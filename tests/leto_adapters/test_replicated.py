@@ -8,6 +8,7 @@ import pytest
 
 from leto.raft import Config
 from leto.resp import ReplyParser, Simple, encode_request
+from leto.server.settings import InvalidSettings
 from leto_adapters.certificates import Tls
 from leto_adapters.replicated import (
     CommandFailed,
@@ -201,6 +202,23 @@ async def test_a_member_is_removed_and_its_node_ends(place):
                 await a.remove("b")
                 assert {"a": place.addresses["a"]} == a.members
                 await insist(lambda: b.propose(b"refused"))
+
+
+@pytest.mark.parametrize(
+    "argument, value", [("priority", -1), ("priority", "2"), ("role", "joining")]
+)
+def test_a_wrong_priority_or_role_is_named(argument, value, place):
+    with pytest.raises(InvalidSettings, match=f"{argument}={value!r}: it must be"):
+        place.open("a", **{argument: value})
+
+
+async def test_a_node_has_its_priority_and_role_when_the_block_starts(place):
+    async with place.open("a", priority=3), place.open("b", join="a", role="learner") as b:
+        members = b.status.committed_configuration.members
+
+    assert [("a", "voter", 3), ("b", "learner", 1)] == sorted(
+        (member.name, member.role.value, member.priority) for member in members
+    )
 
 
 async def test_a_command_that_is_no_bytes_is_its_callers_mistake_alone(place):

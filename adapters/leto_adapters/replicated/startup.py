@@ -23,9 +23,13 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, Final, TypeVar, overload
 
+import attrs
+
 from leto.machine import StateMachine
 from leto.raft import Config
+from leto.raft.configuration import MemberRole
 from leto.replicated.machine import context_of
+from leto.server.admin.raft_command import PRIORITY_MAX
 from leto.server.program import NotDone, ObjectMachine
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.server import Server
@@ -69,6 +73,8 @@ def replicate(
     pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
+    priority: int | None = None,
+    role: str | None = None,
 ) -> AbstractAsyncContextManager[SharedT]: ...
 @overload
 def replicate(
@@ -85,6 +91,8 @@ def replicate(
     pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
+    priority: int | None = None,
+    role: str | None = None,
 ) -> AbstractAsyncContextManager[ReplicatedNode[MachineT]]: ...
 def replicate(
     machine: Any,
@@ -100,6 +108,8 @@ def replicate(
     pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
+    priority: int | None = None,
+    role: str | None = None,
 ) -> AbstractAsyncContextManager[Any]:
     """Run a node that replicates `machine` for the duration of an `async with` block.
 
@@ -129,6 +139,10 @@ def replicate(
         timeout_s: How long each call waits for its result, for example while there is no majority,
             or None for no limit. After that, a command raises `Unknown`, because it may still be
             applied, and a read raises `Refused`.
+        priority: The node's election priority, from 0 (never leads) to 100. New nodes have 1. With
+            `Config.hand_back_after_us`, the leadership returns to the highest priority.
+        role: `"voter"`, or `"learner"` for a node that receives all data but has no vote. The node
+            requests its role and priority at each start; with None, it keeps those that it has.
 
     Returns:
         An async context manager. For a `Machine`, it yields the machine itself, whose commands can
@@ -157,6 +171,7 @@ def replicate(
         pass_over=pass_over,
         program_version=0 if machine_wrapper is None else machine_wrapper.commands.version,
     )
+    settings = _with_priority_and_role(settings, priority, role)
     if not shared_by_workers:
         return _run_node(
             machine, machine_wrapper, settings, Path(directory), patience_s, timeout_s, tls
@@ -261,6 +276,23 @@ async def _wait_until_stopped(run_task: asyncio.Task[Stop]) -> None:
             deferred_cancellation = error
     if deferred_cancellation is not None:
         raise deferred_cancellation
+
+
+def _with_priority_and_role(settings: Settings, priority: object, role: object) -> Settings:
+    """Validate these two arguments of `replicate`, and return the settings with them.
+
+    Raises:
+        InvalidSettings: An argument is invalid.
+    """
+    if priority is not None and (type(priority) is not int or not 0 <= priority <= PRIORITY_MAX):
+        raise InvalidSettings(
+            f"priority={priority!r:.200}: it must be a whole number from 0 to {PRIORITY_MAX}"
+        )
+    if role not in (None, "voter", "learner"):
+        raise InvalidSettings(f"role={role!r:.200}: it must be 'voter' or 'learner'")
+    return attrs.evolve(
+        settings, priority=priority, role=None if role is None else MemberRole(role)
+    )
 
 
 def _describe_join_timeout(settings: Settings, join_timeout_s: float) -> str:
