@@ -217,7 +217,7 @@ class Node:
         Also withhold this node's vote for one lease duration (`promised_until`), because it may
         have promised that to a leader before the restart.
         """
-        if isinstance(event, CompletionEvent):
+        if isinstance(event, CompletionEvent) and event != ReadFailed(0):
             raise EventOutOfOrder(f"nothing has been ordered yet: {event}")
         state, role = self._state, self._state.role
         assert isinstance(role, Follower), "§3.4: a node starts as a follower"

@@ -377,7 +377,9 @@ def on_append_entries_response(
     ):
         return  # an unknown sender, or a response to something that was never sent
     progress.last_ack_at = state.now
-    progress.acked_round = max(progress.acked_round, message.round)
+    if message.conflict is None or not _denies_match(progress, message.conflict):
+        # A follower that has lost entries may have forgotten a later term, and confirms nothing.
+        progress.acked_round = max(progress.acked_round, message.round)
     progress.is_lagging = message.is_lagging
     if progress.advance(message.match_index):
         leader.may_commit = True
@@ -404,8 +406,13 @@ def _check_for_lost_entries(progress: Progress, rejected_round: int, conflict: C
     entries of a later term: with its help, a deposed leader could commit an entry at an index where
     another one is committed. The driver should replace the follower by a member with a new id.
     """
-    if rejected_round > progress.matched_round and conflict.hint.index < progress.match_index:
+    if rejected_round > progress.matched_round and _denies_match(progress, conflict):
         progress.has_lost_entries = True
+
+
+def _denies_match(progress: Progress, conflict: Conflict) -> bool:
+    """Return whether a rejection says that the follower lacks an entry that it has acknowledged."""
+    return conflict != NO_SPACE and conflict.hint.index < progress.match_index
 
 
 def _on_follower_disk_full(leader: Leader, progress: Progress) -> None:

@@ -184,3 +184,17 @@ def test_the_snapshot_waits_until_the_state_machine_is_idle():
     leader.apply()
 
     assert [order.last_included for order in leader.takes] == [leader.status.last_log]
+
+
+def test_a_follower_that_has_lost_entries_confirms_no_read():
+    cluster = led()
+    old_disk = copy.deepcopy(cluster[2].disk)
+    cluster[1].propose(b"a")
+    cluster.settle()
+    restart_from(cluster, 2, old_disk)
+    cluster.cut_off = {3}
+
+    read = cluster[1].read()
+    heartbeats(cluster, 1)
+
+    assert read not in cluster[1].answers

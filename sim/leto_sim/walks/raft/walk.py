@@ -8,6 +8,7 @@ the node that handled that event. So faults strike in the short windows where th
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from random import Random
 from typing import Final
 
@@ -27,6 +28,7 @@ from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.raft.ending import WalkedCluster
 from leto_sim.walks.raft.membership import request_changes
+from leto_sim.walks.raft.old_copy import start_old_copy
 from leto_sim.walks.scenario import Step, WalkScenario
 from leto_sim.walks.walk import Walk, action
 from leto_sim.workloads.profile import ClientProfile
@@ -307,6 +309,32 @@ class RaftWalk(Walk):
     def corrupt_chunk(self, rng: Random) -> None:
         """Corrupt the next snapshot chunk that a random node reads from its disk."""
         self._inject(self._choose_host(rng), faults.CorruptChunks, 1)
+
+    @action(share=0.15)
+    def report_damage(self, rng: Random) -> None:
+        """Tell a random node that its stored data is damaged, so that it takes a new snapshot."""
+        if process := self._choose_host(rng).live_process:
+            process.deliver(ev.ReadFailed(0))
+
+    @action(share=0.1)
+    def answer_from_old_copy(self, rng: Random) -> None:
+        """Cut off the leader, and let an old copy of one follower answer it for a while."""
+        leader = self._cluster.leader
+        started = leader and not leader.processor.is_deferring and start_old_copy(leader, rng)
+        if leader is None or not started:
+            return
+        follower_id, old_copy = started
+        self.journal.log_event(f"{leader.name} reaches only an old copy of a follower")
+        self._nemesis.isolate(leader.name)
+        self._nemesis.after(8 * HEARTBEAT_US, self._nemesis.heal_links)
+        self.write(rng)
+        for _ in range(_EVENTS_PER_STEP_MAX):
+            if self._run_next_event() and (turn := self._cluster.last_turn) and turn[0] is leader:
+                for response in chain.from_iterable(map(old_copy.responses_to, turn[2])):
+                    self.scheduler.after(0, leader.receive, follower_id, response)
+        # The real follower has lost nothing, so end the term in which the leader believes that.
+        if not leader.has_ended and (host := self._cluster.host_of(leader.node_id)):
+            self._inject(host, faults.Crash, 1)
 
     @action(share=0.5, weight=0.5)
     def disturb_clock(self, rng: Random) -> None:
