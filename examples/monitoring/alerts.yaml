@@ -12,6 +12,20 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no leader and accepts no writes."
           remedy: "`leto status` names the nodes that are down: start them (`systemctl start leto`, then `journalctl -u leto`)."
+      - alert: LetoShardIsDown
+        expr: max by (job, slots) (leto_shard_up) == 0
+        for: 10s
+        labels: {severity: critical}
+        annotations:
+          summary: "The slots {{ $labels.slots }} of {{ $labels.job }} are not served, because their shard has no leader."
+          remedy: "`leto status` names the nodes that are down: start them. If all their disks are lost: `leto restore --slots`, then `RAFT MEET`."
+      - alert: LetoShardSurvivesNoLoss
+        expr: max by (job, slots) (leto_spare_voters * on (job, instance) group_left (slots) leto_shard_own) < 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The loss of one more node stops all writes to the slots {{ $labels.slots }} of {{ $labels.job }}."
+          remedy: "Start the nodes that `leto status` reports as down, or add nodes to that shard."
       - alert: LetoTwoClusters
         expr: max by (job) (leto_two_clusters) > 0
         labels: {severity: critical}

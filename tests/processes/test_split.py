@@ -146,3 +146,35 @@ def test_a_shard_moves_to_another_node(shards, new_node, capsys):
     assert wait_until(lambda: new.exit_code is not None, timeout_s=60)
     assert wait_until(lambda: status.main([str(old.port)]) == 0, timeout_s=60)
     assert SOME == values_at(old)
+
+
+def test_a_lost_shard_is_left_out_of_backups_and_restored_from_an_older_one(
+    new_node, tmp_path, capsys
+):
+    old, file = new_node("a1", *FORWARD), tmp_path / "backup"
+    start(old)
+    at_old = ["-a", str(old.port)]
+    redis.Redis(port=old.port).mset(KEYS)
+    assert 0 == backup.main([str(file), *at_old])
+    lost, night = joined(new_node, "b1", old), file.read_bytes()
+    assert 0 == split.main(["b1", "--slot", "8192", "--anyway", *at_old])
+    assert "warning: the old shard keeps 1 of the voters" in capsys.readouterr().err
+    lost.kill()
+
+    assert 1 == backup.main([str(file), *at_old])
+    assert "the slots 8192-16383 were not saved" in capsys.readouterr().err
+    assert night == file.read_bytes()
+    assert 0 == check.main([f"{file}.without-8192-16383"])
+    assert 1 == export.main([str(tmp_path / "dump.rdb"), *at_old])
+    assert (tmp_path / "dump.0-8191.rdb").exists()
+
+    flags = ["--slots", "8192-16383", "-raftdir", str(tmp_path / "c1"), "-id", "c1"]
+    assert 1 == restore.main([f"{file}.without-8192-16383", *flags])
+    assert 0 == restore.main([str(file), *flags])
+    restored = new_node("c1", *FORWARD, raftdir=str(tmp_path / "c1"))
+    restored.start()
+    assert wait_until(restored.is_leading, timeout_s=60)
+    meet = ("RAFT", "MEET", f"127.0.0.1:{old.port}")
+    assert wait_until(lambda: "OK" in str(restored.execute(*meet)), timeout_s=60)
+    assert wait_until(lambda: status.main([str(old.port)]) == 0, timeout_s=60)
+    assert SOME == values_at(old)

@@ -1,5 +1,6 @@
 """Rolling upgrades from earlier releases, while clients keep writing at every node."""
 
+import re
 import shutil
 import subprocess
 import threading
@@ -13,7 +14,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from leto.resp import OK, ErrorReply
-from leto_adapters.commands import status
+from leto_adapters.commands import backup, restore, split, status
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import start
 
@@ -213,6 +214,45 @@ def test_sessions_get_owners_only_when_all_nodes_know_them(new_node, earlier, mo
 
     assert 1 == nodes[2].execute(*increment)
     assert nodes[2].execute("SESSION", "CLOSE", str(owned)).message.startswith("NOSESSION")
+
+
+def test_shards_upgrade_node_by_node_and_get_one_store_id(new_node, earlier, monkeypatch, tmp_path):
+    earlier(FOURTH)
+    lower = cluster(new_node, *FORWARD)
+    upper = [new_node(name, *FORWARD, f"-join=127.0.0.1:{lower[0].port}") for name in ("b1", "b2")]
+    for node in upper:
+        start(node)
+    keys = {f"key{number}": b"%d" % number for number in range(200)}
+    redis.Redis(port=lower[0].port).mset(keys)
+    assert 0 == split.main(["b1", "b2", "--slot", "8192", "--anyway", "-a", str(lower[0].port)])
+    assert 0 == backup.main([str(tmp_path / "backup"), "-a", str(lower[0].port)])
+
+    def serves_all_keys(node):
+        return all(value == node.execute("GET", key) for key, value in keys.items())
+
+    def store_id(node):
+        return re.findall(r"store_id:(\w+)", str(node.execute("INFO", "groups")))
+
+    monkeypatch.delenv("PYTHONPATH")
+    for node in (upper[0], *lower, upper[1]):
+        restart([node])
+        assert wait_until(lambda: all(map(serves_all_keys, (lower[0], upper[1]))), timeout_s=60)
+    assert [] == store_id(lower[0])
+    for node in (upper[0], lower[0]):
+        assert wait_until(lambda node=node: OK == node.execute("RAFT", "UPGRADE"), timeout_s=60)
+
+    assert wait_until(lambda: all(map(store_id, lower + upper)), timeout_s=60)
+    assert 1 == len({store_id(node)[0] for node in lower + upper})
+    # The backup from before the upgrade, which has no store id, still replaces a lost shard.
+    for node in upper:
+        node.kill()
+    flags = ["--slot", "8192", "-raftdir", str(tmp_path / "c1"), "-id", "c1"]
+    assert 0 == restore.main([str(tmp_path / "backup"), *flags])
+    restored = new_node("c1", *FORWARD, raftdir=str(tmp_path / "c1"))
+    start(restored)
+    meet = ("RAFT", "MEET", f"127.0.0.1:{lower[0].port}")
+    assert wait_until(lambda: OK == restored.execute(*meet), timeout_s=60)
+    assert wait_until(lambda: serves_all_keys(lower[0]), timeout_s=60)
 
 
 def test_the_first_release_goes_on_with_copies_of_its_data(new_node, earlier, monkeypatch):

@@ -28,6 +28,24 @@ tests:
         eval_time: 1m
         exp_samples: [{labels: '{alertname="LetoHasNoLeader", job="leto-b"}', value: 1}]
 
+  - name: One shard is lost, and another one has no spare voter
+    interval: 10s
+    input_series:
+      - {series: 'up{job="leto", instance="a1"}', values: 1x60}
+      - {series: 'leto_leader{job="leto", instance="a1"}', values: 1x60}
+      - {series: 'leto_spare_voters{job="leto", instance="a1"}', values: 1x60}
+      - {series: 'leto_spare_voters{job="leto", instance="b1"}', values: 0x60}
+      - {series: 'leto_shard_own{job="leto", instance="a1", slots="0-99"}', values: 1x60}
+      - {series: 'leto_shard_own{job="leto", instance="b1", slots="100-199"}', values: 1x60}
+      - {series: 'leto_shard_up{job="leto", instance="a1", slots="0-99"}', values: 1x60}
+      - {series: 'leto_shard_up{job="leto", instance="a1", slots="200-16383"}', values: 0x60}
+    promql_expr_test:
+      - expr: count by (alertname, slots) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="LetoShardIsDown", slots="200-16383"}', value: 1}
+          - {labels: '{alertname="LetoShardSurvivesNoLoss", slots="100-199"}', value: 1}
+
   - name: A lost leader is reported after ten seconds
     interval: 10s
     input_series:

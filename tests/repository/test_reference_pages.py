@@ -88,6 +88,7 @@ def general(text):
         "member": "the member",
         "subject": "the member",
         "condition": "NAME",
+        "slots": "FIRST-LAST",
     }
     text = re.sub(r"\{\{ \$labels\.(\w+) \}\}", lambda label: words[label[1]], text)
     text = re.sub(r"\{\{ \$value[^}]*\}\}", "N", text)

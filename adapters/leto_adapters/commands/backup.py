@@ -13,12 +13,19 @@ from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
-from leto.kv.sharding.slots import SLOT_COUNT
+import attrs
+
+from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Description, write_backup
-from leto_adapters.commands.shards import ALL_SLOTS, Shard, parse_other_shards, parse_slot_range
+from leto_adapters.commands.shards import (
+    ALL_SLOTS,
+    connect_to_shard,
+    parse_other_shards,
+    parse_slot_range,
+)
 from leto_adapters.commands.status import parse_members
 from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable
 
@@ -55,9 +62,15 @@ def main(arguments: Sequence[str]) -> int:
 
     def write_file(descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]) -> int:
         """Write and verify the backup file, print a line for each shard, and return 0."""
-        for backup in write_backup(options.file, descriptions, chunks):
+        path, missing_slots = (
+            options.file,
+            [] if options.local else find_missing_slots(descriptions),
+        )
+        if missing_slots and path.exists():  # it may hold the last copy of the missing slots
+            path = path.with_name(f"{path.name}.without-{'-and-'.join(missing_slots)}")
+        for backup in write_backup(path, descriptions, chunks):
             print(
-                f"{options.file}: {describe_backup(backup.description)}; {backup.size_bytes} bytes, read back and whole"
+                f"{path}: {describe_backup(backup.description)}; {backup.size_bytes} bytes, read back and whole"
             )
         return 0
 
@@ -78,7 +91,8 @@ def fetch_backup(
 ) -> int:
     """Stream a snapshot of every shard to `consume`, and return its exit code.
 
-    Start over, a limited number of times, if a node or leader is lost.
+    Start over, a limited number of times, if a node or leader is lost. The last attempt skips the
+    shards that still do not answer.
 
     Args:
         options: The parsed command line, with the nodes' addresses and credentials.
@@ -87,61 +101,107 @@ def fetch_backup(
         is_dump: Whether to request Redis's RDB format instead of Leto's snapshot format.
 
     Raises:
-        Failed: No node could provide the data.
+        Failed: No node could provide the data, or `consume` has got only some of the shards.
     """
     credentials = subcommand.load_credentials(options)
     subcommand.connect(options.address, credentials).close()  # fail at once on a wrong address
     flags = [flag for flag, is_set in (("LOCAL", is_local), ("RDB", is_dump)) if is_set]
 
-    def fetch_once() -> int:
+    def fetch_once(*, may_skip_shards: bool) -> int:
         """Connect to a node of each shard, begin the backups, and pass them to `consume`."""
         with ExitStack() as connections:
-            sources = [connections.enter_context(subcommand.connect(options.address, credentials))]
+            fetch = _Fetch(connections, credentials, may_skip_shards=may_skip_shards)
+            seed = connections.enter_context(subcommand.connect(options.address, credentials))
+            sources = fetch.begin([seed] if is_local else fetch.choose_sources(seed), flags)
+            descriptions = list(sources.values())
             if not is_local:
-                shards = parse_other_shards(subcommand.fetch_info(sources[0]))
-                sources += [
-                    connections.enter_context(_connect_to_shard(shard, credentials))
-                    for shard in shards
-                ]
-                followers = [
-                    _connect_to_follower(source, credentials) or source for source in sources
-                ]
-                sources = [connections.enter_context(source) for source in followers]
-            for source in sources:  # so that all shards take their snapshots at about the same time
-                source.send([subcommand.make_request("RAFT", "BACKUP", "BEGIN", *flags)])
-            descriptions = [_receive_description(source) for source in sources]
-            if not is_local:
-                _check_slots(descriptions)
-            return consume(descriptions, _fetch_chunks(sources))
+                _check_slots(descriptions, may_have_gaps=bool(fetch.errors))
+            exit_code = consume(descriptions, _fetch_chunks(list(sources)))
+        if fetch.errors:
+            missing_text = " and ".join(find_missing_slots(descriptions))
+            raise Failed(f"the slots {missing_text} were not saved: {'; '.join(fetch.errors)}")
+        return exit_code
 
     for _ in range(ATTEMPTS_MAX - 1):
         with suppress(NoLeaderYet, Unreachable):
-            return fetch_once()
+            return fetch_once(may_skip_shards=False)
         time.sleep(RETRY_DELAY_S)
-    return fetch_once()
+    return fetch_once(may_skip_shards=True)
 
 
-def _connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
-    """Connect to the first reachable node of `shard`."""
-    try:
-        if shard.nodes:
-            return subcommand.connect(shard.nodes.values(), credentials)
-        raise Failed(f"no node is known for the slots {shard.slots}")
-    except Unreachable as unreachable:
-        raise Unreachable(f"the shard of the slots {shard.slots}: {unreachable}") from unreachable
+@attrs.define
+class _Fetch:
+    """One attempt to begin the backups of all shards.
+
+    Attributes:
+        connections: Closes the connections when the attempt ends.
+        credentials: The login for all nodes.
+        may_skip_shards: Whether to go on without the shards that are unreachable or have no leader.
+        errors: Why each skipped shard was skipped.
+    """
+
+    connections: ExitStack
+    credentials: Credentials
+    may_skip_shards: bool = attrs.field(kw_only=True)
+    errors: list[str] = attrs.field(factory=list[str], init=False)
+
+    def choose_sources(self, seed: Client) -> list[Client]:
+        """Connect to one node of each shard that `seed` knows, preferably to a follower."""
+        info = subcommand.fetch_info(seed)
+        if info.get("slots") == "":
+            raise Failed(
+                f"the node at {seed.address} owns no slots: see leto status, or add --local"
+            )
+        nodes = [seed]
+        for shard in parse_other_shards(info):
+            try:
+                nodes.append(
+                    self.connections.enter_context(connect_to_shard(shard, self.credentials))
+                )
+            except Unreachable as error:
+                self._skip_or_raise(Unreachable(f"the shard of the slots {shard.slots}: {error}"))
+        followers = [_connect_to_follower(node, self.credentials) or node for node in nodes]
+        return [self.connections.enter_context(follower) for follower in followers]
+
+    def begin(self, sources: Sequence[Client], flags: Sequence[str]) -> dict[Client, Description]:
+        """Begin a backup at each source; return the sources that did, with their descriptions."""
+        for source in sources:  # so that all shards take their snapshots at about the same time
+            source.send([subcommand.make_request("RAFT", "BACKUP", "BEGIN", *flags)])
+        descriptions: dict[Client, Description] = {}
+        for source in sources:
+            try:
+                descriptions[source] = _receive_description(source)
+            except (NoLeaderYet, Unreachable) as error:
+                self._skip_or_raise(error)
+        if not descriptions:
+            raise Failed("; ".join(self.errors))
+        return descriptions
+
+    def _skip_or_raise(self, error: Failed) -> None:
+        if not self.may_skip_shards:
+            raise error
+        self.errors.append(str(error))
 
 
-def _check_slots(descriptions: Sequence[Description]) -> None:
-    """Raise `NoLeaderYet` unless the shards' snapshots cover each hash slot exactly once.
+def find_missing_slots(descriptions: Sequence[Description]) -> list[str]:
+    """Return the ranges of slots that none of these snapshots covers, each as `first-last`."""
+    covered = sorted(map(_slots_of, descriptions), key=lambda slots: slots.start)
+    gap_starts = [0, *[slots.stop for slots in covered]]
+    gap_stops = [*[slots.start for slots in covered], SLOT_COUNT]
+    return [format_slot_range(gap) for gap in map(range, gap_starts, gap_stops) if gap]
+
+
+def _slots_of(description: Description) -> range:
+    return parse_slot_range(str(description.get("slots", ALL_SLOTS)))
+
+
+def _check_slots(descriptions: Sequence[Description], *, may_have_gaps: bool) -> None:
+    """Raise `NoLeaderYet` if a slot is in two snapshots, or unexpectedly in none.
 
     A shard may have split since the list of shards was fetched.
     """
-    slots = [
-        slot
-        for description in descriptions
-        for slot in parse_slot_range(str(description.get("slots", ALL_SLOTS)))
-    ]
-    if sorted(slots) != list(range(SLOT_COUNT)):
+    slots = [slot for description in descriptions for slot in _slots_of(description)]
+    if len(set(slots)) < len(slots) or (len(slots) < SLOT_COUNT and not may_have_gaps):
         raise NoLeaderYet("a shard is being split: try again in a moment")
 
 

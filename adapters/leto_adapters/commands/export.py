@@ -41,7 +41,7 @@ def main(arguments: Sequence[str]) -> int:
     ) -> int:
         """Write each shard's chunks to its own RDB file, print a summary, and return 0."""
         paths = [options.file]
-        if len(descriptions) > 1:  # one file per shard, as with the masters of Redis Cluster
+        if "slots" in descriptions[0]:  # one file per shard, as with the masters of Redis Cluster
             paths = [
                 options.file.with_stem(f"{options.file.stem}.{description['slots']}")
                 for description in descriptions

@@ -1,139 +1,176 @@
 """`leto restore`: create the data directory of a new single-node cluster from a backup.
 
 The backup becomes the node's only snapshot. The cluster gets a new id, so its nodes and those of
-the old cluster reject each other's messages.
+the old cluster reject each other's messages. If only some slots are cut out of a backup, the node
+is *held*: it serves no keys until RAFT MEET or RAFT SERVE, and then deletes those of other slots.
 """
 
 import random
 import time
-from collections.abc import Sequence
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
+from zlib import crc32
 
-from leto.kv.sharding import changes
-from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
-from leto.levels import COMMAND_LEVEL, SHARDING_LEVEL
-from leto.raft.actions import Write
-from leto.raft.configuration import EMPTY_CONFIGURATION
-from leto.raft.entries import Command, Entry, SnapshotMark
-from leto.raft.types import EntryId
-from leto.resp import encode_request
-from leto.server.log.boot import bootstrap_log
-from leto.server.log.entries import encode_entry
-from leto.server.settings import Settings
-from leto.wal import Recovered, SyncFile, WriteAt, snapshot_name
+from leto.kv import KeyValueMachine
+from leto.kv.sharding.changes import HeldSlots
+from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range, parse_slots
+from leto.levels import COMMAND_LEVEL
+from leto.server.sharding.restored_log import RestoredLog
+from leto.wal import SyncFile, WriteAt
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup, read_backup
 from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
 from leto_adapters.commands.shards import ALL_SLOTS, parse_slot_range
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.directory import DataDirectory
 from leto_adapters.disk import Files
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run `leto restore`; return 0 once the data directory is ready."""
     parser = subcommand.Parser("restore")
-    parser.add_path("file", "a file from `leto backup`")
+    parser.add_argument(
+        "file", nargs="?", type=Path, metavar="FILE", help="a file from `leto backup`"
+    )
     add_new_node_flags(parser)
     parser.add_argument(
-        "--slot",
-        type=int,
-        metavar="N",
-        help="if the backup has several shards: restore the shard that owns this slot",
+        "--slot", type=int, metavar="N", help="restore only the shard that owns this slot"
     )
+    parser.add_argument(
+        "--slots",
+        type=_parse_slots_flag,
+        metavar="FIRST-LAST",
+        help="restore only these slots, to replace a lost shard; the backup may be older than the"
+        " split. The node serves them after RAFT MEET or RAFT SERVE",
+    )
+    parser.add_switch("--empty", "with --slots, and instead of a file: start these slots empty")
     options = parser.parse_args(arguments)
+    if options.slot is not None and options.slots is not None:
+        parser.error("give either --slot or --slots")
+    if options.empty == (options.file is not None) or (options.empty and options.slots is None):
+        parser.error("give a FILE, or --empty with --slots")
+    restore = _restore_empty if options.empty else _restore_backup
+    return subcommand.run("restore", lambda: restore(options))
 
-    def restore_and_report() -> int:
-        """Restore the chosen shard, print the next steps for the operator, and return 0."""
-        backup = _select_backup(read_backup(options.file), options.slot)
-        restore(backup, options.raftdir, options.id)
-        print(
-            f"{options.raftdir}: {backup.description['keys']} keys, in a new cluster of one."
-            f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
-        )
-        slots = _slots_of(backup)
-        missing_ranges = [
-            slot_range
-            for slot_range in (range(slots.start), range(slots.stop, SLOT_COUNT))
-            if slot_range
-        ]
-        if missing_ranges:
-            missing_text = " and ".join(
-                [format_slot_range(slot_range) for slot_range in missing_ranges]
-            )
-            print(
-                f"This shard has the slots {backup.description['slots']}. The slots {missing_text} are missing until"
-                " you send RAFT MEET to this node, with the address of a node of another shard"
-            )
+
+def _parse_slots_flag(text: str) -> range:
+    slots = parse_slots(text)
+    if slots is None:
+        raise ArgumentTypeError(f"{text!r} is not a range of slots within {ALL_SLOTS}")
+    return slots
+
+
+def _restore_empty(options: Namespace) -> int:
+    """Create a held shard without keys, print the next steps, and return 0."""
+    snapshot, held = b"".join(KeyValueMachine().snapshot()), HeldSlots(options.slots)
+    log = RestoredLog(
+        index=1, size_bytes=len(snapshot), checksum=crc32(snapshot), command_level=1, held=held
+    )
+    _write_data_directory(options, log, [snapshot])
+    _print_held_instructions(options, held, "no keys")
+    return 0
+
+
+def _restore_backup(options: Namespace) -> int:
+    """Restore the chosen part of the backup, print the next steps, and return 0.
+
+    Raises:
+        Failed: The backup lacks the slots or needs a newer release, or the directory is not empty.
+        OSError: A file cannot be read or written.
+    """
+    backups = read_backup(options.file)
+    backup = _select_backup(backups, options.slot, options.slots)
+    description, slots = backup.description, _slots_of(backup)
+    if int(description["command_level"]) > COMMAND_LEVEL:
+        raise Failed(f"{backup.path} was written by a newer Leto: restore it with that one")
+    held = None
+    if options.slots is not None:
+        held = HeldSlots(options.slots)
+    elif options.slot is not None and "slots" not in description:  # from before the first split
+        held = HeldSlots(slots, options.slot)
+    log = RestoredLog(
+        index=int(description["index"]),
+        size_bytes=backup.size_bytes,
+        checksum=backup.checksum,
+        command_level=int(description["command_level"]),
+        held=held,
+        store_id=_store_id_of(backups),
+    )
+    _write_data_directory(options, log, backup.read_chunks())
+    if held is not None:
+        _print_held_instructions(options, held, f"a backup with {description['keys']} keys")
         return 0
+    print(
+        f"{options.raftdir}: {description['keys']} keys, in a new cluster of one."
+        f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
+    )
+    if missing_ranges := list(filter(None, (range(slots.start), range(slots.stop, SLOT_COUNT)))):
+        print(
+            f"This shard has the slots {description['slots']}. The slots"
+            f" {' and '.join(map(format_slot_range, missing_ranges))} are missing until you send"
+            " RAFT MEET to this node, with the address of a node of another shard"
+        )
+    return 0
 
-    return subcommand.run("restore", restore_and_report)
+
+def _print_held_instructions(options: Namespace, held: HeldSlots, content: str) -> None:
+    slots_text = (
+        f"the slots {format_slot_range(held.slots)}"
+        if held.chosen_slot is None
+        else f"the shard that owns slot {held.chosen_slot}"
+    )
+    print(
+        f"{options.raftdir}: {slots_text}, from {content}."
+        f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}\n"
+        "It serves no keys until you send it RAFT MEET, with the address of a node of another"
+        " shard. If no other shard is left, send RAFT SERVE"
+    )
 
 
 def _slots_of(backup: Backup) -> range:
-    """Return the hash slots that a shard's backup covers."""
+    """Return the hash slots that a shard's backup covers; none if the shard had been replaced."""
     return parse_slot_range(str(backup.description.get("slots", ALL_SLOTS)))
 
 
-def _select_backup(backups: Sequence[Backup], slot: int | None) -> Backup:
-    """Return the backup of the shard that owns `slot`; None is allowed if there is only one."""
-    matches = [backup for backup in backups if slot is None or slot in _slots_of(backup)]
+def _store_id_of(backups: Sequence[Backup]) -> int:
+    """Return the store id of the cluster from which a file was taken, or 0 if it is unknown.
+
+    A cluster that has no store id yet will get the id of the shard that owns slot 0.
+    """
+    ids = [backup.description.get("store_id") for backup in backups]
+    ids += [backup.description.get("cluster_id") for backup in backups if 0 in _slots_of(backup)]
+    return next((int(str(hex_id), 16) for hex_id in ids if hex_id), 0)
+
+
+def _select_backup(backups: Sequence[Backup], slot: int | None, slots: range | None) -> Backup:
+    """Return the backup of the one shard that has `slot`, or all `slots`, or else the only one."""
+    path = backups[0].path
+    if len(backups) == 1 and not _slots_of(backups[0]):
+        if slots is None:
+            raise Failed(f"{path} is of a shard that owned no slots: name its slots with --slots")
+        return backups[0]
+    required_slots = [slots[0], slots[-1]] if slots else [] if slot is None else [slot]
+    matches = [
+        backup for backup in backups if all(each in _slots_of(backup) for each in required_slots)
+    ]
     if len(matches) != 1:
-        ranges = sorted([_slots_of(backup) for backup in backups], key=lambda slots: slots.start)
-        ranges_text = ", ".join([format_slot_range(slots) for slots in ranges])
-        raise Failed(f"{backups[0].path} has the slots {ranges_text}: choose one shard with --slot")
+        ranges = sorted([_slots_of(backup) for backup in backups], key=lambda each: each.start)
+        remedy = "--slots must lie within one shard" if slots else "choose one shard with --slot"
+        raise Failed(f"{path} has the slots {', '.join(map(format_slot_range, ranges))}: {remedy}")
     return matches[0]
 
 
-def restore(backup: Backup, path: Path, settings: Settings) -> None:
-    """Create a data directory at `path` from a backup. On failure, leave the directory empty.
-
-    The backup's command level is the version of the commands' behaviour with which it was written,
-    and `COMMAND_LEVEL` is the highest that this release supports.
-
-    Raises:
-        Failed: The directory is not empty, or the backup needs a newer release of Leto.
-        OSError: The directory cannot be written.
-    """
-    if int(backup.description["command_level"]) > COMMAND_LEVEL:
-        raise Failed(f"{backup.path} was written by a newer Leto: restore it with that one")
-    with create_empty_directory(path) as directory:
-        _write_data_directory(backup, directory, settings)
-
-
-def _write_data_directory(backup: Backup, directory: DataDirectory, settings: Settings) -> None:
-    """Write the backup as a snapshot file, and bootstrap a new cluster's log on top of it.
-
-    `SnapshotMark` is the snapshot's metadata, in which `before_log` is the entry just before the
-    log's first one. The log does no I/O itself: it returns file operations (steps), which `files`
-    performs. The backup's command level is the version of the commands' behaviour, and shards exist
-    from `SHARDING_LEVEL` on.
-    """
-    last_included = EntryId(term=1, index=int(backup.description["index"]))
-    file_name = snapshot_name(last_included)
-    snapshot = SnapshotMark(
-        configuration=EMPTY_CONFIGURATION,  # `bootstrap_log` supplies the real one
-        last_included=last_included,
-        before_log=last_included,
-        size_bytes=backup.size_bytes,
-        checksum=backup.checksum,
-    )
-    with closing(Files(directory.descriptor)) as files:
+def _write_data_directory(options: Namespace, log: RestoredLog, chunks: Iterable[bytes]) -> None:
+    """Write the snapshot's chunks, and then the log. On failure, leave the directory empty."""
+    with (
+        create_empty_directory(options.raftdir) as directory,
+        closing(Files(directory.descriptor)) as files,
+    ):
         offset = 0
-        for chunk in backup.read_chunks():
-            files.perform(WriteAt(file_name, offset, chunk))
+        for chunk in chunks:
+            files.perform(WriteAt(log.snapshot_file, offset, chunk))
             offset += len(chunk)
-        files.perform(SyncFile(file_name))
-        new_log = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
-        file_operations = new_log.steps
-        if int(backup.description["command_level"]) >= SHARDING_LEVEL:
-            # The backup may contain a shard map, which must learn this shard's new cluster id.
-            request = changes.restored_shard_command(
-                new_log.log.cluster_id, time.time_ns() // 1_000_000
-            )
-            command = Command(encode_entry(0, [encode_request(request)]).joined())
-            first_entry = Entry(EntryId(last_included.term, last_included.index + 1), command)
-            file_operations += new_log.log.steps_for(Write(seq=1, entries=(first_entry,)))
-        for file_operation in file_operations:
-            files.perform(file_operation)
+        files.perform(SyncFile(log.snapshot_file))
+        for operation in log.create(options.id, random.SystemRandom(), time.time_ns() // 1_000_000):
+            files.perform(operation)

@@ -45,6 +45,7 @@ class RetryLater(Failed):
 class Shard:
     """One Raft group of a sharded cluster: its hash slots and its nodes."""
 
+    shard_id: str  # the `cluster_id` in the INFO of its nodes
     slots: str  # as `first-last`
     nodes: Mapping[str, Address]  # client addresses by name; empty if the shard is missing
 
@@ -82,8 +83,25 @@ def parse_other_shards(info: InfoFields) -> Sequence[Shard]:
             if (address := parse_address(text))
         }
         if fields["state"] != "own":
-            shards.append(Shard(slots=fields["slots"], nodes=nodes))
+            shards.append(Shard(shard_id=fields["id"], slots=fields["slots"], nodes=nodes))
     return shards
+
+
+def connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
+    """Connect to the first node that responds at a shard's addresses and belongs to that shard.
+
+    Raises:
+        Unreachable: There is no such node.
+    """
+    reasons: list[str] = []
+    for address in shard.nodes.values():
+        try:
+            if subcommand.fetch_info_at(address, credentials).get("cluster_id") == shard.shard_id:
+                return Client(address, credentials)
+            reasons.append(f"{address} does not belong to this shard")
+        except Unreachable as unreachable:
+            reasons.append(str(unreachable))
+    raise Unreachable("; ".join(reasons) or "no node is known")
 
 
 def parse_member_fields(info: InfoFields) -> Mapping[str, InfoFields]:
@@ -114,7 +132,8 @@ class LeaderFinder:
             RetryLater: No node responds.
         """
         info = self._fetch_info(self._addresses)
-        other_shard_addresses = [list(shard.nodes.values()) for shard in parse_other_shards(info)]
+        other_shards = parse_other_shards(info)
+        other_shard_addresses = [list(shard.nodes.values()) for shard in other_shards]
         self._addresses += [
             address
             for addresses in other_shard_addresses
@@ -127,7 +146,9 @@ class LeaderFinder:
                 leaders.append(
                     self._resolve_leader(info if addresses is None else self._fetch_info(addresses))
                 )
-        return leaders
+        # A node of another cluster may have taken a lost shard's address.
+        shard_ids = [info.get("cluster_id"), *[shard.shard_id for shard in other_shards]]
+        return [leader for leader in leaders if leader.info.get("cluster_id") in shard_ids]
 
     def find_for_member(self, name: str) -> "Leader":
         """Return the leader of the shard that has the member `name`.

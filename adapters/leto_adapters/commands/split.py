@@ -30,6 +30,11 @@ from leto_adapters.commands.subcommand import Failed, Unreachable
 CROSSSLOT_WINDOW_S: Final = 86_400  # older cross-slot commands do not prevent a split
 
 _CROSSSLOT_FIELD_PREFIX: Final = "crossslot_"
+_CROSSSLOT_CAVEAT: Final = (
+    "note: no command has used keys of several slots in the last day, or since the nodes started."
+    " Check your rarer jobs yourself: after the split, such commands get CROSSSLOT"
+)
+_FAULT_TOLERANT_VOTERS_MIN: Final = 3
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -76,12 +81,14 @@ class _Split:
         names: The members of the new shard.
         first_slot: The new shard's first hash slot, or None until it is chosen.
         is_checked: Whether the check for cross-slot commands has passed or is to be skipped.
+        is_size_confirmed: Whether the numbers of voters are sufficient, or the user accepts them.
     """
 
     leaders: LeaderFinder
     names: Sequence[str]
     first_slot: int | None
     is_checked: bool = attrs.field(kw_only=True)
+    is_size_confirmed: bool = attrs.field(default=False, init=False)
 
     def run_next_step(self) -> None:
         """Perform the next step of the split, and return only if the split is complete.
@@ -101,6 +108,9 @@ class _Split:
         if any(set(shard.nodes) == set(self.names) for shard in parse_other_shards(leader.info)):
             raise RetryLater("waiting until the new shard has a leader")
         self._check_preconditions(leader)
+        if not self.is_size_confirmed:
+            self._confirm_shard_sizes(leader)
+            self.is_size_confirmed = True
         for name in self.names:
             if leader.members[name]["role"] not in {"learner", "dividing"}:
                 leader.execute("RAFT", "ROLE", name, "LEARNER")
@@ -140,12 +150,33 @@ class _Split:
                 " repeat with --anyway"
             )
         self.is_checked = True
+        print(_CROSSSLOT_CAVEAT, file=sys.stderr)
         if any(info.get("writes") in {"refuse", "readonly"} for info in infos):
             print(
                 "note: only clients of Redis Cluster follow MOVED, and they need -writes moved."
                 " All other clients need -writes forward",
                 file=sys.stderr,
             )
+
+    def _confirm_shard_sizes(self, leader: Leader) -> None:
+        """Warn if a shard would not survive the loss of a node. On a terminal, ask to go on."""
+        remaining_voter_count = sum(
+            fields["role"] == "voter" and name not in self.names
+            for name, fields in leader.members.items()
+        )
+        if min(remaining_voter_count, len(self.names)) >= _FAULT_TOLERANT_VOTERS_MIN:
+            return
+        print(
+            f"warning: the old shard keeps {remaining_voter_count} of the voters, and the new shard"
+            f" gets {len(self.names)}. A shard with fewer than three stops when one node fails, and"
+            " shards cannot be merged. To avoid this, start more nodes with -join first",
+            file=sys.stderr,
+        )
+        is_terminal = sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+        if is_terminal:
+            print("Split anyway? [y/N] ", end="", file=sys.stderr, flush=True)
+            if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+                raise Failed("nothing was changed")
 
     def _fetch_member_infos(self, leader: Leader) -> Iterator[InfoFields]:
         """Yield the INFO of each reachable member, since each counts only its own clients."""

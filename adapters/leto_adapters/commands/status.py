@@ -164,7 +164,7 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
         members=members,
         problems=tuple(dict.fromkeys(_find_problems(members, seed_info["cluster_id"], last_index))),
         warnings=tuple(_find_warnings(members)),
-        slots=seed_info.get("slots") or ALL_SLOTS,
+        slots=seed_info.get("slots", ALL_SLOTS) or "none",
         other_shards=parse_other_shards(seed_info),
     )
 
@@ -195,9 +195,10 @@ def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
     problem = "no node is known, so these slots are not served"
     try:
         if shard.nodes:
-            return attrs.evolve(
-                collect_report(list(shard.nodes.values()), credentials), slots=shard.slots
-            )
+            report = collect_report(list(shard.nodes.values()), credentials)
+            if report.cluster == shard.shard_id:
+                return attrs.evolve(report, slots=shard.slots)
+            problem = f"the nodes at its addresses belong to another cluster, {report.cluster}"
     except Failed as error:
         problem = str(error)
     return Report(problems=(problem,), slots=shard.slots)
@@ -208,14 +209,17 @@ def _merge_reports(seed_report: Report, shard_reports: Sequence[Report]) -> Repo
     if len(shard_reports) == 1:
         return seed_report
     problems = [
-        f"slots {shard_report.slots}: {text}"
+        # Several shards report the same problem of another shard, and name its slots.
+        text if " the slots " in text else f"slots {shard_report.slots}: {text}"
         for shard_report in shard_reports
         for text in shard_report.problems
     ]
     warnings = dict.fromkeys(
         [text for shard_report in shard_reports for text in shard_report.warnings]
     )
-    return attrs.evolve(seed_report, problems=problems, warnings=list(warnings))
+    return attrs.evolve(
+        seed_report, problems=list(dict.fromkeys(problems)), warnings=list(warnings)
+    )
 
 
 def parse_members(info: InfoFields, node_address: Address) -> Sequence[Member]:

@@ -84,6 +84,7 @@ class _NodeCollector(Collector):
         for name, value in _gauge_values(server, conditions):
             yield GaugeMetricFamily(name, _GAUGES[name], value)  # None yields no sample
         yield from self._member_metrics()
+        yield from _shard_metrics(server.shard_fields())
 
     def _member_metrics(self) -> Iterator[Metric]:
         """Yield the gauges that have one sample per member: link state and replication lag."""
@@ -101,6 +102,25 @@ class _NodeCollector(Collector):
                 behind.add_metric([member.name], member.behind)
         yield linked
         yield behind
+
+
+def _shard_metrics(shards: list[dict[str, str]]) -> Iterator[Metric]:
+    """Yield the gauges that have one sample per shard; there are none before the first split."""
+    is_up, key_count, is_own = (
+        GaugeMetricFamily(name, description, labels=["slots"])
+        for name, description in (
+            ("leto_shard_up", "1 while this node sees a leader in the shard of these `slots`"),
+            ("leto_shard_keys", "Keys in the shard of these `slots`, as it last reported"),
+            ("leto_shard_own", "1 for the `slots` of this node's own shard"),
+        )
+    )
+    for shard in shards:
+        is_up.add_metric([shard["slots"]], bool(shard["leader"]))
+        if shard["keys"]:
+            key_count.add_metric([shard["slots"]], int(shard["keys"]))
+        if shard["state"] == "own":
+            is_own.add_metric([shard["slots"]], 1)
+    yield from (is_up, key_count, is_own)
 
 
 def _condition_gauge(conditions: list[Condition]) -> Metric:

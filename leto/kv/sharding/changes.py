@@ -5,10 +5,16 @@ the *sweep* then deletes the keys of those slots, a range of hash buckets at a t
 Each request starts with `DATABASE 0 GROUPS`. `own-id` is the id of the shard that owns the log.
 
     DIVIDE own-id first-slot rows   split: the slots from first-slot on belong to a new shard
-    BEGIN own-id                    the first command in the new shard's log
+    BEGIN own-id [rows]             the first command in a new shard's log, or the end of a hold
     LEARN own-id rows               updates from other shards, or new nodes of this one
     SWEEP from to                   delete other shards' keys from these keyspace buckets
     RESTORED own-id unix-ms         the first command in the log of a restored shard
+    HOLD own-id first stop slot     the same, for a shard that serves only after RAFT MEET or SERVE
+    IDENTIFY own-id store-id        set the store id
+
+The *store id* is common to all shards of a cluster. It is the id that the only shard had at the
+first split, so earlier backups contain it too. A *held* shard owns no slots, until a BEGIN gives it
+a row. The sweep then deletes the keys of the backup that lie outside its slots.
 
 The map is stored in an internal database, so snapshots, backups and consistency checks include it.
 That database is empty while the cluster has only one shard.
@@ -27,10 +33,17 @@ from typing import Final
 import attrs
 
 from leto.control_commands import control_command
-from leto.kv.sharding.shard_map import Shard, ShardMap, decode_shards, encode_shards
+from leto.kv.sharding.shard_map import MISSING_SHARD, Shard, ShardMap, decode_shards, encode_shards
+from leto.kv.sharding.slots import NO_SLOT
 from leto.kv.storage.databases import SHARD_MAP_DB, Databases
 from leto.kv.storage.keyspace import BUCKET_COUNT
 from leto.resp import Request
+
+STORE_ID_LEVEL: Final = 7
+"""The command level at which all shards store one common id."""
+
+HELD_SHARDS_LEVEL: Final = 7
+"""The command level at which a restored shard can wait for RAFT MEET before it serves."""
 
 CHANGE_SHARD_MAP: Final = b"GROUPS"
 SPLIT: Final = b"DIVIDE"
@@ -38,6 +51,11 @@ BEGIN: Final = b"BEGIN"
 _LEARN: Final = b"LEARN"
 _SWEEP: Final = b"SWEEP"
 _RESTORED: Final = b"RESTORED"
+_HOLD: Final = b"HOLD"
+_IDENTIFY: Final = b"IDENTIFY"
+
+HOLD_MARKER: Final = b"\r\nGROUPS\r\n$4\r\nHOLD\r\n"
+"""The bytes by which an encoded log entry with a HOLD request can be found without parsing it."""
 
 # The keys in the database `SHARD_MAP_DB`.
 _OWN_SHARD_ID_KEY: Final = b"us"
@@ -45,6 +63,17 @@ _ROWS_KEY: Final = b"rows"
 # The first slot of the new shard, until the sweep starts.
 _PENDING_SPLIT_SLOT_KEY: Final = b"awaited"
 _SWEPT_BUCKETS_KEY: Final = b"swept"  # the number of buckets swept so far, until the sweep ends
+_STORE_ID_KEY: Final = b"store"
+_HELD_SLOTS_KEY: Final = b"held"  # the arguments of HOLD, until the shard owns slots
+
+
+@attrs.frozen
+class HeldSlots:
+    """The slots that a held shard will take."""
+
+    slots: range
+    # If set, RAFT MEET narrows `slots` to those of the shard that owns this slot by then.
+    chosen_slot: int | None = None
 
 
 def split_command(own_shard_id: int, first_slot: int, rows: Iterable[Shard]) -> Request:
@@ -79,6 +108,23 @@ def restored_shard_command(own_shard_id: int, unix_ms: int) -> Request:
     return control_command(CHANGE_SHARD_MAP, _RESTORED, b"%d" % own_shard_id, b"%d" % unix_ms)
 
 
+def hold_shard_command(own_shard_id: int, held: HeldSlots) -> Request:
+    """Build the request that starts the log of a restored shard, which must not serve yet."""
+    chosen_slot = NO_SLOT if held.chosen_slot is None else held.chosen_slot
+    numbers = (own_shard_id, held.slots.start, held.slots.stop, chosen_slot)
+    return control_command(CHANGE_SHARD_MAP, _HOLD, *[b"%d" % number for number in numbers])
+
+
+def release_shard_command(own_shard_id: int, rows: Iterable[Shard]) -> Request:
+    """Build the request that ends the hold of a restored shard, which has a row among `rows`."""
+    return control_command(CHANGE_SHARD_MAP, BEGIN, b"%d" % own_shard_id, encode_shards(rows))
+
+
+def set_store_id_command(own_shard_id: int, store_id: int) -> Request:
+    """Build the request that sets the id that all shards of the cluster have in common."""
+    return control_command(CHANGE_SHARD_MAP, _IDENTIFY, b"%d" % own_shard_id, b"%d" % store_id)
+
+
 class StoredShardMap:
     """The shard map and the progress of a split, as stored in a machine's databases."""
 
@@ -95,6 +141,20 @@ class StoredShardMap:
         """The number of buckets cleared of other shards' keys; None if no sweep is pending."""
         return self._get_int(_SWEPT_BUCKETS_KEY)
 
+    @property
+    def store_id(self) -> int:
+        """The id that all shards of the cluster have in common, or 0 if there is none yet."""
+        return self._get_int(_STORE_ID_KEY) or 0
+
+    @property
+    def held_slots(self) -> HeldSlots | None:
+        """The slots that this restored shard waits to take, or None if it is not held."""
+        text = self._get_bytes(_HELD_SLOTS_KEY)
+        if not text:
+            return None
+        start, stop, chosen_slot = map(int, text.split())
+        return HeldSlots(range(start, stop), None if chosen_slot == NO_SLOT else chosen_slot)
+
     def load(self) -> ShardMap | None:
         """Load the shard map, and hide other shards' keys if they have not been swept yet.
 
@@ -106,41 +166,62 @@ class StoredShardMap:
             if own_shard_id is None
             else ShardMap(_decode_logged_rows(self._get_bytes(_ROWS_KEY)), own_shard_id)
         )
-        is_swept = self.swept_bucket_count is None
+        is_swept = self.swept_bucket_count is None and self.held_slots is None
         self._databases.set_key_filter(
             None if shard_map is None or is_swept else shard_map.owns_key
         )
         return shard_map
 
     def apply(self, shard_map: ShardMap | None, args: Request) -> None:
-        """Apply a shard map change, given the current map and the request's arguments.
+        """Apply a request, given the current map and the arguments after `CHANGE_SHARD_MAP`."""
+        if args[0] == _SWEEP:
+            self._sweep(range(int(args[1]), int(args[2])))
+        elif args[0] == _IDENTIFY:
+            self._databases[SHARD_MAP_DB].put(_STORE_ID_KEY, args[2])
+        elif args[0] == _HOLD:
+            self._hold(args[1], b" ".join(args[2:]))
+        else:
+            self._change_rows(shard_map, args)
+            if args[0] == BEGIN and self.held_slots is not None:
+                self._release()
 
-        `args[0]` is the subcommand. `args[1]` is this shard's id, or for a sweep the first bucket.
+    def _hold(self, own_shard_id: bytes, held_slots: bytes) -> None:
+        """Replace the backup's shard map with one in which all slots are missing."""
+        self._clear()
+        stored = self._databases[SHARD_MAP_DB]
+        stored.put(_OWN_SHARD_ID_KEY, own_shard_id)
+        stored.put(_ROWS_KEY, encode_shards([Shard(first_slot=0, shard_id=MISSING_SHARD)]))
+        stored.put(_HELD_SLOTS_KEY, held_slots)
+
+    def _release(self) -> None:
+        """End the hold. If this is the only shard of its cluster, it needs no map."""
+        self._databases[SHARD_MAP_DB].remove(_HELD_SLOTS_KEY)
+        if len(_decode_logged_rows(self._get_bytes(_ROWS_KEY))) == 1:
+            self._clear()
+
+    def _clear(self) -> None:
+        stored = self._databases[SHARD_MAP_DB]
+        for key in sorted(stored):
+            stored.remove(key)
+
+    def _change_rows(self, shard_map: ShardMap | None, args: Request) -> None:
+        """Apply DIVIDE, BEGIN, LEARN or RESTORED, whose arguments the module's docstring lists.
+
         Store the updated map, restart the sweep if this shard's slots have changed, and set or
-        clear the pending split.
-
-        `SPLIT` and `_LEARN` (news from other shards) carry rows to merge in their last argument.
-        `args[2]` is the new shard's first slot for `SPLIT`, the end of the bucket range for
-        `_SWEEP`, and the time for `_RESTORED`. A split is *pending* while it can still be
-        cancelled, before the sweep starts.
+        clear the pending split. A split is *pending* while it can still be cancelled, before the
+        sweep starts.
         """
-        subcommand, shard_id_or_bucket = args[0], int(args[1])
-        if subcommand == _SWEEP:
-            self._sweep(range(shard_id_or_bucket, int(args[2])))
-            return
+        subcommand, own_shard_id = args[0], int(args[1])
         rows = () if shard_map is None else shard_map.rows
-        if subcommand in {SPLIT, _LEARN}:
+        if subcommand in {SPLIT, _LEARN} or (subcommand == BEGIN and args[2:]):
             rows += _decode_logged_rows(args[-1])
         elif subcommand == _RESTORED and shard_map is not None:
             rows = tuple(
-                [
-                    _row_after_restore(row, shard_map, shard_id_or_bucket, int(args[2]))
-                    for row in rows
-                ]
+                [_row_after_restore(row, shard_map, own_shard_id, int(args[2])) for row in rows]
             )
         if not rows:
             return  # a restored backup of a cluster that was never split
-        new_map, stored = ShardMap(rows, shard_id_or_bucket), self._databases[SHARD_MAP_DB]
+        new_map, stored = ShardMap(rows, own_shard_id), self._databases[SHARD_MAP_DB]
         stored.put(_OWN_SHARD_ID_KEY, args[1])
         stored.put(_ROWS_KEY, encode_shards(new_map.rows))
         if new_map.own_shard is None:

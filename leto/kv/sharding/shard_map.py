@@ -26,7 +26,10 @@ from leto.kv.sharding.slots import NO_SLOT, SEVERAL_SLOTS, SLOT_COUNT, slot_of, 
 from leto.resp import ErrorReply, Request
 
 NO_SHARD: Final = 0
-"""The shard id in the row of a cancelled split. Such a row owns no slots."""
+"""The shard id in a row that owns no slots: that of a cancelled split, or of an absorbed shard."""
+
+MISSING_SHARD: Final = 1
+"""The shard id in a row whose slots wait for a restored shard. Such a row has no nodes."""
 
 CROSS_SLOT: Final = ErrorReply("CROSSSLOT Keys in request don't hash to the same slot")
 SLOT_NOT_SERVED: Final = ErrorReply("CLUSTERDOWN Hash slot not served")
@@ -85,7 +88,7 @@ class ShardMap:
         self.rows = tuple([newest[slot] for slot in sorted(newest)])
         self.shards = tuple([row for row in self.rows if row.shard_id != NO_SHARD])
         self._first_slots = [shard.first_slot for shard in self.shards]
-        # None if a restored shard has replaced this one.
+        # None if a restored shard has replaced this one, or if this one is held after a restore.
         self.own_shard = self.find_shard(own_shard_id)
         self.own_slots = range(0) if self.own_shard is None else self.slots_of(self.own_shard)
         self._own_slots_start, self._own_slots_stop = self.own_slots.start, self.own_slots.stop

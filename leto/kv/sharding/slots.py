@@ -14,7 +14,7 @@ from leto.kv.commands.table import Command, command_for
 from leto.kv.requests.classify import session_inner_request, session_routing_key
 from leto.kv.requests.envelope import WATCH, unwrap_envelope
 from leto.kv.requests.transactions import TRANSACTION, decode_request_chunks, decode_requests
-from leto.resp import Request
+from leto.resp import Request, parse_integer
 from leto.steps import Steps
 
 SLOT_COUNT: Final = 16_384
@@ -58,6 +58,15 @@ def shard_first_slot_of_session(session_id: int) -> int:
 def format_slot_range(slots: range) -> str:
     """Format a range of slots like `0-8191`, or as an empty string if the range is empty."""
     return f"{slots[0]}-{slots[-1]}" if slots else ""
+
+
+def parse_slots(text: str) -> range | None:
+    """Parse a range of slots like `0-8191`; return None if it is malformed or empty."""
+    bounds = [parse_integer(part.encode()) for part in text.split("-")]
+    match bounds:
+        case [int(first), int(last)] if first <= last < SLOT_COUNT:
+            return range(first, last + 1)
+    return None
 
 
 def has_one_key(command: Command) -> bool:

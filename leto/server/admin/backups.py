@@ -125,13 +125,15 @@ class BackupCommands:
         """Reply to RAFT BACKUP BEGIN with the backup's origin, log index, time and key count."""
         status = self._status
         shard_map = None if status.store is None else status.store.shard_map
-        slots_field = (
-            {} if shard_map is None else {b"slots": format_slot_range(shard_map.own_slots).encode()}
-        )
+        shard_fields: dict[bytes, Reply] = {}
+        if status.store is not None and shard_map is not None:
+            shard_fields[b"slots"] = format_slot_range(shard_map.own_slots).encode()
+            if store_id := status.store.stored_shard_map.store_id:
+                shard_fields[b"store_id"] = b"%016x" % store_id
         pending.reply(
             MapReply.of(
                 {
-                    **slots_field,
+                    **shard_fields,
                     b"cluster_id": b"%016x" % member.identity.cluster_id,
                     b"node": status.settings.name.encode(),
                     b"index": member.raft_driver.applied_index,

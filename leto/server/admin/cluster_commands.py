@@ -149,12 +149,13 @@ class ClusterCommands:
     def _info_reply(self) -> Reply:
         """Build the reply to CLUSTER INFO.
 
-        This shard's slots count as failed while it has no leader.
+        A shard's slots count as failed while it has no leader; another shard's after some seconds.
         """
         raft, other_shards = self._topology.status.raft, self._topology.other_shards()
         own_slot_count = len(self._topology.own_slots())
         assigned_slot_count = own_slot_count + sum([len(shard.slots) for shard in other_shards])
         failed_slot_count = own_slot_count if self._topology.leader_address is None else 0
+        failed_slot_count += sum([len(shard.slots) for shard in other_shards if shard.is_down])
         member_count = len(raft.configuration.members) if raft is not None else 1
         fields = {
             "cluster_enabled": 1,
@@ -194,11 +195,14 @@ class ClusterCommands:
 
 
 def _slots_entry(shard: ShardView) -> Reply:
-    """Build a shard's entry in CLUSTER SLOTS: its first and last slot, then its reachable nodes."""
+    """Build a shard's entry in CLUSTER SLOTS: its first and last slot, then its reachable nodes.
+
+    As in Redis, a failed master is listed too: many clients do not start unless all slots have one.
+    """
     node_entries = tuple(
         (node.address.host.encode(), node.address.port, format_node_id(node.node_id), ())
         for node in shard.nodes
-        if node.is_up
+        if node.is_up or node.is_leader
     )
     return (shard.slots[0], shard.slots[-1], *node_entries)
 

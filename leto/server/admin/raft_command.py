@@ -64,9 +64,15 @@ command(
 command("RAFT DIVIDE (CANCEL | first-slot name ...)", "0.3.0", "Run RAFT SPLIT, by its former name")
 command("RAFT WEIGH", "0.3.0", "Find the slot that splits the data of this shard into two halves")
 command(
-    "RAFT MEET address",
+    "RAFT MEET address [REPLACE slots] [INTO store-id]",
     "0.3.0",
-    "Add this shard, which was restored from a backup, to the cluster at this address",
+    "Add this shard, which was restored from a backup, to the cluster at this address, in the place"
+    " of a lost shard. The error says when REPLACE or INTO is needed",
+)
+command(
+    "RAFT SERVE",
+    "0.3.0",
+    "Let this restored shard serve its slots although there is no other shard to meet",
 )
 command(
     "RAFT FOUND WITHOUT address ...",
@@ -98,8 +104,8 @@ class AdminCommand:
 def parse_raft_command(request: Request) -> AdminCommand | Reply:
     """Parse a RAFT request into an `AdminCommand`; return a reply instead for HELP or an error.
 
-    SPLIT (formerly DIVIDE), MEET and WEIGH manage shards, and are parsed when they run. FOUND
-    WITHOUT bootstraps a new cluster without waiting for the nodes at the given addresses.
+    SPLIT (formerly DIVIDE), MEET, SERVE and WEIGH manage shards, and are parsed when they run.
+    FOUND WITHOUT bootstraps a new cluster without waiting for the nodes at the given addresses.
     """
     subcommand, arguments = request[1].upper(), [decode_arg(argument) for argument in request[2:]]
     match subcommand, arguments:
@@ -115,7 +121,7 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
             return _parse_role(name, text)
         case b"LEASE", [text]:
             return _parse_lease(text)
-        case b"SPLIT" | b"DIVIDE" | b"MEET" | b"WEIGH", _:
+        case b"SPLIT" | b"DIVIDE" | b"MEET" | b"SERVE" | b"WEIGH", _:
             return AdminCommand(lambda node, on_reply: node.serve_shard_command(request, on_reply))
         case b"UPGRADE", []:
             return AdminCommand(lambda node, on_reply: node.upgrade(on_reply))

@@ -42,6 +42,7 @@ class ShardView:
 
     slots: range
     nodes: list[TopologyNode]  # the leader first
+    is_down: bool = False  # another shard that has had no leader for some seconds
 
 
 def format_node_id(node_id: NodeId | None) -> bytes:

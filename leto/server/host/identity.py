@@ -19,7 +19,7 @@ class NodeIdentity:
 
     `cluster_id` is set on boot, on joining and on a shard split. `learn_host` sets `observed_host`,
     `leto.server.log.members.cluster_mismatch` sets `other_cluster_id`, and `leto.server.sharding`
-    sets the last two fields.
+    sets the last three fields.
     """
 
     settings: Settings
@@ -29,6 +29,7 @@ class NodeIdentity:
     observed_host: str = ""
     other_cluster_id: ClusterId = NO_CLUSTER  # another cluster that regards this node as its member
     known_shard_ids: tuple[int, ...] = ()  # the cluster ids of all shards; may include our own
+    has_missing_shards: bool = False  # some slots have no known nodes, as after a restore
     # After a start, `known_shard_ids` may be incomplete until this log entry has been applied.
     shard_ids_known_at_index: Index = 0
 

@@ -8,6 +8,10 @@ Reading order:
   which to split.
 - `gossip` exchanges shard maps with the other shards. It uses a `connection` to each, and receives
   a `gossip_report`.
+- `meet` puts restored shards into service, with the checks of `meet_plan`. `restored_log` builds
+  the log with which such a shard starts.
+- `foreign_nodes` notices other clusters at a shard's addresses, and `fence` keeps this node from
+  serving keys that another shard may own.
 - `redirect` decides which shard serves a request, and `proxy` relays requests to that shard.
 - `manager` wires these parts together and serves their commands. `info` provides INFO fields and
   health warnings.

@@ -5,7 +5,8 @@ provides the clock.
 Once per second, this node sends its shard map to one node of every other shard (`RAFT TELL`), and
 receives that node's report. Gossip also lets a shard discover that it has lost slots: `RAFT
 RECOVER` may have dropped the split entry, or an operator may have restored an old backup. The same
-connections relay Pub/Sub messages to the other shards.
+connections relay Pub/Sub messages to the other shards. If no node of a shard answers, this node
+also looks for that shard at the addresses in `-join`.
 
 Invariants:
     1. A node gossips a row only if it has applied the row, or has received it by gossip. So every
@@ -17,19 +18,19 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.shard_map import Shard, ShardMap, ShardNode, encode_shards
+from leto.raft.types import Micros
 from leto.resp import ErrorReply, Request
 from leto.server.host.host import Host
+from leto.server.host.identity import NodeIdentity
 from leto.server.host.timers import Timer
 from leto.server.log.cluster_view import ClusterView
 from leto.server.sharding.connection import ConnectionFailure, ShardConnection, parse_reply
+from leto.server.sharding.foreign_nodes import ForeignNodes
 from leto.server.sharding.gossip_report import GossipReport, parse_report
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 _GOSSIP_INTERVAL_US: Final = 1_000_000
 _FIRST_RETRY_US: Final = 5_000  # a new shard elects a leader within about 20 ms
@@ -37,6 +38,8 @@ _RESPONSE_TIMEOUT_US: Final = 2_000_000
 _SILENCE_TIMEOUT_US: Final = 10_000_000  # without a response, a shard counts as silent
 _MESSAGES_MAX: Final = 10_000  # queued per shard; the oldest are dropped
 _MESSAGE_TTL_US: Final = 4_000_000
+
+WRONG_SHARD: Final = ErrorReply("CLUSTERDOWN this node does not serve that shard")
 
 
 def gossip_request(shard_id: int, rows: Iterable[Shard]) -> Request:
@@ -54,10 +57,36 @@ def parse_gossip_response(replies: list[bytes] | ConnectionFailure) -> GossipRep
     return parse_report(reply) or "that is not a Leto"
 
 
+def fetch_report(
+    host: Host,
+    address: str,
+    shard_id: int,
+    rows: tuple[Shard, ...],
+    timeout_us: Micros,
+    on_report: Callable[[GossipReport | str], None],
+) -> None:
+    """Gossip `rows` once over a new connection, and pass on the report or the error text.
+
+    The node at `address` answers only if it serves `shard_id`. Without rows, it changes nothing.
+    """
+    connection = ShardConnection(host, address, shard_id)
+    timeout = Timer(host.timers, lambda: connection.fail("no answer in time"))
+    timeout.set_in(timeout_us)
+
+    def on_response(replies: list[bytes] | ConnectionFailure) -> None:
+        timeout.set(None)
+        connection.fail("the node has answered")
+        on_report(parse_gossip_response(replies))
+
+    connection.send_requests([gossip_request(shard_id, rows)], on_response)
+
+
 class RemoteShard:
     """The gossip client for one other shard, which tracks its leader and relays messages."""
 
-    def __init__(self, host: Host, gossip: "ShardGossip", shard: Shard) -> None:
+    def __init__(
+        self, host: Host, identity: NodeIdentity, gossip: "ShardGossip", shard: Shard
+    ) -> None:
         """Presume that the shard's first node leads, and schedule the first gossip request."""
         self.shard = shard
         self.likely_leader = shard.nodes[0]  # the node to contact next
@@ -66,6 +95,9 @@ class RemoteShard:
         self.last_seen_at = host.turn.now  # the last response, or the start of gossip
         # The node that last failed, and when.
         self.last_failure: tuple[ShardNode, Micros] | None = None
+        self.foreign_nodes = ForeignNodes(host, identity)
+        self._leader_seen_at = host.turn.now  # the last report that named a leader
+        self._failure_count = 0  # failed requests since the last report
         self._host = host
         self._gossip = gossip
         self._connection: ShardConnection | None = None
@@ -80,10 +112,29 @@ class RemoteShard:
         """True if no node of the shard has responded for `_SILENCE_TIMEOUT_US`."""
         return self._host.turn.now - self.last_seen_at > _SILENCE_TIMEOUT_US
 
+    @property
+    def is_down(self) -> bool:
+        """True if no node of the shard has named a leader for `_SILENCE_TIMEOUT_US`."""
+        return self._host.turn.now - self._leader_seen_at > _SILENCE_TIMEOUT_US
+
+    @property
+    def has_been_polled(self) -> bool:
+        """True once a node of the shard has reported, or a request to each node has failed."""
+        return self.report is not None or self._failure_count >= len(self.shard.nodes)
+
+    @property
+    def redirect_target(self) -> ShardNode | None:
+        """The node to which clients are sent; None if foreign nodes have all of the addresses."""
+        for node in (self.likely_leader, *self.shard.nodes):
+            if not self.foreign_nodes.includes(node):
+                return node
+        return None
+
     def update(self, shard: Shard) -> None:
         """Adopt the shard's current row, keeping the presumed leader if it is still a member."""
         self.shard = shard
         self.likely_leader = self._find_node(self.likely_leader.node_id) or shard.nodes[0]
+        self.foreign_nodes.forget_except(list(shard.nodes))
 
     def on_redirect(self, node: ShardNode) -> None:
         """Take `node` as the shard's leader, because a `MOVED` reply has named it."""
@@ -138,10 +189,9 @@ class RemoteShard:
             return
         self._is_request_pending, leader = False, None
         if isinstance(report, str):
-            self.last_failure = node, self._host.turn.now
-            self.last_error = f"{node.name} at {node.inner_address}: {report}"
+            self._record_failure(node, report)
         else:
-            self.report, self.last_error, self.last_seen_at = report, "", self._host.turn.now
+            self._record_report(report)
             leader = self._find_node(report.leader_id)
         if leader is None:
             self.on_node_failure(node)
@@ -156,6 +206,37 @@ class RemoteShard:
             self._retry_us = min(2 * self._retry_us, _GOSSIP_INTERVAL_US)
         if isinstance(report, GossipReport):
             self._gossip.merge_rows(report.rows)  # last, because the merge may close this object
+
+    def _record_report(self, report: GossipReport) -> None:
+        """Store a report, which also shows which nodes are certainly not foreign."""
+        now = self._host.turn.now
+        self.report, self.last_error, self.last_seen_at, self._failure_count = report, "", now, 0
+        if report.leader_id:
+            self._leader_seen_at = now
+        self.foreign_nodes.forget_except(
+            [node for node in self.shard.nodes if node.node_id not in report.up_node_ids]
+        )
+
+    def _record_failure(self, node: ShardNode, reason: str) -> None:
+        """Store why a request failed, and check whether the shard has lost or left its address."""
+        self.last_failure = node, self._host.turn.now
+        self.last_error = reason
+        self._failure_count += 1
+        shard_map, join_addresses = self._gossip.shard_map, self._host.settings.join_addresses
+        if reason == WRONG_SHARD.message and shard_map is not None:
+            self.foreign_nodes.investigate(self.shard, shard_map.slots_of(self.shard), node)
+        if join_addresses and self._retry_us == _GOSSIP_INTERVAL_US:
+            self._search_at(join_addresses[self._failure_count % len(join_addresses)])
+
+    def _search_at(self, address: str) -> None:
+        """Gossip once with the node at `address`, in case the shard has moved there."""
+
+        def on_report(report: GossipReport | str) -> None:
+            if isinstance(report, GossipReport):
+                self._gossip.merge_rows(report.rows)
+
+        shard_id, rows = self.shard.shard_id, self._gossip.rows
+        fetch_report(self._host, address, shard_id, rows, _RESPONSE_TIMEOUT_US, on_report)
 
     def _flush_relay_queue(self) -> None:
         """Send the queued Pub/Sub messages if the shard's leader is connected, or else look for it.
@@ -257,11 +338,12 @@ class ShardGossip:
             [shard for shard in shard_map.shards if shard.shard_id != own_id] if shard_map else []
         )
         cluster_view.identity.known_shard_ids = tuple([row.shard_id for row in rows])
+        cluster_view.identity.has_missing_shards = not all(shard.nodes for shard in other_shards)
         previous_remotes, self.remote_shards = self.remote_shards, {}
         for shard in other_shards:
             if shard.nodes:
                 remote = previous_remotes.pop(shard.shard_id, None) or RemoteShard(
-                    self._host, self, shard
+                    self._host, cluster_view.identity, self, shard
                 )
                 remote.update(shard)
                 self.remote_shards[shard.shard_id] = remote
@@ -298,6 +380,8 @@ class ShardGossip:
             alive_shard_ids=(identity.cluster_id, *alive_ids),
             key_count=self._machine.key_count,
             digests=self._machine.shared_digests(),
+            store_id=self._machine.stored_shard_map.store_id,
+            pending_split_slot=self._machine.stored_shard_map.pending_split_slot or 0,
         )
 
     def relay(self, request: Request) -> None:

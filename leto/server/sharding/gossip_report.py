@@ -1,6 +1,6 @@
 """The gossip report: a node's response to `RAFT TELL` from another shard, and its encoding."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import attrs
@@ -24,6 +24,14 @@ class GossipReport:
     alive_shard_ids: tuple[int, ...]  # its own shard, and those that responded recently
     key_count: int
     digests: tuple[int, ...]  # one for each of `SHARED_STATE_NAMES`
+    # Releases below command level 7 do not send the following fields.
+    store_id: int = 0  # 0 if the shard has none yet
+    pending_split_slot: int = 0  # the first slot of a new shard that has not served yet, or 0
+
+    @property
+    def shard_id(self) -> int:
+        """The id of the reporting node's shard."""
+        return self.alive_shard_ids[0]
 
     def as_reply(self) -> Reply:
         """Encode the report as a reply. Ids are hex strings, because RESP integers are signed."""
@@ -34,6 +42,7 @@ class GossipReport:
             _encode_hex_list(self.alive_shard_ids),
             self.key_count,
             _encode_hex_list(self.digests),
+            _encode_hex_list([self.store_id, self.pending_split_slot]),
         )
 
 
@@ -50,13 +59,14 @@ def parse_report(reply: Reply) -> GossipReport | None:
             bytes(alive),
             int(key_count),
             bytes(digests),
-            *_,
+            *newer_fields,
         ):
             rows = decode_shards(encoded_rows)
-            if rows is None:
+            if rows is None or not alive.split():
                 return None
             try:
                 node_id, leader_id = _decode_hex_list(ids)
+                store_id, pending_split_slot = _decode_optional_pair(newer_fields)
                 return GossipReport(
                     rows=rows,
                     node_id=node_id,
@@ -65,10 +75,17 @@ def parse_report(reply: Reply) -> GossipReport | None:
                     alive_shard_ids=_decode_hex_list(alive),
                     key_count=key_count,
                     digests=_decode_hex_list(digests),
+                    store_id=store_id,
+                    pending_split_slot=pending_split_slot,
                 )
             except ValueError:
                 return None
     return None
+
+
+def _decode_optional_pair(fields: Sequence[Reply]) -> tuple[int, ...]:
+    """Decode the two numbers in the first of `fields`, or return zeros if there is none."""
+    return _decode_hex_list(fields[0]) if fields and isinstance(fields[0], bytes) else (0, 0)
 
 
 def _encode_hex_list(values: Iterable[int]) -> bytes:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import attrs
 
 from leto.kv import KeyValueMachine
+from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.shard_map import Shard, ShardMap
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.kv.storage.keyspace import BUCKET_COUNT
@@ -19,6 +20,7 @@ from leto.server.addresses import parse_address
 from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.status import InfoFields, ServerStatus
 from leto.server.admin.topology import ShardView, TopologyNode
+from leto.server.sharding.fence import Fence
 from leto.server.sharding.gossip import RemoteShard, ShardGossip
 from leto.server.sharding.gossip_report import SHARED_STATE_NAMES
 from leto.server.sharding.redirect import Redirector
@@ -32,10 +34,13 @@ class ShardInfo:
     _machine: KeyValueMachine
     _gossip: ShardGossip
     _redirector: Redirector
+    _fence: Fence
 
     @property
     def own_slots(self) -> range:
         """The hash slots of this node's shard; all slots if the cluster has never split."""
+        if self._fence.lost_shard_warning:
+            return range(0)
         shard_map = self._gossip.shard_map or self._machine.shard_map
         return range(SLOT_COUNT) if shard_map is None else shard_map.own_slots
 
@@ -64,11 +69,15 @@ class ShardInfo:
                 if shard.shard_id != shard_map.own_shard_id
             ]
             yield "other_groups", ",".join([f"{shard_id:016x}" for shard_id in other_shard_ids])
+            if self._machine.stored_shard_map.held_slots is not None:
+                yield "held", 1
         if section != "Groups":
             return
         swept_bucket_count = self._machine.stored_shard_map.swept_bucket_count
         yield "groups", 1 if shard_map is None else len(shard_map.shards)
         yield "slots", format_slot_range(self.own_slots)
+        if store_id := self._machine.stored_shard_map.store_id:
+            yield "store_id", f"{store_id:016x}"
         yield "division_waits_for", ",".join(self._splitting_node_names)
         yield (
             "swept_percent",
@@ -99,7 +108,7 @@ class ShardInfo:
         elif remote is None:
             state = "missing"
         else:
-            state = "silent" if remote.is_silent else "up"
+            state = "silent" if remote.is_silent or remote.redirect_target is None else "up"
         leaders = [node for node in shard.nodes if report and node.node_id == report.leader_id]
         has_leader = bool(leaders) and state != "silent"
         return {
@@ -134,20 +143,40 @@ class ShardInfo:
             yield Condition(
                 "split_waits", Severity.WARNING, self._describe_stalled_split(splitting_names)
             )
+        if self._fence.lost_shard_warning:
+            yield Condition("shard_lost_here", Severity.NOT_SERVING, self._fence.lost_shard_warning)
+        elif self._fence.error is not None:
+            text = f"{self._status.settings.name} is asking the other shards for its slots"
+            yield Condition("loading", Severity.NOT_SERVING, text)
         if shard_map is None:
+            return
+        if (held := self._machine.stored_shard_map.held_slots) is not None:
+            yield self._held_condition(held)
             return
         if shard_map.own_shard is None:
             yield Condition(
                 "shard_replaced",
-                Severity.WARNING,
-                (
-                    f"a restored shard has replaced the shard of {self._status.settings.name}, which owns no"
-                    " slots any more: stop its nodes"
-                ),
+                Severity.PROBLEM,
+                f"a restored shard has replaced the shard of {self._status.settings.name}, which"
+                " owns no slots any more: stop its nodes",
             )
         for shard in shard_map.shards:
             if shard.shard_id != shard_map.own_shard_id:
-                yield from self._shard_warnings(shard, format_slot_range(shard_map.slots_of(shard)))
+                yield from self._check_shard(shard, format_slot_range(shard_map.slots_of(shard)))
+
+    def _held_condition(self, held: HeldSlots) -> Condition:
+        """Return the condition of a restored shard that waits for the operator."""
+        slots_text = (
+            f"the slots {format_slot_range(held.slots)}"
+            if held.chosen_slot is None
+            else f"the slots of the shard that owns slot {held.chosen_slot}"
+        )
+        return Condition(
+            "shard_held",
+            Severity.NOT_SERVING,
+            f"{self._status.settings.name} was restored for {slots_text}, and serves no keys yet:"
+            " send it RAFT MEET with the address of another shard, or RAFT SERVE if none is left",
+        )
 
     def _describe_stalled_split(self, names: list[str]) -> str:
         """Return the warning text for a split that waits for the named nodes, with a remedy.
@@ -167,26 +196,35 @@ class ShardInfo:
             " all of them are lost for good: RAFT SPLIT CANCEL"
         )
 
-    def _shard_warnings(self, shard: Shard, slots_text: str) -> Iterator[Condition]:
-        """Yield a warning if another shard has no nodes, is silent, or differs in shared state."""
+    def _check_shard(self, shard: Shard, slots_text: str) -> Iterator[Condition]:
+        """Yield a condition if another shard does not serve, or differs in shared state."""
         remote = self._gossip.remote_shards.get(shard.shard_id)
+        restore_remedy = f"run leto restore --slots {slots_text}, and send RAFT MEET to that node"
         if remote is None:
+            text = f"no node is known for the slots {slots_text}: {restore_remedy}"
+            yield Condition("shard_missing", Severity.PROBLEM, text, slots_text)
+        elif foreign_nodes := list(filter(remote.foreign_nodes.includes, shard.nodes)):
+            addresses = ", ".join([node.inner_address for node in foreign_nodes])
             yield Condition(
-                "shard_missing",
-                Severity.WARNING,
-                (
-                    f"no node is known for the slots {slots_text}: restore the backup of that shard, then send RAFT"
-                    " MEET with the address of one of its nodes"
-                ),
+                "shard_foreign_nodes",
+                Severity.PROBLEM,
+                f"another cluster answers at {addresses} instead of the shard of the slots"
+                f" {slots_text}, and gets no clients. If it is that shard's restored backup, send"
+                f" it RAFT MEET. Otherwise stop it; if the shard's data is lost, {restore_remedy}",
                 slots_text,
             )
         elif remote.is_silent:
             yield Condition(
                 "shard_unresponsive",
-                Severity.WARNING,
-                f"the shard of the slots {slots_text} does not answer ({remote.last_error}): start its nodes",
+                Severity.PROBLEM,
+                f"the shard of the slots {slots_text} does not answer ({remote.last_error}): start"
+                " its nodes. If they have new addresses, send RAFT MEET with one of them. If their"
+                f" data is lost, {restore_remedy}",
                 slots_text,
             )
+        elif remote.is_down:
+            text = f"the shard of the slots {slots_text} has no leader: start its other nodes"
+            yield Condition("shard_has_no_leader", Severity.PROBLEM, text, slots_text)
         elif differences := self._differing_shared_state(remote):
             yield Condition(
                 "shard_differs",
@@ -205,27 +243,30 @@ class ShardInfo:
         shard_map = self._gossip.shard_map
         if shard_map is None:
             return []
-        return [
-            ShardView(shard_map.slots_of(remote.shard), _node_views(remote))
+        views = [
+            ShardView(shard_map.slots_of(remote.shard), _node_views(remote), remote.is_down)
             for remote in self._gossip.remote_shards.values()
         ]
+        return [view for view in views if view.nodes]
 
 
 def _node_views(remote: RemoteShard) -> list[TopologyNode]:
-    """Return another shard's nodes as clients should see them, with the presumed leader first."""
-    report = remote.report
+    """Return another shard's nodes as clients should see them, with the presumed leader first.
+
+    Addresses at which a foreign node answers are left out.
+    """
+    report, leader = remote.report, remote.redirect_target
     nodes = [
         TopologyNode(
             node_id=NodeId(node.node_id),
             address=address,
             is_self=False,
-            is_up=node == remote.likely_leader
-            or report is None
-            or node.node_id in report.up_node_ids,
-            is_leader=node == remote.likely_leader,
+            is_up=not remote.is_silent
+            and (node == leader or report is None or node.node_id in report.up_node_ids),
+            is_leader=node == leader,
             last_index=0,
         )
         for node in remote.shard.nodes
-        if (address := parse_address(node.address)) is not None
+        if (address := parse_address(node.address)) and not remote.foreign_nodes.includes(node)
     ]
     return sorted(nodes, key=lambda node: not node.is_leader)

@@ -2,12 +2,13 @@
 A *row* is one shard's entry in the shard map. In a shard split, the *splitting* members leave to
 form the new shard. `Turn` (the current iteration of the event loop) provides the logger.
 
-Operators send RAFT SPLIT, RAFT WEIGH and RAFT MEET, which the leader executes. Nodes of other
-shards send:
+Operators send RAFT SPLIT, WEIGH, MEET and SERVE, which the leader executes. Nodes of other shards
+send:
 
 - `RAFT GROUP id`, to verify the shard when they open a connection;
 - `RAFT TELL id [rows]`, to gossip their shard map and get this node's report;
-- `RAFT RELAY PUBLISH channel message`, to relay a Pub/Sub message.
+- `RAFT RELAY PUBLISH channel message`, to relay a Pub/Sub message;
+- `RAFT EXPECT name slots address`, if they expect a node of those slots here, but find another one.
 
 The manager also redirects a JOIN to the shard that the joining node belongs to, and moves this node
 to a new shard when a split names it.
@@ -16,18 +17,17 @@ to a new shard when a split names it.
 from collections.abc import Callable, Sequence
 from typing import Final
 
-import attrs
-
 from leto.control_commands import control_command
 from leto.kv import KeyValueMachine, help_or_error
 from leto.kv.requests.envelope import RELAYED
 from leto.kv.sharding import changes
 from leto.kv.sharding.shard_map import Shard, ShardMap, decode_shards
+from leto.kv.sharding.slots import parse_slots
 from leto.levels import SHARDING_LEVEL
 from leto.raft.configuration import Configuration
-from leto.raft.entries import Entry
+from leto.raft.entries import Command, Entry
 from leto.resp import OK, ErrorReply, Request, encode_requests, parse_integer
-from leto.server.addresses import parse_partial_address
+from leto.server.addresses import parse_address
 from leto.server.admin.raft_command import decode_arg
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.client_modes import ClientMode
@@ -36,11 +36,11 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.settings import CLIENT_PORT
-from leto.server.sharding.connection import ANY_SHARD, ConnectionFailure, ShardConnection
-from leto.server.sharding.gossip import ShardGossip, parse_gossip_response
-from leto.server.sharding.gossip_report import GossipReport
+from leto.server.sharding.connection import ANY_SHARD
+from leto.server.sharding.fence import Fence
+from leto.server.sharding.gossip import WRONG_SHARD, ShardGossip
 from leto.server.sharding.info import ShardInfo
+from leto.server.sharding.meet import MeetCommands
 from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
 from leto.server.sharding.split import ReplyCallback, ShardSplitter, admin_error
@@ -48,19 +48,24 @@ from leto.server.sharding.split_point import find_split_point
 from leto.steps import Steps
 from leto.wire import ClusterId
 
-_WRONG_SHARD: Final = ErrorReply("CLUSTERDOWN this node does not serve that shard")
-_NO_ADDRESSES: Final = ErrorReply(
-    "BUSY the shard at that address is still starting: try again; nothing was changed"
-)
-_MEET_TIMEOUT_US: Final = 2_000_000
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
-def _contains_split(entries: Sequence[Entry]) -> bool:
-    """Return whether a split has been started in these log entries."""
+def _changes_shards(entries: Sequence[Entry]) -> bool:
+    """Return whether a log contains the start of a split, or begins as a restored shard's does."""
+    first_payload = entries[0].payload if entries else None
+    if isinstance(first_payload, Command) and changes.HOLD_MARKER in first_payload.data:
+        return True
     return any(
         isinstance(entry.payload, Configuration) and entry.payload.splitting for entry in entries
     )
+
+
+def _expects_node(shard: Shard, name: str) -> bool:
+    """Return whether a shard has a node of this name, or began with it and is short of nodes."""
+    is_short_of_nodes = len(shard.nodes) < len(shard.initial_nodes)
+    nodes = shard.nodes + shard.initial_nodes if is_short_of_nodes else shard.nodes
+    return any(node.name == name for node in nodes)
 
 
 class ShardManager:
@@ -74,7 +79,9 @@ class ShardManager:
         self._log = log
         self._machine = machine
         self.gossip = ShardGossip(host, machine)
-        self.redirector = Redirector(host.turn, self.gossip)
+        self.fence = Fence(host, self.gossip)
+        self.redirector = Redirector(host.turn, self.gossip, self.fence)
+        self.fence.on_change = self.redirector.update_checked_commands
         self.proxy = ShardProxy(host, log, machine, self.gossip)
         self.set_clients_paused: Callable[[bool], None] = lambda _is_paused: None
         self.on_slots_changed: Callable[[], None] = lambda: None
@@ -87,13 +94,14 @@ class ShardManager:
 
     def create_info(self, status: ServerStatus) -> ShardInfo:
         """Create the object that describes the shards for INFO, warnings and CLUSTER."""
-        return ShardInfo(status, self._machine, self.gossip, self.redirector)
+        return ShardInfo(status, self._machine, self.gossip, self.redirector, self.fence)
 
     def on_boot(self, member: LocalMember, entries: Sequence[Entry]) -> None:
         """Finish the setup once the node has booted; `entries` is the log that it has restored."""
         snapshot = member.raft_driver.status.snapshot
-        if _contains_split(entries):
+        if _changes_shards(entries):
             member.identity.shard_ids_known_at_index = entries[-1].id.index
+            self.fence.await_confirmation(member.cluster_view)
         elif snapshot is not None:
             member.identity.shard_ids_known_at_index = snapshot.last_included.index
         self._member = member
@@ -125,6 +133,8 @@ class ShardManager:
             self._is_moving = False
         self.gossip.refresh()
         self._on_configuration_change()
+        if not args and shard_map is not None:
+            self.fence.await_confirmation(member.cluster_view)
         if args and changes.is_last_sweep_command(args):
             # The sweep is complete. A snapshot removes the other shard's keys from the disk, and
             # saves a restart from replaying the split.
@@ -164,7 +174,8 @@ class ShardManager:
     def _on_shard_map_change(self) -> None:
         """Propagate a new shard map to the redirector, the relay, the split and the frontend."""
         shard_map = self.gossip.shard_map
-        self.redirector.on_shard_map_change()
+        self.fence.on_shard_map_change()
+        self.redirector.update_checked_commands()
         self._machine.on_publish = None if shard_map is None else self._on_publish
         if self._splitter is not None:
             self._splitter.schedule_poll()
@@ -198,11 +209,14 @@ class ShardManager:
             subcommand, args = request[1].upper(), request[2:]
             if subcommand == b"GROUP" and len(args) == 1:
                 connection.client_mode = ClientMode.CLUSTER
-                connection.reply(OK if self._serves_shard(args[0]) else _WRONG_SHARD)
+                connection.reply(OK if self._serves_shard(args[0]) else WRONG_SHARD)
             elif subcommand == b"TELL" and args:
                 self._serve_gossip(connection, args)
             elif subcommand == b"RELAY" and len(args) == len(("PUBLISH", "channel", "message")):
                 connection.reply(self._publish_relayed(args) or OK)
+            elif subcommand == b"EXPECT" and len(args) == len(("name", "slots", "address")):
+                self._on_expected(*[decode_arg(arg) for arg in args])
+                connection.reply(OK)
             else:
                 serve_raft(connection, request)
 
@@ -218,14 +232,24 @@ class ShardManager:
             own_id
         )
 
+    def _on_expected(self, node_name: str, slots_text: str, sender_text: str) -> None:
+        """Serve RAFT EXPECT. A node with another name has merely inherited the address."""
+        slots, sender = parse_slots(slots_text), parse_address(sender_text)
+        if node_name == self._host.settings.name and slots is not None and sender is not None:
+            self.fence.on_expected_by_shard(slots, sender)
+
     def _serve_gossip(self, connection: ClientConnection, args: Request) -> None:
         """Serve `RAFT TELL shard_id [rows]`: merge the gossiped rows, and reply with a report.
 
         A request for `ANY_SHARD` comes from an operator's RAFT MEET, and only fetches the report.
         """
         if not self._serves_shard(args[0]):
-            connection.reply(_WRONG_SHARD)
+            connection.reply(WRONG_SHARD)
             return
+        assert self._member is not None, "a node that serves a shard has booted"
+        self._member.identity.learn_host(
+            connection.local_address
+        )  # a restored node may not know it
         rows = decode_shards(args[1]) if len(args) > 1 else None
         if rows is not None and args[0] != b"%x" % ANY_SHARD:
             self.gossip.merge_rows(rows)
@@ -237,7 +261,7 @@ class ShardManager:
     def _publish_relayed(self, args: Request) -> ErrorReply | None:
         """Serve RAFT RELAY: propose another shard's PUBLISH, or return an error."""
         if args[0].upper() not in _PUBLISH_COMMANDS or self._machine.command_level < SHARDING_LEVEL:
-            return _WRONG_SHARD
+            return WRONG_SHARD
         rejection = self._log.admission.check_write(force_forward=True)
         request = control_command(RELAYED, *args)
         body = encode_requests([request])
@@ -265,7 +289,7 @@ class ShardManager:
         return serve
 
     def _shard_of_node(self, name: str) -> Shard | None:
-        """Return the newest shard with a current or initial node of this name.
+        """Return the newest shard that has a node of this name, or lacks a replacement for it.
 
         Return None if there is none, or if the node is a member of this shard.
         """
@@ -276,35 +300,40 @@ class ShardManager:
             or member.raft_driver.status.configuration.named(name)
         ):
             return None
-        candidates = [
-            shard
-            for shard in shard_map.shards
-            if any(node.name == name for node in (*shard.nodes, *shard.initial_nodes))
-        ]
+        candidates = [shard for shard in shard_map.shards if _expects_node(shard, name)]
         return max(candidates, key=lambda shard: shard.created_at_ms, default=None)
 
     # --- commands from operators, on the leader ---
 
     def _execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
-        """Execute RAFT WEIGH, MEET or SPLIT on the leader, and pass the reply to `on_reply`.
+        """Execute RAFT WEIGH, MEET, SERVE or SPLIT on the leader, and pass on the reply.
 
-        WEIGH finds the slot that halves the data. MEET adds a shard that was restored from a backup
-        to a cluster. DIVIDE is the former name of SPLIT.
+        WEIGH finds the slot that halves the data. MEET and SERVE put a restored shard into service.
+        DIVIDE is the former name of SPLIT.
         """
         splitter, subcommand, args = self._splitter, request[1].upper(), request[2:]
         assert splitter is not None, "the node has booted"
-        first_slot = parse_integer(args[0]) if args else None
+        assert self._member is not None, "the node has booted"
+        meet_commands = MeetCommands(self._host, self._member.identity, self._machine, splitter)
         if not self._log.log_clock.is_leader_clock_running:
             on_reply(errors.LOADING)  # this leader may not have applied the last split yet
         elif subcommand == b"WEIGH" and not args:
             self._host.background.add(
                 self._reply_with_split_point(splitter.shard_map.own_slots, on_reply)
             )
-        elif subcommand == b"MEET" and len(args) == 1:
-            self._serve_meet(splitter, decode_arg(args[0]), on_reply)
-        elif subcommand not in {b"SPLIT", b"DIVIDE"} or not args:
+        elif subcommand == b"MEET" and args:
+            meet_commands.meet([decode_arg(arg) for arg in args], on_reply)
+        elif subcommand == b"SERVE" and not args:
+            meet_commands.serve_alone(on_reply)
+        elif subcommand in {b"SPLIT", b"DIVIDE"} and args:
+            self._serve_split(splitter, args, on_reply)
+        else:
             on_reply(help_or_error(request))
-        elif [arg.upper() for arg in args] == [b"CANCEL"]:
+
+    def _serve_split(self, splitter: ShardSplitter, args: Request, on_reply: ReplyCallback) -> None:
+        """Serve RAFT SPLIT, given the arguments after the subcommand."""
+        first_slot = parse_integer(args[0])
+        if [arg.upper() for arg in args] == [b"CANCEL"]:
             splitter.cancel(on_reply)
         elif first_slot is None or len(args) == 1:
             on_reply(
@@ -318,63 +347,3 @@ class ShardManager:
     def _reply_with_split_point(self, slots: range, on_reply: ReplyCallback) -> Steps[None]:
         """Serve RAFT WEIGH as a background job: find the slot that halves this shard's data."""
         on_reply((yield from find_split_point(self._machine, slots)))
-
-    def _serve_meet(
-        self, splitter: ShardSplitter, address_text: str, on_reply: ReplyCallback
-    ) -> None:
-        """Serve RAFT MEET: add this shard, restored from a backup, to the cluster at an address.
-
-        Fetch a gossip report from that address, and then merge the two shard maps.
-        """
-        address = parse_partial_address(address_text, CLIENT_PORT)
-        if address is None or not address.has_specific_host:
-            on_reply(admin_error(f"'{address_text}' is not the host:port of a node's client port"))
-            return
-        connection = ShardConnection(self._host, str(address), ANY_SHARD)
-        self._host.timers.call_in(_MEET_TIMEOUT_US, lambda: connection.fail("no answer in time"))
-
-        def on_response(replies: list[bytes] | ConnectionFailure) -> None:
-            connection.fail("the node has answered")
-            report = parse_gossip_response(replies)
-            if isinstance(report, str):
-                on_reply(admin_error(f"cannot meet {address}: {report}"))
-            else:
-                self._join_shard_map(splitter, report, on_reply)
-
-        connection.send_requests([(b"RAFT", b"TELL", b"%x" % ANY_SHARD)], on_response)
-
-    def _join_shard_map(
-        self, splitter: ShardSplitter, report: GossipReport, on_reply: ReplyCallback
-    ) -> None:
-        """Finish RAFT MEET: propose a shard map that merges the reported rows with ours.
-
-        If another shard starts at the same slot, this one replaces it by getting a later creation
-        time. That is rejected while the other shard is alive.
-        """
-        shard_map, rejection = splitter.shard_map, splitter.check_can_write_shard_map()
-        own_shard = shard_map.own_shard
-        if own_shard is None or rejection is not None:
-            on_reply(rejection or admin_error("a restored shard has replaced this one"))
-            return
-        reported_map = ShardMap(report.rows, 0)
-        if not any(shard.nodes for shard in reported_map.shards):
-            on_reply(_NO_ADDRESSES)  # this shard could never reach the others
-            return
-        existing = reported_map.row_at(own_shard.first_slot)
-        if existing is not None and existing.shard_id != own_shard.shard_id:
-            if existing.shard_id in report.alive_shard_ids:
-                on_reply(
-                    admin_error(
-                        f"the shard of slot {own_shard.first_slot} is alive there: stop its nodes first"
-                    )
-                )
-                return
-            own_shard = attrs.evolve(
-                own_shard, created_at_ms=max(own_shard.created_at_ms, existing.created_at_ms + 1)
-            )
-        splitter.propose(
-            changes.merge_rows_command(
-                shard_map.own_shard_id, (*shard_map.rows, *report.rows, own_shard)
-            ),
-            on_reply,
-        )

@@ -16,10 +16,18 @@ import attrs
 
 from leto.kv import COMMANDS
 from leto.kv.requests.envelope import unwrap_envelope
-from leto.kv.sharding.shard_map import moved_error
-from leto.kv.sharding.slots import SEVERAL_SLOTS, common_slot, has_one_key, slot_of, slot_of_request
+from leto.kv.sharding.shard_map import SLOT_NOT_SERVED, moved_error
+from leto.kv.sharding.slots import (
+    NO_SLOT,
+    SEVERAL_SLOTS,
+    common_slot,
+    has_one_key,
+    slot_of,
+    slot_of_request,
+)
 from leto.resp import ErrorReply, Request
 from leto.server.host.turn import Turn
+from leto.server.sharding.fence import Fence
 from leto.server.sharding.gossip import ShardGossip
 
 INSPECTED_ARGS_MAX: Final = 200
@@ -40,10 +48,11 @@ class CrossSlotStats:
 class Redirector:
     """The check for MOVED and CROSSSLOT. The router calls it for the `checked_commands`."""
 
-    def __init__(self, turn: Turn, gossip: ShardGossip) -> None:
+    def __init__(self, turn: Turn, gossip: ShardGossip, fence: Fence) -> None:
         """Classify the commands: those with keys, those with several keys, and scripts."""
         self._turn = turn
         self._gossip = gossip
+        self._fence = fence
         with_keys = [
             command
             for command in COMMANDS
@@ -56,14 +65,16 @@ class Redirector:
         # By command, since this process started.
         self.cross_slot_stats: dict[str, CrossSlotStats] = {}
 
-    def on_shard_map_change(self) -> None:
-        """Update `checked_commands`: all keyed commands after a split, else multi-key ones."""
-        is_sharded = self._gossip.shard_map is not None
-        self.checked_commands = self._keyed_commands if is_sharded else self._multi_key_commands
+    def update_checked_commands(self) -> None:
+        """Check all keyed commands after a split or behind the fence, else only multi-key ones."""
+        checks_all = self._gossip.shard_map is not None or self._fence.error is not None
+        self.checked_commands = self._keyed_commands if checks_all else self._multi_key_commands
 
     def are_served_here(self, name: str, requests: list[Request]) -> bool:
         """Return whether this shard serves all these requests, which share the command `name`."""
         shard_map = self._gossip.shard_map
+        if self._fence.error is not None:
+            return False
         if shard_map is None:
             self._count_if_cross_slot(name, requests[0])
             return True
@@ -77,7 +88,7 @@ class Redirector:
 
     def check_request(self, name: str, request: Request) -> ErrorReply | None:
         """Return the redirect or error if this shard does not serve the request, or else None."""
-        if self._gossip.shard_map is None:
+        if self._gossip.shard_map is None and self._fence.error is None:
             self._count_if_cross_slot(name, unwrap_envelope(request))
             return None
         return self.check_slot(slot_of_request(request))
@@ -109,15 +120,14 @@ class Redirector:
         """
         shard_map = self._gossip.shard_map
         if shard_map is None or shard_map.serves_slot(slot):
-            return None
+            return None if slot == NO_SLOT else self._fence.error
         remote = (
             self._gossip.remote_shards.get(shard_map.owner_of(slot).shard_id) if slot >= 0 else None
         )
-        return (
-            moved_error(slot, remote.likely_leader.address)
-            if remote
-            else shard_map.check_slot(slot)
-        )
+        if remote is None:
+            return shard_map.check_slot(slot)
+        target = remote.redirect_target
+        return SLOT_NOT_SERVED if target is None else moved_error(slot, target.address)
 
     def _count_if_cross_slot(self, name: str, request: Request) -> None:
         """Count a request in the cross-slot statistics if its keys span several hash slots."""

@@ -35,6 +35,7 @@ import attrs
 from leto.control_commands import level_command
 from leto.kv import KeyValueMachine
 from leto.kv.sharding import changes
+from leto.kv.sharding.changes import STORE_ID_LEVEL
 from leto.kv.sharding.shard_map import NO_SHARD, Shard, ShardMap, ShardNode
 from leto.kv.storage.keyspace import BUCKET_COUNT
 from leto.levels import SHARDING_LEVEL
@@ -50,8 +51,7 @@ from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.sharding.connection import ConnectionFailure, ShardConnection
-from leto.server.sharding.gossip import ShardGossip, gossip_request, parse_gossip_response
+from leto.server.sharding.gossip import ShardGossip, fetch_report
 from leto.server.sharding.gossip_report import GossipReport
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ class ShardSplitter:
         self._request: _SplitRequest | None = None
         self._is_membership_change_pending = False  # requested here, and not yet decided
         self._pending_writes: list[PendingWrite] = []  # proposed, and not yet decided
-        self._probes: dict[int, ShardConnection] = {}  # probes in flight, by node id
+        self._probed_node_ids: list[NodeId] = []  # nodes with a probe in flight
         self._moved_node_ids: dict[int, None] = {}  # nodes that have confirmed their move
         self._timer = Timer(host.timers, self._poll)
         member.membership.may_remove_splitting_member = self._may_remove_splitting_member
@@ -129,12 +129,19 @@ class ShardSplitter:
         self._finish_request(errors.CHANGE_UNKNOWN)
         self.schedule_poll()
 
-    def propose(self, request: Request, on_reply: ReplyCallback = lambda _reply: None) -> None:
+    def propose(
+        self, request: Request, on_reply: ReplyCallback = lambda _reply: None, *, store_id: int = 0
+    ) -> None:
         """Propose a sharding command in the current term only, and pass its reply to `on_reply`.
 
-        The command is preceded by one that raises the log to the command level for sharding.
+        The command is preceded by one that raises the log to the command level for sharding, and by
+        one that sets `store_id`, unless that is 0 or the log's level is too low for it.
         """
         requests = [level_command(SHARDING_LEVEL), request]
+        if store_id and self._log.upgrade.effective_level >= STORE_ID_LEVEL:
+            own_id = self._member.identity.cluster_id
+            store_id_request = changes.set_store_id_command(own_id, store_id)
+            requests = [level_command(STORE_ID_LEVEL), store_id_request, request]
         replies: list[Reply] = []
 
         def collect_reply(reply: Reply) -> None:
@@ -352,7 +359,9 @@ class ShardSplitter:
             self._raft.configuration.splitting,
         )
         row = None if split_slot is None else self.shard_map.row_at(split_slot)
-        return row is None or any(
+        if row is None or not row.initial_nodes:  # a restored shard has no initial nodes
+            return True
+        return any(
             node.node_id in self._moved_node_ids or node.node_id not in splitting_ids
             for node in row.initial_nodes
         )
@@ -435,7 +444,10 @@ class ShardSplitter:
         command = changes.split_command(
             shard_map.own_shard_id, request.first_slot, (*shard_map.rows, new_shard)
         )
-        self.propose(command, self._finish_request)
+        is_first_split = self._gossip.shard_map is None
+        self.propose(
+            command, self._finish_request, store_id=shard_map.own_shard_id if is_first_split else 0
+        )
 
     def _finish_request(self, reply: Reply) -> None:
         """Send the reply to the operator's pending RAFT SPLIT, if there is one."""
@@ -465,7 +477,7 @@ class ShardSplitter:
                     "giving up a node that has not moved to its new shard", node=name
                 )
                 member_changes.append(RemoveMember(node_id))
-            elif node_id not in self._probes:
+            elif node_id not in self._probed_node_ids:
                 self._probe_whether_moved(node_id, row)
         if member_changes:
             self._change_members(member_changes)
@@ -478,22 +490,17 @@ class ShardSplitter:
     def _probe_whether_moved(self, node_id: NodeId, row: Shard) -> None:
         """Probe whether a node serves the new shard and knows a leader, which proves a quorum."""
         node = next(node for node in row.nodes if node.node_id == node_id)
-        connection = ShardConnection(self._host, node.inner_address, row.shard_id)
-        self._probes[node_id] = connection
-        timeout = Timer(self._host.timers, lambda: connection.fail("no answer in time"))
-        timeout.set_in(_ROLE_CHANGE_TIMEOUT_US)
+        self._probed_node_ids.append(node_id)
 
-        def on_response(replies: list[bytes] | ConnectionFailure) -> None:
-            del self._probes[node_id]
-            timeout.set(None)
-            connection.fail("the node has answered")
-            report = parse_gossip_response(replies)
+        def on_report(report: GossipReport | str) -> None:
+            self._probed_node_ids.remove(node_id)
             # Check the node id, because another node of the new shard may have this address now.
             if isinstance(report, GossipReport) and report.leader_id and report.node_id == node_id:
                 self._moved_node_ids[node_id] = None
                 self.schedule_poll()
 
-        connection.send_requests([gossip_request(row.shard_id, self._gossip.rows)], on_response)
+        address, rows = node.inner_address, self._gossip.rows
+        fetch_report(self._host, address, row.shard_id, rows, _ROLE_CHANGE_TIMEOUT_US, on_report)
 
     def _change_members(self, member_changes: list[ConfigurationChange]) -> None:
         """Request a membership change. If it does not commit, fail the operator's request."""
@@ -512,6 +519,20 @@ class ShardSplitter:
         self._is_membership_change_pending = True
         self._member.raft_driver.request_changes(tuple(member_changes), on_outcome)
 
+    def _store_id_to_adopt(self, shard_map: ShardMap) -> int:
+        """Return the store id for a shard that was split off or restored without one, or else 0.
+
+        The shard adopts the id of any other shard. If none has one, the shard of slot 0 chooses it.
+        """
+        if self._machine.command_level < STORE_ID_LEVEL or self._machine.stored_shard_map.store_id:
+            return 0
+        reports = [remote.report for remote in self._gossip.remote_shards.values()]
+        for report in reports:
+            if report is not None and report.store_id:
+                return report.store_id
+        have_all_reported = bool(reports) and None not in reports
+        return shard_map.own_shard_id if have_all_reported and 0 in shard_map.own_slots else 0
+
     def _propose_update_or_sweep(self) -> None:
         """Propose the current shard map if the stored one is outdated, or else the next sweep step.
 
@@ -523,8 +544,10 @@ class ShardSplitter:
             return
         shard_map, machine = self.shard_map, self._machine
         swept_count = machine.stored_shard_map.swept_bucket_count
-        if machine.shard_map is None or machine.shard_map.rows != shard_map.rows:
-            self.propose(changes.merge_rows_command(shard_map.own_shard_id, shard_map.rows))
+        store_id = self._store_id_to_adopt(shard_map)
+        if store_id or machine.shard_map is None or machine.shard_map.rows != shard_map.rows:
+            command = changes.merge_rows_command(shard_map.own_shard_id, shard_map.rows)
+            self.propose(command, store_id=store_id)
         elif swept_count is not None and self._has_new_shard_started:
             bucket_count = BUCKET_COUNT * _KEYS_PER_SWEEP // max(machine.key_count, 1)
             end = swept_count + min(max(bucket_count, 1), _BUCKETS_PER_SWEEP_MAX)

@@ -89,12 +89,14 @@ class OwnMembership:
 
         After a start, the shards are unknown until the snapshot has been loaded and any split in
         the log has been applied. Until then, any id may be that of a shard, so the result is False.
+        The same holds for a restored shard that has not met the others yet.
         """
         identity = self._identity
         known = {NO_CLUSTER, identity.cluster_id, *identity.known_shard_ids}
         # A leader may have truncated the log since the start.
         required_index = min(identity.shard_ids_known_at_index, self._status.last_log.index)
-        return cluster_id not in known and self._status.last_applied >= required_index
+        knows_all = self._status.last_applied >= required_index and not identity.has_missing_shards
+        return knows_all and cluster_id not in known
 
     def is_removed(self, node_id: NodeId) -> bool:
         """Return whether another node is certainly not a member, now or by a pending change.

@@ -132,13 +132,16 @@ class ProbeResult:
     excluded_targets: tuple[str, ...] = ()  # the addresses that its operator has declared dead
     key_count: int | None = None  # None if the node runs version 0.2
     known_shard_ids: tuple[int, ...] = ()  # the cluster ids of the shards that the node knows
+    is_held: bool = False  # true if the node is a restored shard that waits for RAFT MEET
 
 
 def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
     """Return whether the probed node is in another shard of our cluster, as either node knows."""
     their_id, our_id = result.cluster_id, identity.cluster_id
     return their_id != our_id and (
-        their_id in identity.known_shard_ids or our_id in result.known_shard_ids
+        their_id in identity.known_shard_ids
+        or our_id in result.known_shard_ids
+        or (result.is_held and bool(identity.known_shard_ids))
     )
 
 
@@ -165,6 +168,7 @@ def parse_probe_result(reply: Reply) -> ProbeResult | None:
         is_blank=b"member0" not in fields,
         excluded_targets=tuple(excluded.split(",")) if excluded else (),
         key_count=int(key_count) if key_count.isdigit() else None,
+        is_held=b"held" in fields,
         known_shard_ids=tuple(
             [_parse_hex_id(text) or NO_CLUSTER for text in shard_ids.split(b",") if text]
         ),

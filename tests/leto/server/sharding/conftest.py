@@ -35,7 +35,7 @@ class Cluster:
         return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
     def warnings(self, machine):
-        warnings = self.info(machine, "health").values()
+        warnings = [text for name, text in self.info(machine, "health").items() if name != "ready"]
         return " | ".join(text for text in warnings if "runs without -join" not in text)
 
     def roles(self, machine):

@@ -72,7 +72,8 @@ def test_no_node_logs_a_warning(undivided, world):
     world.run(12_000)
 
     logs = [log for m, count in zip(world.machines, before, strict=True) for log in m.logs[count:]]
-    assert [] == [log for log in logs if log.level.name != "INFO"]
+    warnings = [log.event for log in logs if log.level.name != "INFO"]
+    assert [] == [text for text in warnings if "runs without -join" not in text]
 
 
 def test_both_groups_delete_the_keys_of_the_other_in_all_databases(undivided, world):

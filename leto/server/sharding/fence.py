@@ -1,0 +1,96 @@
+"""The fence that keeps a node from serving keys while another shard may own them.
+
+There are two reasons for it:
+
+- The node has just started. While its shard was down, a restored shard may have replaced it. So it
+  first asks the other shards, but serves anyway if they do not answer.
+- Another shard has reported that this node's name and address belong to a shard of its cluster,
+  but this node is in a cluster that has never split. Typically, all nodes of that shard have lost
+  their disks, and have bootstrapped an empty cluster. This fence stays until the process ends.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+from leto.kv.sharding.slots import format_slot_range
+from leto.resp import ErrorReply
+from leto.server.addresses import Address
+from leto.server.host.host import Host
+from leto.server.host.timers import Timer
+from leto.server.log.cluster_view import ClusterView
+from leto.server.sharding.gossip import ShardGossip
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from leto.raft.types import Micros
+
+_CONFIRMATION_TIMEOUT_US: Final = 2_000_000
+_CONFIRMATION_POLL_US: Final = 2_000
+_UNCONFIRMED: Final = ErrorReply("LOADING this node is asking the other shards for its slots")
+_LOST_SHARD: Final = ErrorReply(
+    "CLUSTERDOWN this node has the name and address of a lost shard's node: see leto status"
+)
+
+
+class Fence:
+    """The decision whether this node may serve the keys that it believes to own.
+
+    Attributes:
+        error: The reply to requests for those keys, or None if they are served.
+        lost_shard_warning: What the operator must know if this node is at a lost shard's address.
+        on_change: Called when `error` may have changed.
+    """
+
+    def __init__(self, host: Host, gossip: ShardGossip) -> None:
+        self.error: ErrorReply | None = None
+        self.lost_shard_warning = ""
+        self.on_change: Callable[[], None] = lambda: None
+        self._host = host
+        self._gossip = gossip
+        self._timer = Timer(host.timers, self._poll_confirmation)
+        self._confirm_by: Micros = 0
+        self._cluster_view: ClusterView | None = None
+
+    def await_confirmation(self, cluster_view: ClusterView) -> None:
+        """Reject requests until each other shard has answered or failed, or a timeout expires."""
+        self._cluster_view = cluster_view
+        self._confirm_by = self._host.turn.now + _CONFIRMATION_TIMEOUT_US
+        self._poll_confirmation()
+
+    def on_expected_by_shard(self, slots: range, sender: Address) -> None:
+        """Stop serving, because the node at `sender` expects the owner of `slots` here."""
+        if self._gossip.shard_map is not None or self.lost_shard_warning:
+            return
+        slots_text = format_slot_range(slots)
+        self.lost_shard_warning = (
+            f"the sharded cluster at {sender} expects its shard of the slots {slots_text} at this"
+            " node, which belongs to another cluster and therefore serves no keys. Stop the nodes"
+            " of this cluster. Then start them with their old data, or run leto restore --slots"
+            f" {slots_text} and send RAFT MEET {sender}"
+        )
+        self._host.turn.log_error("this node is at the address of a lost shard", slots=slots_text)
+        self._set_error(_LOST_SHARD)
+
+    def on_shard_map_change(self) -> None:
+        """Lift the fence of a lost shard if this node turns out to belong to a sharded cluster."""
+        if self.lost_shard_warning and self._gossip.shard_map is not None:
+            self.lost_shard_warning = ""
+            self._set_error(None)
+
+    def _poll_confirmation(self) -> None:
+        """Lift the fence of a starting node if the wait is over, or else check again shortly."""
+        view, remotes = self._cluster_view, self._gossip.remote_shards.values()
+        assert view is not None, "`await_confirmation` has stored the view"
+        # Without any addresses so far, the rest of the log may still contain some.
+        is_confirmed = (
+            all(remote.has_been_polled for remote in remotes) if remotes else view.has_replayed_log
+        )
+        is_over = is_confirmed or self._host.turn.now >= self._confirm_by
+        if not is_over:
+            self._timer.set_in(_CONFIRMATION_POLL_US)
+        if not self.lost_shard_warning:
+            self._set_error(None if is_over else _UNCONFIRMED)
+
+    def _set_error(self, error: ErrorReply | None) -> None:
+        self.error = error
+        self.on_change()

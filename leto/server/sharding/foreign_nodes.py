@@ -1,0 +1,72 @@
+"""Detection of *foreign* nodes: nodes of another cluster at the addresses of one of our shards.
+
+If all nodes of a shard lose their disks, they may bootstrap a new, empty cluster that claims all
+slots. Clients must not be redirected to it. This node also sends each foreign node `RAFT EXPECT`,
+so that it can stop serving (`leto.server.sharding.fence`).
+"""
+
+from typing import Final
+
+from leto.kv.sharding.shard_map import Shard, ShardNode
+from leto.kv.sharding.slots import format_slot_range
+from leto.resp import Reply
+from leto.server.host.host import Host
+from leto.server.host.identity import NodeIdentity
+from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
+
+_PROBE_TIMEOUT_US: Final = 2_000_000
+
+
+class ForeignNodes:
+    """The nodes of one other shard at whose addresses a foreign node has answered."""
+
+    def __init__(self, host: Host, identity: NodeIdentity) -> None:
+        self._host = host
+        self._identity = identity
+        self._nodes: list[ShardNode] = []
+        self._probes: dict[ShardNode, Probe] = {}  # in flight
+
+    def includes(self, node: ShardNode) -> bool:
+        """Return whether a foreign node was the last one to answer at this node's address."""
+        return node in self._nodes
+
+    def forget_except(self, suspects: list[ShardNode]) -> None:
+        """Forget all nodes but the `suspects`, because they are back or have left the shard."""
+        self._nodes = [node for node in self._nodes if node in suspects]
+
+    def investigate(self, shard: Shard, slots: range, node: ShardNode) -> None:
+        """Find out who is at the address of `node`, which denies that it serves `shard`.
+
+        Nodes also deny that while they start, or move to a new shard. If the node is foreign, the
+        shard's other addresses are probed at once.
+        """
+        if node in self._probes:
+            return
+
+        def end_probe(_reason: str = "") -> None:
+            self._probes.pop(node).close()
+
+        def on_response(reply: Reply) -> None:
+            result = parse_probe_result(reply)  # None for the reply to RAFT EXPECT
+            if result is None or not self._is_foreign(result, node):
+                end_probe()
+                return
+            self._identity.learn_host(self._probes[node].local_address)
+            notice = (node.name, format_slot_range(slots), str(self._identity.client_address))
+            self._probes[node].send_request(b"RAFT", b"EXPECT", *[text.encode() for text in notice])
+            if not self.includes(node):
+                self._nodes.append(node)
+                for other_node in shard.nodes:
+                    self.investigate(shard, slots, other_node)
+
+        self._probes[node] = Probe(
+            self._host, node.inner_address, on_response, end_probe, _PROBE_TIMEOUT_US
+        )
+
+    def _is_foreign(self, result: ProbeResult, expected: ShardNode) -> bool:
+        """Return whether a probed node is not the expected one, and is in none of our shards."""
+        return (
+            not result.is_blank
+            and result.node_id != expected.node_id
+            and result.cluster_id not in self._identity.known_shard_ids
+        )

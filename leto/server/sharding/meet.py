@@ -1,0 +1,283 @@
+"""RAFT MEET and RAFT SERVE, with which an operator puts a restored shard into service.
+
+RAFT MEET also reconnects shards whose addresses have all changed. The leader executes it in three
+steps:
+
+1. It fetches the shard map of the node at the given address.
+2. If one side is a *newcomer* (a restored shard that knows no other shard's nodes), it asks every
+   node of the other side for a report, to find out which shards are alive.
+3. It proposes the joined map, if `leto.server.sharding.meet_plan` accepts it. Gossip then carries
+   the map to the other shards.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import attrs
+
+from leto.kv import KeyValueMachine
+from leto.kv.sharding import changes
+from leto.kv.sharding.shard_map import Shard, ShardMap
+from leto.kv.sharding.slots import parse_slots
+from leto.resp import OK, ErrorReply, Reply
+from leto.server.addresses import parse_partial_address
+from leto.server.host.host import Host
+from leto.server.host.identity import NodeIdentity
+from leto.server.log.members.probe import Probe
+from leto.server.settings import CLIENT_PORT
+from leto.server.sharding.connection import ANY_SHARD
+from leto.server.sharding.gossip import fetch_report
+from leto.server.sharding.gossip_report import GossipReport
+from leto.server.sharding.meet_plan import (
+    MeetRejected,
+    MeetSide,
+    Survey,
+    check_no_slots_change,
+    choose_slots,
+    plan_replacement,
+    plan_serving_alone,
+)
+from leto.server.sharding.split import ReplyCallback, ShardSplitter, admin_error
+
+_REPORT_TIMEOUT_US: Final = 1_500_000  # two rounds must fit into the deadline of a reply
+_NO_ADDRESSES: Final = ErrorReply(
+    "BUSY the shard at that address is still starting: try again; nothing was changed"
+)
+_REPLACED: Final = (
+    "a restored shard has replaced this one. To use its data, save it with leto backup --local,"
+    " and restore that file with --slots"
+)
+
+
+@attrs.frozen(kw_only=True)
+class _MeetRequest:
+    """An operator's `RAFT MEET address [REPLACE slots] [INTO store-id]`."""
+
+    address: str
+    confirmed_slots: range | None
+    confirmed_store_id: str
+    on_reply: ReplyCallback
+
+
+def _parse_meet(args: Sequence[str], on_reply: ReplyCallback) -> _MeetRequest:
+    """Parse the arguments of RAFT MEET, or raise `MeetRejected`."""
+    address = parse_partial_address(args[0], CLIENT_PORT)
+    if address is None or not address.has_specific_host:
+        raise MeetRejected(f"{args[0]!r} is not the host:port of a node's client port")
+    options = dict(zip([keyword.upper() for keyword in args[1::2]], args[2::2], strict=False))
+    slots_text, store_id_text = options.pop("REPLACE", ""), options.pop("INTO", "")
+    confirmed_slots = parse_slots(slots_text)
+    if options or len(args) % 2 == 0 or (slots_text and confirmed_slots is None):
+        raise MeetRejected("the syntax is RAFT MEET address [REPLACE first-last] [INTO store-id]")
+    return _MeetRequest(
+        address=str(address),
+        confirmed_slots=confirmed_slots,
+        confirmed_store_id=store_id_text.lower(),
+        on_reply=on_reply,
+    )
+
+
+@attrs.define(eq=False)
+class MeetCommands:
+    """The leader's handler of RAFT MEET and RAFT SERVE."""
+
+    _host: Host
+    _identity: NodeIdentity
+    _machine: KeyValueMachine
+    _splitter: ShardSplitter  # writes the shard map
+
+    def serve_alone(self, on_reply: ReplyCallback) -> None:
+        """Serve RAFT SERVE: let a held shard serve its slots without meeting another shard."""
+        held, own_id = (
+            self._machine.stored_shard_map.held_slots,
+            self._own_side.shard_map.own_shard_id,
+        )
+        if held is None:
+            is_replaced = self._splitter.shard_map.own_shard is None
+            on_reply(admin_error(_REPLACED) if is_replaced else OK)
+            return
+        rows = plan_serving_alone(self._new_own_row(held.slots), held.slots)
+        self._splitter.propose(changes.release_shard_command(own_id, rows), on_reply)
+
+    def meet(self, args: Sequence[str], on_reply: ReplyCallback) -> None:
+        """Serve RAFT MEET, given the arguments after the subcommand."""
+        try:
+            request = _parse_meet(args, on_reply)
+        except MeetRejected as rejection:
+            on_reply(admin_error(str(rejection)))
+            return
+
+        def on_report(report: GossipReport | str) -> None:
+            if isinstance(report, str):
+                on_reply(admin_error(f"cannot meet {request.address}: {report}"))
+            else:
+                self._run_checked(request, partial(self._compare_sides, request, report))
+
+        if not self._identity.client_address.has_specific_host:
+            self._learn_own_host(request.address)
+        fetch_report(self._host, request.address, ANY_SHARD, (), _REPORT_TIMEOUT_US, on_report)
+
+    def _learn_own_host(self, address: str) -> None:
+        """Find this node's host by connecting to `address`, so that other shards can reach it.
+
+        A node that listens on all interfaces usually learns it from a peer, but a restored node has
+        none yet.
+        """
+
+        def on_response(_reply: Reply) -> None:
+            self._identity.learn_host(probe.local_address)
+            probe.close()
+
+        probe = Probe(self._host, address, on_response, lambda _reason: None, _REPORT_TIMEOUT_US)
+
+    @property
+    def _own_side(self) -> MeetSide:
+        """This node's view. A cluster that has never split is identified by its only shard."""
+        shard_map, store_id = self._splitter.shard_map, self._machine.stored_shard_map.store_id
+        if self._machine.shard_map is None:
+            store_id = shard_map.own_shard_id
+        return MeetSide(shard_map=shard_map, store_id=store_id)
+
+    def _new_own_row(self, slots: range) -> Shard:
+        """Build the first row of this held shard. The leader adds the nodes once it is stored."""
+        return Shard(
+            first_slot=slots.start,
+            shard_id=self._splitter.shard_map.own_shard_id,
+            created_at_ms=self._host.turn.unix_ms,
+        )
+
+    def _run_checked(self, request: _MeetRequest, meet_step: Callable[[], None]) -> None:
+        """Run a step of RAFT MEET if this node may still write the map; reply if it is rejected."""
+        error = self._splitter.check_can_write_shard_map()
+        try:
+            if error is None:
+                meet_step()
+        except MeetRejected as rejection:
+            error = admin_error(str(rejection))
+        if error is not None:
+            request.on_reply(error)
+
+    def _compare_sides(self, request: _MeetRequest, report: GossipReport) -> None:
+        """Find out how the two sides are related, and take the next step for that case."""
+        ours = self._own_side
+        theirs = MeetSide(
+            shard_map=ShardMap(report.rows, report.shard_id), store_id=report.store_id
+        )
+        if theirs.shard_map.own_shard is None:
+            raise MeetRejected(
+                f"the shard at {request.address} owns no slots. If it has been restored, send"
+                " RAFT MEET to it instead, with the address of a shard that serves"
+            )
+        if ours.shard_map.own_shard is None and self._machine.stored_shard_map.held_slots is None:
+            raise MeetRejected(_REPLACED)
+        if not theirs.shard_map.own_shard.nodes:
+            request.on_reply(_NO_ADDRESSES)
+        elif ours.knows_nodes_of(theirs) or theirs.knows_nodes_of(ours):
+            self._propose(request, report.rows)  # what gossip would do with the right addresses
+        else:
+            self._check_same_cluster(request, ours, theirs)
+            self._join_sides(request, ours, theirs)
+
+    def _check_same_cluster(self, request: _MeetRequest, ours: MeetSide, theirs: MeetSide) -> None:
+        """Raise `MeetRejected` if the sides are unrelated, unless a newcomer is sent INTO it."""
+        their_id = f"{theirs.store_id:016x}"
+        is_confirmed = ours.is_alone and request.confirmed_store_id == their_id
+        if is_confirmed or not ours.is_unrelated_to(theirs):
+            return
+        reason = (
+            f"{request.address} belongs to another cluster: its store id is {their_id}, and this"
+            f" node's is {ours.store_id:016x}. Check the address"
+        )
+        if self._machine.shard_map is None or theirs.is_alone:
+            reason += ". To replace a lost shard, restore the backup with --slots FIRST-LAST"
+        elif ours.is_alone:
+            reason += f". To add this backup to that cluster anyway, append INTO {their_id}"
+        raise MeetRejected(reason)
+
+    def _join_sides(self, request: _MeetRequest, ours: MeetSide, theirs: MeetSide) -> None:
+        """Join two sides that do not know each other, after a survey if one is a newcomer."""
+        if ours.is_alone:
+            self._survey(request, theirs, partial(self._join_as_newcomer, request, theirs.store_id))
+        elif theirs.is_alone:
+            self._survey(request, ours, partial(self._admit_newcomer, request, theirs.shard_map))
+        else:
+            joined_map = ShardMap((*ours.shard_map.rows, *theirs.shard_map.rows), 0)
+            for side in (ours, theirs):
+                check_no_slots_change(side.shard_map, joined_map, range(0))
+            self._propose(request, joined_map.rows)
+
+    def _survey(
+        self, request: _MeetRequest, established: MeetSide, on_survey: Callable[[Survey], None]
+    ) -> None:
+        """Ask all nodes of the established side for their reports, and summarize the answers."""
+        shard_map = established.shard_map
+        targets = [(shard.shard_id, node) for shard in shard_map.shards for node in shard.nodes]
+        responses: list[GossipReport | str] = []
+
+        def on_response(response: GossipReport | str) -> None:
+            responses.append(response)
+            if len(responses) == len(targets):
+                reports = [each for each in responses if isinstance(each, GossipReport)]
+                self._run_checked(request, partial(on_survey, _summarize(shard_map, reports)))
+
+        for shard_id, node in targets:
+            fetch_report(
+                self._host, node.inner_address, shard_id, (), _REPORT_TIMEOUT_US, on_response
+            )
+        if not targets:
+            request.on_reply(_NO_ADDRESSES)
+
+    def _join_as_newcomer(self, request: _MeetRequest, store_id: int, survey: Survey) -> None:
+        """Propose a map in which this restored shard has taken its slots in the surveyed map."""
+        own_map, held = self._splitter.shard_map, self._machine.stored_shard_map.held_slots
+        slots = own_map.own_slots if held is None else choose_slots(held, survey.shard_map)
+        own_row = own_map.own_shard or self._new_own_row(slots)
+        self._propose(request, _join_maps(request, own_row, slots, own_map, survey), store_id)
+
+    def _admit_newcomer(self, request: _MeetRequest, newcomer: ShardMap, survey: Survey) -> None:
+        """Propose a map in which the restored shard at the other side has taken its slots."""
+        assert newcomer.own_shard is not None, "a shard without slots was rejected"
+        rows = _join_maps(request, newcomer.own_shard, newcomer.own_slots, newcomer, survey)
+        self._propose(request, rows)
+
+    def _propose(self, request: _MeetRequest, rows: Sequence[Shard], store_id: int = 0) -> None:
+        """Propose to merge `rows` into this shard's map, and to adopt `store_id` unless it is 0."""
+        own_map = self._splitter.shard_map
+        joined_map = ShardMap((*own_map.rows, *rows), own_map.own_shard_id)
+        if joined_map.own_shard is None:
+            raise MeetRejected(_REPLACED)
+        is_held = self._machine.stored_shard_map.held_slots is not None
+        build_command = changes.release_shard_command if is_held else changes.merge_rows_command
+        command = build_command(own_map.own_shard_id, joined_map.rows)
+        self._splitter.propose(command, request.on_reply, store_id=store_id)
+
+
+def _summarize(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:
+    """Combine the reports of the nodes in `shard_map`, which may know newer rows than it has."""
+    alive_ids = [shard_id for report in reports for shard_id in report.alive_shard_ids]
+    reported_rows = [row for report in reports for row in report.rows]
+    return Survey(
+        shard_map=ShardMap((*shard_map.rows, *reported_rows), shard_map.own_shard_id),
+        silent_shard_ids=tuple(
+            [
+                shard.shard_id
+                for shard in shard_map.shards
+                if shard.shard_id not in (shard_map.own_shard_id, *alive_ids)
+            ]
+        ),
+        pending_split_slots=tuple(
+            [report.pending_split_slot for report in reports if report.pending_split_slot]
+        ),
+    )
+
+
+def _join_maps(
+    request: _MeetRequest, newcomer: Shard, slots: range, newcomer_map: ShardMap, survey: Survey
+) -> tuple[Shard, ...]:
+    """Return the rows of both maps after `newcomer` has taken `slots`, or raise `MeetRejected`."""
+    new_rows = plan_replacement(newcomer, slots, survey, request.confirmed_slots)
+    joined_map = ShardMap((*survey.shard_map.rows, *newcomer_map.rows, *new_rows), 0)
+    check_no_slots_change(survey.shard_map, joined_map, slots)
+    check_no_slots_change(newcomer_map, joined_map, range(0))
+    return joined_map.rows

@@ -1,0 +1,411 @@
+"""Whole shards are lost, restored and met, and no step of the operator makes that worse.
+
+The keys `b` (slot 3300), `d` (11298) and `a` (15495) are in different shards once the cluster has
+split at 8192 and 12288. Shards have one node where more would add nothing.
+"""
+
+from random import Random
+from zlib import crc32
+
+import attrs
+import pytest
+
+from leto.kv import KeyValueMachine
+from leto.kv.sharding.changes import HeldSlots
+from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
+from leto.kv.sharding.slots import shard_first_slot_of_session
+from leto.resp import OK, ErrorReply
+from leto.server import WriteMode
+from leto.server.admin.health import find_conditions
+from leto.server.sharding.restored_log import RestoredLog
+
+UPPER = range(8192, 16384)
+SILENCE_MS = 11_000
+
+
+@attrs.define
+class Operator:
+    world: object
+
+    def send(self, machine, command):
+        return self.world.client(machine).execute(command)
+
+    def new_machine(self, join=None):
+        number = len(self.world.machines) + 1
+        return self.world.machine(
+            number, join=join, peer_bind=f":{number}779", writes=WriteMode.FORWARD
+        )
+
+    def start(self, *machines):
+        for machine in machines:
+            machine.start()
+        self.world.run(1_500)
+
+    def new_cluster(self):
+        machine = self.new_machine()
+        self.start(machine)
+        assert OK == self.send(machine, "MSET a night b night d night")
+        return machine
+
+    def split(self, leader, first_slot, count=1):
+        machines = [self.new_machine(join=leader.name[2:]) for _ in range(count)]
+        self.start(*machines)
+        names = [machine.name for machine in machines]
+        for name in names:
+            assert OK == self.send(leader, f"RAFT ROLE {name} LEARNER")
+        assert OK == self.send(leader, f"RAFT SPLIT {first_slot} {' '.join(names)}")
+        self.world.run(1_500)
+        return machines if count > 1 else machines[0]
+
+    def back_up(self, machine):
+        store_id = store(machine).stored_shard_map.store_id
+        return backup_of(
+            store(machine),
+            machine.raft.last_applied,
+            store_id or machine.consensus.identity.cluster_id,
+        )
+
+    def restore(self, backup, held=None, join=None):
+        snapshot, log = backup[0], attrs.evolve(backup[1], held=held)
+        machine = self.new_machine(join)
+        machine.files[log.snapshot_file] = bytearray(snapshot)
+        rng = Random(machine.name)
+        for operation in log.create(machine.settings, rng, self.world.unix_ms):
+            machine._do_step(operation)
+        self.start(machine)
+        return machine
+
+    def lose(self, *machines):
+        for machine in machines:
+            machine.kill()
+        self.world.run(SILENCE_MS)
+
+    def meet(self, machine, other, options=""):
+        for _attempt in range(2):  # a restored node learns its own address at the first attempt
+            reply = self.send(machine, f"RAFT MEET {address(other)} {options}".strip())
+            self.world.run(1_500)
+            if "BUSY" not in str(reply):
+                break
+        return reply
+
+    def values(self, machine):
+        return [self.send(machine, f"GET {key}") for key in "bda"]
+
+
+def backup_of(machine, index, store_id):
+    snapshot = b"".join(machine.snapshot())
+    return snapshot, RestoredLog(
+        index=index,
+        size_bytes=len(snapshot),
+        checksum=crc32(snapshot),
+        command_level=machine.command_level,
+        store_id=store_id,
+    )
+
+
+def store(machine):
+    return machine.node.status.store
+
+
+def address(machine):
+    return f"127.0.0.1:{machine.settings.listen_address.port}"
+
+
+def conditions(machine):
+    found = find_conditions(machine.node.status)
+    return {each.name: each.text for each in found if each.severity.value != "warning"}
+
+
+@pytest.fixture
+def operator(world):
+    return Operator(world)
+
+
+@pytest.fixture
+def lower(operator):
+    return operator.new_cluster()
+
+
+@pytest.fixture
+def before_split(operator, lower):
+    return operator.back_up(lower)
+
+
+@pytest.fixture
+def upper(operator, lower, before_split):
+    return operator.split(lower, 8192)
+
+
+# --- RAFT MEET ---
+
+
+def test_all_shards_have_the_id_that_a_backup_from_before_the_split_contains(
+    operator, lower, upper, before_split
+):
+    third = operator.split(upper, 12288)
+
+    store_ids = {store(machine).stored_shard_map.store_id for machine in (lower, upper, third)}
+
+    assert {before_split[1].store_id} == store_ids
+
+
+def test_a_copy_never_replaces_a_live_shard_in_either_direction(operator, lower, upper):
+    copy = operator.restore(operator.back_up(upper))
+    assert OK == operator.send(upper, "SET a noon")
+
+    for sender, other in ((copy, lower), (lower, copy), (upper, copy), (copy, upper)):
+        assert "is alive there" in operator.meet(sender, other).message
+
+    assert b"noon" == operator.send(lower, "GET a")
+
+
+def test_a_cluster_of_copies_replaces_no_shard(operator, lower, upper):
+    copies = [operator.restore(operator.back_up(machine)) for machine in (lower, upper)]
+    assert OK == operator.meet(*copies)
+    assert [b"night"] * 3 == operator.values(copies[1])
+
+    assert "disagree about the slots" in operator.meet(lower, copies[1]).message
+
+
+@pytest.mark.parametrize("is_sent_to_the_copy", [True, False])
+def test_a_copy_replaces_a_lost_shard(operator, lower, upper, is_sent_to_the_copy):
+    copy = operator.restore(operator.back_up(upper))
+    operator.lose(upper)
+    pair = (copy, lower) if is_sent_to_the_copy else (lower, copy)
+
+    assert [OK, OK] == [operator.meet(*pair), operator.meet(*pair)]
+
+    assert [b"night"] * 3 == operator.values(lower) == operator.values(copy)
+    assert {} == conditions(lower) == conditions(copy)
+
+
+def test_another_cluster_is_rejected(operator, lower, upper):
+    stranger = operator.new_cluster()
+    operator.split(stranger, 4096)
+
+    assert "belongs to another cluster" in operator.meet(upper, stranger).message
+
+    assert [b"night"] * 3 == operator.values(lower)
+
+
+def test_the_backup_of_another_cluster_needs_the_id_of_this_one(operator, lower, upper):
+    restored = operator.restore(operator.back_up(operator.new_cluster()), HeldSlots(UPPER))
+    operator.lose(upper)
+    store_id = store(lower).stored_shard_map.store_id
+
+    assert f"append INTO {store_id:016x}" in operator.meet(restored, lower).message
+    assert OK == operator.meet(restored, lower, f"INTO {store_id:016x}")
+
+    assert store_id == store(restored).stored_shard_map.store_id
+
+
+@pytest.mark.parametrize("options", ["REPLACE", "REPLACE 9-1", "REPLACE 0-16384", "FORCE 1"])
+def test_malformed_options_are_rejected(operator, lower, options):
+    assert "the syntax is" in operator.send(lower, f"RAFT MEET 127.0.0.1:1 {options}").message
+
+
+# --- restoring some slots ---
+
+
+@pytest.mark.parametrize("held", [HeldSlots(UPPER), HeldSlots(range(16384), 9000)])
+def test_a_shard_is_cut_out_of_a_backup_from_before_the_split(
+    operator, lower, upper, before_split, held
+):
+    assert OK == operator.send(lower, "SET b noon")
+    operator.lose(upper)
+    restored = operator.restore(before_split, held, join=1)
+    assert [SLOT_NOT_SERVED] * 3 == operator.values(restored)
+    assert () == operator.send(restored, "KEYS *")
+    assert ["shard_held"] == list(conditions(restored))
+    assert "send RAFT MEET to it" in operator.meet(lower, restored).message
+
+    assert OK == operator.meet(restored, lower)
+
+    assert [b"noon", b"night", b"night"] == operator.values(lower) == operator.values(restored)
+    assert 2 == store(restored).key_count
+    assert 8192 == shard_first_slot_of_session(operator.send(restored, "SESSION REGISTER") + 1)
+
+
+def test_the_first_shard_can_start_empty(operator, lower, upper):
+    operator.lose(lower)
+    empty = operator.restore(backup_of(KeyValueMachine(), 1, 0), HeldSlots(range(8192)))
+
+    assert OK == operator.meet(empty, upper)
+
+    assert [None, b"night", b"night"] == operator.values(upper)
+    assert store(upper).stored_shard_map.store_id == store(empty).stored_shard_map.store_id
+
+
+def test_a_backup_of_two_shards_replaces_them_only_on_order_and_keeps_all_keys(
+    operator, lower, upper
+):
+    backup = operator.back_up(upper)
+    third = operator.split(upper, 12288)
+    operator.lose(upper)
+    restored = operator.restore(backup)
+    assert "restore only the lost ones" in operator.meet(restored, lower).message
+    operator.lose(third)
+    assert "REPLACE 8192-16383" in operator.meet(restored, lower).message
+
+    assert OK == operator.meet(restored, lower, "REPLACE 8192-16383")
+
+    assert [b"night"] * 3 == operator.values(lower)
+    operator.start(third)
+    assert 1 == store(third).key_count
+    assert ["shard_replaced"] == list(conditions(third))
+
+
+def test_a_lost_shard_can_be_restored_in_two_parts(operator, lower, upper, before_split):
+    operator.lose(upper)
+    parts = [range(12288, 16384), range(8192, 12288)]
+    high, middle = [operator.restore(before_split, HeldSlots(slots)) for slots in parts]
+
+    assert OK == operator.meet(high, lower, "REPLACE 8192-16383")
+    assert [b"night", SLOT_NOT_SERVED, b"night"] == operator.values(lower)
+    assert OK == operator.meet(middle, high)
+
+    assert [b"night"] * 3 == operator.values(lower)
+
+
+def test_without_any_shard_left_the_first_one_serves_on_order(operator, before_split):
+    parts = [UPPER, range(8192)]
+    first, second = [operator.restore(before_split, HeldSlots(slots)) for slots in parts]
+
+    assert OK == operator.send(first, "RAFT SERVE")
+    assert [SLOT_NOT_SERVED, b"night", b"night"] == operator.values(first)
+    operator.world.run(100)
+    assert OK == operator.meet(second, first)
+
+    assert [b"night"] * 3 == operator.values(first)
+
+
+def test_a_node_that_serves_all_slots_on_order_is_not_sharded(operator, before_split):
+    restored = operator.restore(before_split, HeldSlots(range(16384), 0))
+
+    assert OK == operator.send(restored, "RAFT SERVE")
+
+    assert (b"night", b"night") == operator.send(restored, "MGET a b")
+
+
+def test_a_backup_does_not_replace_a_split_that_can_be_cancelled(
+    operator, world, lower, before_split
+):
+    new = operator.new_machine(join=1)
+    operator.start(new)
+    assert OK == operator.send(lower, "RAFT ROLE id2 LEARNER")
+    world.client(lower).end.other.receive(b"RAFT SPLIT 8192 id2\r\n")
+    world.step_until(lambda: store(lower).shard_map is not None)
+    operator.lose(new)
+
+    restored = operator.restore(before_split, HeldSlots(UPPER))
+
+    assert "send RAFT SPLIT CANCEL" in operator.meet(restored, lower).message
+
+
+# --- nodes that must not serve ---
+
+
+def test_no_client_is_sent_to_nodes_that_have_returned_empty(operator, world, lower):
+    uppers = operator.split(lower, 8192, count=3)
+    for machine in uppers:
+        machine.kill()
+        machine.files.clear()
+        machine.settings = attrs.evolve(machine.settings, join=",".join(map(address, uppers)))
+    operator.start(*uppers)
+    world.run(2_000)
+
+    client = world.client(lower)
+    assert [(0, 8191)] == [entry[:2] for entry in client.execute("CLUSTER SLOTS")]
+    assert SLOT_NOT_SERVED == client.execute("GET a")
+    assert ["shard_foreign_nodes"] == list(conditions(lower))
+    for machine in uppers:
+        assert "a lost shard's node" in operator.send(machine, "SET b twice").message
+        assert () == operator.send(machine, "CLUSTER SLOTS")
+        assert "restore --slots 8192-16383" in conditions(machine)["shard_lost_here"]
+
+
+def test_another_cluster_that_only_inherits_an_address_keeps_serving(operator, lower, upper):
+    upper.kill()
+    upper.files.clear()
+    upper.settings = attrs.evolve(upper.settings, name="other", join=None)
+    operator.start(upper)
+
+    assert ["shard_foreign_nodes"] == list(conditions(lower))
+    assert OK == operator.send(upper, "SET a mine")
+
+
+def test_a_replaced_shard_acknowledges_no_write_after_its_start(operator, world, lower, upper):
+    copy = operator.restore(operator.back_up(upper))
+    operator.lose(upper)
+    assert OK == operator.meet(copy, lower)
+    lower.is_frozen = True
+
+    upper.start()
+    world.run(600)
+    reply = operator.send(upper, "SET a ghost")
+
+    assert isinstance(reply, ErrorReply)
+    assert reply.message.startswith("LOADING")
+
+
+def test_a_shard_serves_after_its_start_although_the_others_are_down(operator, world, lower, upper):
+    upper.kill()
+    lower.kill()
+
+    upper.start()
+    world.run(500)
+
+    assert OK == operator.send(upper, "SET a alone")
+
+
+# --- reports ---
+
+
+def test_a_dead_shard_is_reported(operator, lower, upper):
+    operator.lose(upper)
+
+    assert b"cluster_state:fail" in operator.send(lower, "CLUSTER INFO")
+    assert b"cluster_slots_fail:8192" in operator.send(lower, "CLUSTER INFO")
+    assert b"master,fail - 0 0 1 disconnected 8192-16383" in operator.send(lower, "CLUSTER NODES")
+    assert [3, 3] == [len(entry) for entry in operator.send(lower, "CLUSTER SLOTS")]
+    assert ["shard_unresponsive"] == list(conditions(lower))
+
+
+def test_a_shard_without_a_majority_is_reported_and_not_replaced(operator, lower, before_split):
+    uppers = operator.split(lower, 8192, count=3)
+    operator.lose(*uppers[1:])
+    operator.world.run(2_000)
+
+    assert b"cluster_state:fail" in operator.send(lower, "CLUSTER INFO")
+    assert ["shard_has_no_leader"] == list(conditions(lower))
+    restored = operator.restore(before_split, HeldSlots(UPPER))
+    assert "send RAFT RECOVER" in operator.meet(restored, lower).message
+
+
+# --- names and addresses ---
+
+
+def test_shards_find_each_other_at_new_addresses_that_join_names(operator, lower, upper):
+    for machine, port in ((lower, 7001), (upper, 7002)):
+        machine.kill()
+        machine.settings = attrs.evolve(
+            machine.settings, listen=f"127.0.0.1:{port}", join="127.0.0.1:7001,127.0.0.1:7002"
+        )
+
+    operator.start(lower, upper)
+    operator.world.run(4_000)
+
+    assert [b"night"] * 3 == operator.values(lower) == operator.values(upper)
+
+
+def test_a_node_that_has_left_one_shard_joins_another_under_its_name(operator, world, lower, upper):
+    successor = operator.new_machine(join=2)
+    operator.start(successor)
+    assert OK == operator.send(upper, "LEAVE id2")
+    world.run(3_000)
+    upper.kill()
+    upper.files.clear()
+
+    operator.start(upper)  # its -join names id1
+
+    assert ["id1", "id2"] == sorted(lower.members)
