@@ -33,6 +33,7 @@ WALKS: Final[Mapping[str, str]] = {
     "object-walk": "leto_sim.walks.sessions.objects:ObjectWalk",
     "server-walk": "leto_sim.walks.server.walk:ServerWalk",
     "shard-walk": "leto_sim.walks.server.walk:ShardWalk",
+    "disaster-walk": "leto_sim.walks.disaster.walk:DisasterWalk",
     "program-walk": "leto_sim.walks.server.walk:ProgramWalk",
 }
 """The class of each random walk, by its level name. See `leto_sim.walks`."""

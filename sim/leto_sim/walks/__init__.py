@@ -7,6 +7,7 @@ those meet often (swarm testing). A few general rules judge every step.
 - `walk`: the base class of all walks, and its adapter for `leto-sim`.
 - `limits`: how a walk shrinks the thresholds that are constants of Leto's modules.
 - `server`: the walk over whole servers.
+- `disaster`: the walk in which whole shards are lost and restored.
 - `raft`, `wal`, `kv`, `sessions`: the walks over the Raft core, the write-ahead log, the key-value
   machine, and sessions with replicated objects.
 

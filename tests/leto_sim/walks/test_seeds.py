@@ -16,6 +16,7 @@ SEEDS_IN_CI = {
     "object-walk": 80,
     "server-walk": 14,
     "shard-walk": 3,
+    "disaster-walk": 2,
     "program-walk": 6,
 }
 """How many seeds each walk runs: up to three seconds of processor time."""

@@ -1,0 +1,108 @@
+"""The disaster walk's model of the *production* cluster: its shards, and its acknowledged data.
+
+Restored shards, empty nodes and other clusters run next to production. A restored shard becomes
+part of it when a production node has it in its shard map.
+
+The rule: a read returns the last acknowledged value of its key. Older values may return only by a
+forced recovery, or when a backup replaces a shard of which no node runs.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, TypeAlias
+
+from leto.kv.sharding.shard_map import Shard, ShardMap, is_moved
+from leto.kv.sharding.slots import slot_of
+from leto.resp import OK, ErrorReply, Reply
+from leto_sim.walks.disaster.datacenter import Datacenter, Machine
+from leto_sim.world.result import PropertyViolated
+
+DISASTER_GETS_NO_WORSE: Final = "only a lost shard's keys go back to older values"
+KEYS: Final = ("b", "c", "d", "a")  # in the slots 3300, 7365, 11298 and 15495
+_REDIRECTS_MAX: Final = 4
+
+PossibleValues: TypeAlias = Mapping[str, Sequence[bytes | None]]
+"""For each key, the values that a read may return."""
+
+
+class Production:
+    """The shards that are in service, and the clients that use them.
+
+    Attributes:
+        shard_map: The merged maps of all production nodes.
+        possible_values: What a read of each key may return now.
+        restored_values: What each restored shard contains, by shard id.
+        replaced_ids: The shards that were in service, and have been replaced.
+    """
+
+    def __init__(self, datacenter: Datacenter, first_shard_id: int) -> None:
+        self.shard_map = ShardMap([Shard(first_slot=0, shard_id=first_shard_id)], 0)
+        self.possible_values: dict[str, Sequence[bytes | None]] = dict.fromkeys(KEYS, (None,))
+        self.restored_values: dict[int, PossibleValues] = {}
+        self.replaced_ids: list[int] = []
+        self._datacenter = datacenter
+        self._written_values: list[bytes] = []
+
+    @property
+    def machines(self) -> Sequence[Machine]:
+        """The machines, running or not, whose disks belong to a shard in service."""
+        machines = self._datacenter.machines
+        return [machine for machine in machines if self.shard_map.find_shard(machine.shard_id)]
+
+    @property
+    def running(self) -> Sequence[Machine]:
+        """The production machines whose servers run."""
+        return [machine for machine in self.machines if machine.server is not None]
+
+    def update(self) -> None:
+        """Follow the production nodes' shard maps, and accept the data of rightful replacements."""
+        old_map, running_ids = self.shard_map, [machine.shard_id for machine in self.running]
+        maps = [machine.shard_map for machine in self.running if machine.shard_map is not None]
+        self.shard_map = ShardMap([row for each in (old_map, *maps) for row in each.rows], 0)
+        self.replaced_ids += [
+            shard.shard_id
+            for shard in old_map.shards
+            if self.shard_map.find_shard(shard.shard_id) is None
+        ]
+        for key in KEYS:
+            slot = slot_of(key.encode())
+            old_id, new_id = old_map.owner_of(slot).shard_id, self.shard_map.owner_of(slot).shard_id
+            is_restored = old_map.find_shard(new_id) is None and new_id in self.restored_values
+            if is_restored and old_id not in running_ids:
+                self.possible_values[key] = self.restored_values[new_id][key]
+
+    def allow_older_values(self, shard: Shard) -> None:
+        """Let the keys of a shard have any value, because a forced recovery may drop entries."""
+        for key in KEYS:
+            if self.shard_map.owner_of(slot_of(key.encode())) == shard:
+                self.possible_values[key] = (None, *self._written_values)
+
+    def write(self, machine: Machine, key: str, *, follows_redirects: bool = True) -> bool:
+        """Set a key to a new value; return whether that was acknowledged."""
+        value = f"v{len(self._written_values)}"
+        self._written_values.append(value.encode())
+        reply = self._execute(machine, f"SET {key} {value}", follows_redirects=follows_redirects)
+        if reply == OK:
+            self.possible_values[key] = (value.encode(),)
+        elif isinstance(reply, ErrorReply) and reply.message.startswith("UNKNOWN"):
+            self.possible_values[key] = (*self.possible_values[key], value.encode())
+        return reply == OK
+
+    def read(self, machine: Machine, key: str, *, follows_redirects: bool = True) -> bool:
+        """Read a key and check its value; return whether the read was served."""
+        reply = self._execute(machine, f"GET {key}", follows_redirects=follows_redirects)
+        if isinstance(reply, ErrorReply):
+            return False
+        if reply not in self.possible_values[key]:
+            raise PropertyViolated(
+                DISASTER_GETS_NO_WORSE,
+                f"GET {key} through {machine.name} returns {reply!r}, and not one of"
+                f" {self.possible_values[key]}",
+            )
+        return True
+
+    def _execute(self, machine: Machine, command: str, *, follows_redirects: bool) -> Reply:
+        reply = self._datacenter.execute(machine.address, command)
+        for _ in range(_REDIRECTS_MAX if follows_redirects else 0):
+            if isinstance(reply, ErrorReply) and is_moved(reply):
+                reply = self._datacenter.execute(reply.message.split()[-1], command)
+        return reply

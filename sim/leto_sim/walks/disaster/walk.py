@@ -1,0 +1,363 @@
+"""The disaster walk: splits, lost disks and shards, backups, and an operator who makes mistakes.
+
+The operator sends RAFT MEET, SERVE, RECOVER and SPLIT CANCEL to any node, with any address. After
+each such step, gossip gets time to settle. In the end, the operator repairs the cluster as the
+manual says, and every key must be served.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+from re import compile as pattern
+from typing import Final
+
+import attrs
+
+from leto.kv import KeyValueMachine
+from leto.kv.sharding.changes import HeldSlots
+from leto.kv.sharding.shard_map import Shard
+from leto.kv.sharding.slots import SLOT_COUNT
+from leto.resp import OK, ErrorReply
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.walks.disaster.datacenter import Datacenter, Machine, Snapshot
+from leto_sim.walks.disaster.production import KEYS, PossibleValues, Production
+from leto_sim.walks.scenario import Step, WalkScenario
+from leto_sim.walks.walk import Walk, action
+from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import MS, SECOND
+
+REPAIR_SUCCEEDS: Final = "the manual's steps bring every slot back into service"
+_SETTLE_US: Final = 4 * SECOND  # an election, and gossip with each of three nodes
+_RETRY_US: Final = SECOND
+_ATTEMPTS_MAX: Final = 30
+_MACHINES_MAX: Final = 12
+_SPLIT_SLOTS: Final = (4_000, 8_000, 12_000)  # between the slots of the keys
+_SUGGESTED_OPTION: Final = pattern(r"REPLACE \d+-\d+")
+
+
+@attrs.frozen
+class _Backup:
+    """The backup of one shard, and the values that the model allowed when it was taken."""
+
+    snapshot: Snapshot
+    slots: range
+    values: PossibleValues
+
+
+def _empty_backup() -> _Backup:
+    """Return what `leto restore --empty` restores."""
+    content = b"".join(KeyValueMachine().snapshot())
+    snapshot = Snapshot(content=content, index=1, command_level=1, store_id=0)
+    return _Backup(snapshot, range(SLOT_COUNT), dict.fromkeys(KEYS, (None,)))
+
+
+class DisasterWalk(Walk):
+    """A walk in which whole shards are lost, and restored from any backup."""
+
+    level = "disaster-walk"
+    step_counts = (8, 16, 24)
+    node_counts = (1, 1, 1, 3)  # of the first two shards
+    limit_choices = {"has_other_cluster": (None, None, 1)}  # noqa: RUF012 - a class variable
+    _production: Production
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._datacenter = Datacenter(scenario.seed, self.scheduler, self.journal)
+        self._backups = [_empty_backup()]
+
+    def start(self) -> None:
+        """Form a cluster, write its keys, back it up, and split it."""
+        rng, leader = Random(self.scenario.seed), self._bootstrap()
+        self._production = Production(self._datacenter, leader.shard_id)
+        self._add_members(leader, self.scenario.nodes - 1)
+        self._use_keys(rng)
+        self.back_up(rng)
+        self._split(leader, rng.choice(_SPLIT_SLOTS), self.scenario.nodes)
+        if self.scenario.option("has_other_cluster"):
+            self._split(self._bootstrap(), rng.choice(_SPLIT_SLOTS), 1)
+
+    def _settle(self) -> None:
+        self._datacenter.run_for(_SETTLE_US)
+        self._production.update()
+
+    def _bootstrap(self) -> Machine:
+        """Start a new cluster of one node."""
+        machine = self._datacenter.add_machine()
+        self._datacenter.start(machine)
+        self._datacenter.run_until(lambda: machine.is_leader, _SETTLE_US)
+        return machine
+
+    def _add_members(self, leader: Machine, count: int) -> Sequence[Machine]:
+        """Start new nodes that join the leader's shard."""
+        machines = [self._datacenter.add_machine(leader.address) for _ in range(count)]
+        for machine in machines:
+            self._datacenter.start(machine)
+            self._datacenter.run_for(200 * MS)
+        return machines
+
+    def _split(
+        self, leader: Machine, first_slot: int, node_count: int, *, loses_new_nodes: bool = False
+    ) -> None:
+        """Split new nodes off the leader's shard. They may be lost before their shard serves."""
+        machines, datacenter = self._add_members(leader, node_count), self._datacenter
+        for machine in machines:
+            datacenter.execute(leader.address, f"RAFT ROLE {machine.name} LEARNER")
+
+        def must_lose_nodes() -> bool:
+            store = leader.store
+            return loses_new_nodes and bool(store and store.stored_shard_map.pending_split_slot)
+
+        names = " ".join(machine.name for machine in machines)
+        command = f"RAFT SPLIT {first_slot} {names}"
+        datacenter.execute(leader.address, command, give_up_if=must_lose_nodes)
+        for machine in machines if must_lose_nodes() else ():
+            machine.wipe()
+        self._settle()
+
+    def _choose_shard(self, rng: Random) -> Sequence[Machine]:
+        """Return the machines of a random production shard that still has some."""
+        return self._datacenter.machines_of(rng.choice(self._production.machines).shard_id)
+
+    # --- Normal operation ---
+
+    def take(self, step: Step, rng: Random) -> None:
+        """Perform the step's action, and then let the clients use the keys."""
+        super().take(step, rng)
+        self._use_keys(rng)
+
+    def _use_keys(self, rng: Random) -> None:
+        """Read and write each key, through any node that the production cluster lists."""
+        production = self._production
+        listed_addresses = [
+            node.address
+            for machine in production.running
+            for shard in (machine.shard_map.shards if machine.shard_map else ())
+            for node in shard.nodes
+        ]
+        entry_points = [
+            machine
+            for machine in self._datacenter.running
+            if machine in production.running
+            # A restored shard may serve before RAFT MEET, but an empty cluster must not.
+            or (machine.address in listed_addresses and machine.shard_map is None)
+        ]
+        for key in KEYS if entry_points else ():
+            production.read(rng.choice(entry_points), key)
+            production.write(rng.choice(entry_points), key)
+
+    @action(share=0.9, weight=1.5)
+    def back_up(self, _rng: Random) -> None:
+        """Save each production shard that has a leader."""
+        for machine in self._production.running:
+            store, view, shard_map = machine.store, machine.view, machine.shard_map
+            if store is not None and view is not None and machine.is_leader:
+                snapshot = Snapshot(
+                    content=b"".join(store.snapshot()),
+                    index=view.raft.last_applied,
+                    command_level=store.command_level,
+                    store_id=store.stored_shard_map.store_id or machine.shard_id,
+                )
+                slots = range(SLOT_COUNT) if shard_map is None else shard_map.own_slots
+                self._backups.append(_Backup(snapshot, slots, {**self._production.possible_values}))
+
+    @action(share=0.5, weight=0.7)
+    def split(self, rng: Random) -> None:
+        """Split a shard while all nodes run, and sometimes lose the new node at once."""
+        production = self._production
+        leaders = [machine for machine in production.running if machine.is_leader]
+        is_healthy = leaders and production.running == production.machines
+        if is_healthy and len(self._datacenter.machines) < _MACHINES_MAX:
+            first_slot, loses_new_nodes = rng.choice(_SPLIT_SLOTS), not rng.randrange(3)
+            self._split(rng.choice(leaders), first_slot, 1, loses_new_nodes=loses_new_nodes)
+
+    # --- Disasters ---
+
+    @action(share=0.8, weight=1.5)
+    def stop_shard(self, rng: Random) -> None:
+        """Stop all nodes of a shard. Their disks stay."""
+        for machine in self._choose_shard(rng):
+            machine.stop()
+
+    @action(share=0.7, weight=1.5)
+    def restart_shard(self, rng: Random) -> None:
+        """Start a stopped shard, which may have been replaced, and use its keys at once.
+
+        A replaced shard can know better only if a shard that it remembers is running.
+        """
+        production, datacenter = self._production, self._datacenter
+        stopped = [each for each in datacenter.machines if each.shard_id and each.server is None]
+        if not stopped:
+            return
+        shard_id = rng.choice(stopped).shard_id
+        machines, witnesses = datacenter.machines_of(shard_id), production.running
+        for machine in machines:
+            datacenter.start(machine)
+        is_replaced = shard_id in production.replaced_ids
+        for key in KEYS * 10:
+            machine = rng.choice(machines)
+            if _remembers_any(machine, witnesses) if is_replaced else machine in production.running:
+                production.read(machine, key, follows_redirects=False)
+            datacenter.run_for(MS)
+        for machine in machines if is_replaced else ():
+            machine.stop()
+        self._settle()
+
+    @action(share=0.8)
+    def lose_disks(self, rng: Random) -> None:
+        """Wipe some or all disks of a shard. The nodes may start again, with empty disks."""
+        machines = self._choose_shard(rng)
+        victims = rng.sample(machines, rng.choice((rng.randint(1, len(machines)), len(machines))))
+        if len(victims) == len(self._production.machines):
+            return  # nothing would be left to meet
+        join = ",".join(machine.address for machine in machines) if len(machines) > 1 else None
+        for machine in victims:
+            machine.wipe()
+            machine.join = join
+        for machine in victims if rng.randrange(2) else ():
+            self._datacenter.start(machine)
+        self._settle()
+
+    # --- The operator ---
+
+    @action(share=0.9, weight=2)
+    def restore(self, rng: Random) -> None:
+        """Restore any slots from any backup, on a new machine or on that of a lost node."""
+        datacenter, backup = self._datacenter, rng.choice(self._backups)
+        unused = [machine for machine in datacenter.machines if not machine.shard_id]
+        if not unused and len(datacenter.machines) >= _MACHINES_MAX:
+            return
+        slots = backup.slots
+        bounds = [slots.start, *[slot for slot in _SPLIT_SLOTS if slot in slots[1:]], slots.stop]
+        choices: list[HeldSlots | None] = [HeldSlots(range(*sorted(rng.sample(bounds, 2))))]
+        choices.append(HeldSlots(slots, rng.choice(slots)) if len(slots) == SLOT_COUNT else None)
+        machine = rng.choice(unused) if unused else datacenter.add_machine()
+        self._restore(machine, backup, rng.choice(choices))
+
+    def _restore(self, machine: Machine, backup: _Backup, held: HeldSlots | None) -> None:
+        self._datacenter.restore(machine, backup.snapshot, held)
+        self._settle()
+        self._production.restored_values[machine.shard_id] = backup.values
+
+    def _restore_newest_backup(self, shard: Shard) -> Machine:
+        """Restore the slots of a production shard on a new machine, and return that machine."""
+        slots, machine = self._production.shard_map.slots_of(shard), self._datacenter.add_machine()
+        backups = [
+            each for each in self._backups if slots[0] in each.slots and slots[-1] in each.slots
+        ]
+        self._restore(machine, backups[-1], HeldSlots(slots))
+        return machine
+
+    @action(share=0.8, weight=1.5)
+    def replace_shard(self, rng: Random) -> None:
+        """Follow the recipe for a lost shard, although the shard may be only stopped, or alive."""
+        production, datacenter = self._production, self._datacenter
+        if production.running and len(datacenter.machines) < _MACHINES_MAX:
+            machine = self._restore_newest_backup(rng.choice(production.shard_map.shards))
+            datacenter.run_for(rng.choice((0, 2 * _SETTLE_US)))  # a shard counts as alive for 10 s
+            datacenter.execute(
+                machine.address, f"RAFT MEET {rng.choice(production.running).address}"
+            )
+            self._settle()
+
+    @action(share=0.9, weight=3)
+    def meet(self, rng: Random) -> None:
+        """Send RAFT MEET to any leader with any address, and follow its advice to add REPLACE."""
+        running = self._datacenter.running
+        leaders = [machine for machine in running if machine.is_leader]
+        if leaders:
+            address, command = (
+                rng.choice(leaders).address,
+                f"RAFT MEET {rng.choice(running).address}",
+            )
+            reply = self._datacenter.execute(address, command)
+            if isinstance(reply, ErrorReply) and (
+                option := _SUGGESTED_OPTION.search(reply.message)
+            ):
+                self._datacenter.execute(address, f"{command} {option.group()}")
+            self._settle()
+
+    @action(share=0.4)
+    def serve_or_cancel(self, rng: Random) -> None:
+        """Send RAFT SERVE or RAFT SPLIT CANCEL to any node."""
+        if running := self._datacenter.running:
+            command = rng.choice(("RAFT SERVE", "RAFT SPLIT CANCEL"))
+            self._datacenter.execute(rng.choice(running).address, command)
+            self._settle()
+
+    @action(share=0.4)
+    def recover(self, rng: Random) -> None:
+        """Send RAFT RECOVER to a production node, naming the members whose disks are lost."""
+        if running := self._production.running:
+            self._recover(rng.choice(running))
+            self._settle()
+
+    def _recover(self, survivor: Machine) -> None:
+        view, shard = survivor.view, self._production.shard_map.find_shard(survivor.shard_id)
+        if view is None or shard is None:
+            return
+        intact_names = [machine.name for machine in self._datacenter.machines_of(shard.shard_id)]
+        members = view.raft.possible_members.values()
+        if lost_names := [member.name for member in members if member.name not in intact_names]:
+            command = f"RAFT RECOVER LOST {' '.join(lost_names)}"
+            if "nothing was changed" not in str(
+                self._datacenter.execute(survivor.address, command)
+            ):
+                self._production.allow_older_values(shard)
+
+    # --- The final repair ---
+
+    def finish(self) -> None:
+        """Start what is stopped, recover or replace what is lost, and use every key everywhere."""
+        production, datacenter = self._production, self._datacenter
+        for machine in production.machines:
+            datacenter.start(machine)
+        self._settle()
+        self._repeat_until_true(self._repair_next_shard, "the cluster cannot be repaired")
+        self._settle()
+        for machine in production.running:
+            for key in KEYS:
+                self._repeat_until_true(
+                    lambda: production.read(machine, key) and production.write(machine, key),  # noqa: B023 - called at once
+                    f"{machine.name} does not serve the key {key}",
+                )
+
+    def _repair_next_shard(self) -> bool:
+        """Take one step towards a leader for every shard; return True if none is needed."""
+        production = self._production
+        production.update()
+        for shard in production.shard_map.shards:
+            machines = self._datacenter.machines_of(shard.shard_id)
+            if machines and not any(machine.is_leader for machine in machines):
+                for survivor in machines:
+                    self._recover(survivor)
+                return False
+        for shard in production.shard_map.shards:
+            if not self._datacenter.machines_of(shard.shard_id):
+                self._replace(shard)
+                return False
+        return True
+
+    def _replace(self, lost_shard: Shard) -> None:
+        """Cancel the split that created a lost shard, or else restore its newest backup."""
+        production, datacenter = self._production, self._datacenter
+        for machine in production.running:
+            if machine.is_leader and datacenter.execute(machine.address, "RAFT SPLIT CANCEL") == OK:
+                return
+        machine = self._restore_newest_backup(lost_shard)
+        command = f"RAFT MEET {production.running[0].address}"
+        self._repeat_until_true(
+            lambda: datacenter.execute(machine.address, command) == OK, "RAFT MEET is rejected"
+        )
+
+    def _repeat_until_true(self, attempt: Callable[[], bool], failure_message: str) -> None:
+        for _ in range(_ATTEMPTS_MAX):
+            if attempt():
+                return
+            self._datacenter.run_for(_RETRY_US)
+        raise PropertyViolated(REPAIR_SUCCEEDS, failure_message)
+
+
+def _remembers_any(machine: Machine, others: Sequence[Machine]) -> bool:
+    """Return whether a node's shard map lists one of the other machines, in its present shard."""
+    shards = machine.shard_map.shards if machine.shard_map is not None else ()
+    listed = [(shard.shard_id, node.address) for shard in shards for node in shard.nodes]
+    return any((other.shard_id, other.address) in listed for other in others)
