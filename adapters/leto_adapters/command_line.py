@@ -190,7 +190,9 @@ async def _serve(
         if http_sockets:
             from leto_adapters.http import HttpPort  # noqa: PLC0415 - a slow import, rarely needed
 
-            exit_stack.enter_context(closing(HttpPort(http_sockets, server.status)))
+            exit_stack.enter_context(
+                closing(HttpPort(http_sockets, server.status, runtime.sync_latency))
+            )
         return await runtime.run()
 
 

@@ -25,6 +25,7 @@ from queue import Empty, SimpleQueue
 from threading import Event, Thread
 from typing import Final, TypeAlias, assert_never
 
+from leto.server.log.commit_latency import CommitLatency
 from leto.server.world import (
     DiskJob,
     DiskJobDone,
@@ -35,6 +36,7 @@ from leto.server.world import (
 )
 from leto.wal import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto_adapters import logs
+from leto_adapters.clock import monotonic_us
 
 Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskSpaceMeasured
 
@@ -76,6 +78,7 @@ class Files:
         self._synced_files: set[str] = set()  # files unchanged since their last sync
         self._durable_write_flag = WRITE_DURABLY  # 0 once the system has rejected the flag
         self.written_bytes = 0  # the total since this object was created
+        self.sync_latency = CommitLatency()  # of each system call that makes data durable
 
     def perform(self, step: Step, following: Step | None = None) -> bytes | None:
         """Perform one file operation (a step), blocking until it is complete.
@@ -104,10 +107,10 @@ class Files:
                     self._write(file, offset, data)
             case SyncFile(file=file):
                 if file not in self._synced_files:
-                    sync_descriptor(self._descriptor(file), data_only=True)
+                    self._sync(self._descriptor(file), data_only=True)
                     self._synced_files.add(file)
             case SyncDirectory():
-                sync_descriptor(self._directory)
+                self._sync(self._directory, data_only=False)
             case Rename(file=file, to=new_name):
                 self._rename(file, new_name)
             case Truncate(file=file, size_bytes=size_bytes):
@@ -142,6 +145,12 @@ class Files:
         if descriptor is not None:
             os.close(descriptor)
 
+    def _sync(self, descriptor: int, *, data_only: bool) -> None:
+        """Sync a file or the directory, and record how long that took."""
+        started_at = monotonic_us()
+        sync_descriptor(descriptor, data_only=data_only)
+        self.sync_latency.record(monotonic_us() - started_at)
+
     def _write(self, file: str, offset: int, data: bytes) -> None:
         """Write all of `data` at `offset` without syncing, creating the file if necessary."""
         self._synced_files.discard(file)
@@ -158,6 +167,7 @@ class Files:
         """
         if not self._durable_write_flag:
             return False
+        started_at = monotonic_us()
         try:
             written = os.pwritev(self._descriptor(file), (data,), offset, self._durable_write_flag)
         except OSError as error:
@@ -165,6 +175,7 @@ class Files:
                 raise
             self._durable_write_flag = 0
             return False
+        self.sync_latency.record(monotonic_us() - started_at)
         self.written_bytes += written
         return written == len(data)
 
@@ -234,6 +245,7 @@ class Disk:
         The thread calls `wake` when it has an outcome, such as a finished job, for `pop_outcome`.
         """
         self._files = Files(directory)
+        self.sync_latency = self._files.sync_latency  # only the disk thread changes it
         self._space_monitor = FreeSpaceMonitor(directory)
         self._wake = wake
         self._jobs: SimpleQueue[DiskJob | None] = SimpleQueue()

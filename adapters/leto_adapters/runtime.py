@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeAlias, assert_never
 
+from leto.server.log.commit_latency import CommitLatency
 from leto.server.world import (
     KEEPALIVE_S,
     Close,
@@ -127,6 +128,11 @@ class Runtime:
     def request_stop(self, reason: str) -> None:
         """Request a graceful stop of the program."""
         self.post_fact(StopRequested(reason))
+
+    @property
+    def sync_latency(self) -> CommitLatency:
+        """The histogram of the time that the disk takes to make a write durable."""
+        return self._turn_runner.sync_latency
 
     def post_fact(self, fact: Fact) -> None:
         """Queue an event, which the program gets in the next iteration of the event loop."""

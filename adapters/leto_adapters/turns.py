@@ -97,6 +97,7 @@ class TurnRunner:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline: Micros = 0
         self._disk = Disk(directory, self._schedule_turn_threadsafe)
+        self.sync_latency = self._disk.sync_latency
 
     def post_fact(self, fact: Fact) -> None:
         """Queue an event, and schedule a turn if none is scheduled."""

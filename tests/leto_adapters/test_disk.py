@@ -201,6 +201,16 @@ def test_only_an_unsupported_full_sync_falls_back_to_fsync(
     assert fsync_count == len(synced)
 
 
+def test_each_sync_is_timed_once(directory):
+    files = Files(directory)
+    for offset in range(3):  # the later writes sync in the same system call, where that exists
+        files.perform(WriteAt("log", offset, b"a"), SyncFile("log"))
+        files.perform(SyncFile("log"))
+    files.close()
+
+    assert 3 == files.sync_latency.count
+
+
 class SmallDisk:
     """A disk that takes three bytes, until it has room."""
 

@@ -52,17 +52,17 @@ _GAUGES: Final = {
     "leto_compared_timestamp_seconds": "Unix time of the last comparison of the nodes' data",
     "leto_nodes_that_differ": "Nodes whose data differed in the last comparison",
     "leto_disk_full_in_seconds": "Time until the disk is full, if it keeps filling as in the last hours",
-    "leto_certificate_ends_timestamp_seconds": "Unix time at which the node's certificate expires",
+    "leto_certificate_ends_timestamp_seconds": "Unix time of the earliest expiry in the node's certificate chain",
     "leto_clock_off_seconds": "How far the node's clock is ahead of the clocks of the majority",
     "leto_spare_voters": "Voters that the cluster can still lose without a stop of writes",
     "leto_memory_max_bytes": "Memory that the process may use",
 }
 
 
-def render_metrics(server: ServerStatus) -> bytes:
+def render_metrics(server: ServerStatus, sync_latency: CommitLatency) -> bytes:
     """Return the node's and the process's metrics in Prometheus's text format."""
     registry = CollectorRegistry()
-    registry.register(_NodeCollector(server))
+    registry.register(_NodeCollector(server, sync_latency))
     ProcessCollector(registry=registry)
     return generate_latest(registry)
 
@@ -72,13 +72,23 @@ class _NodeCollector(Collector):
     """A Prometheus collector that reads the node's current status."""
 
     _server: ServerStatus
+    _sync_latency: CommitLatency
 
     def collect(self) -> Iterator[Metric]:
         server = self._server
         version, requests = server.settings.version, server.clients.statistics.request_count
         yield InfoMetricFamily("leto_build", "The version of Leto", {"version": version})
         yield CounterMetricFamily("leto_requests", "Commands received from clients", requests)
-        yield _commit_histogram(server.commit_latency)
+        yield _histogram(
+            "leto_commit_seconds",
+            "Time from the proposal of a batch by this leader to its commitment",
+            server.commit_latency,
+        )
+        yield _histogram(
+            "leto_disk_sync_seconds",
+            "Time that the disk takes to make a write durable",
+            self._sync_latency,
+        )
         conditions = find_conditions(server)
         yield _condition_gauge(conditions)
         for name, value in _gauge_values(server, conditions):
@@ -87,7 +97,7 @@ class _NodeCollector(Collector):
         yield from _shard_metrics(server.shard_fields())
 
     def _member_metrics(self) -> Iterator[Metric]:
-        """Yield the gauges that have one sample per member: link state and replication lag."""
+        """Yield the gauges that have one sample per member: link state and lag."""
         linked = GaugeMetricFamily(
             "leto_member_linked", "1 while this node is linked to the member", labels=["member"]
         )
@@ -96,12 +106,30 @@ class _NodeCollector(Collector):
             "Log entries that the member still lacks; only the leader reports this",
             labels=["member"],
         )
+        behind_seconds = GaugeMetricFamily(
+            "leto_member_behind_seconds",
+            "Age of the oldest committed log entry that the member lacks; only the leader reports this",
+            labels=["member"],
+        )
+        for name, lag_us in _follower_lags_us(self._server):
+            behind_seconds.add_metric([name], lag_us / 1_000_000)
         for member in member_views(self._server):
             linked.add_metric([member.name], member.is_linked)
             if member.behind is not None:
                 behind.add_metric([member.name], member.behind)
         yield linked
         yield behind
+        yield behind_seconds
+
+
+def _follower_lags_us(server: ServerStatus) -> Iterator[tuple[str, int]]:
+    """Yield the name and the replication lag of each follower, if this node leads."""
+    if (raft := server.raft) is None:
+        return
+    for follower in raft.followers:
+        member = raft.configuration.member(follower.node_id)
+        if member is not None and follower.acked_round:  # otherwise its log is not known yet
+            yield member.name, server.commit_lag_us(follower.match_index)
 
 
 def _shard_metrics(shards: list[dict[str, str]]) -> Iterator[Metric]:
@@ -180,12 +208,12 @@ def _gauge_values(
         yield "leto_lag_seconds", server.commit_lag_us(raft.last_applied) / 1_000_000
 
 
-def _commit_histogram(commits: CommitLatency) -> Metric:
-    """Convert the commit latencies to a Prometheus histogram with cumulative buckets."""
+def _histogram(metric_name: str, description: str, latency: CommitLatency) -> Metric:
+    """Convert latencies to a Prometheus histogram with cumulative buckets."""
     bounds = [*(str(bound / 1_000_000) for bound in BUCKET_BOUNDS_US), "+Inf"]
     return HistogramMetricFamily(
-        "leto_commit_seconds",
-        "Time from the proposal of a batch by this leader to its commitment",
-        buckets=list(zip(bounds, accumulate(commits.bucket_counts), strict=True)),
-        sum_value=commits.total_us / 1_000_000,
+        metric_name,
+        description,
+        buckets=list(zip(bounds, accumulate(latency.bucket_counts), strict=True)),
+        sum_value=latency.total_us / 1_000_000,
     )

@@ -25,6 +25,7 @@ import attrs
 
 from leto.server.admin.health import find_conditions, is_serving
 from leto.server.admin.status import ServerStatus
+from leto.server.log.commit_latency import CommitLatency
 from leto_adapters.http.metrics import METRICS_TYPE, render_metrics
 from leto_adapters.http.status_document import (
     SAMPLE_INTERVAL_S,
@@ -56,12 +57,16 @@ class HttpPort:
     Args:
         sockets: Listening sockets, which `close` closes.
         server: The status of the node to report on.
+        sync_latency: The histogram of the disk's sync times.
     """
 
-    def __init__(self, sockets: Sequence[socket.socket], server: ServerStatus) -> None:
+    def __init__(
+        self, sockets: Sequence[socket.socket], server: ServerStatus, sync_latency: CommitLatency
+    ) -> None:
         """Start a server thread for each socket, and the periodic sampling of the node's status."""
         self._loop = asyncio.get_running_loop()
         self._node = server
+        self._sync_latency = sync_latency
         self._history = StatusHistory(server)
         self._sample_timer = self._loop.call_soon(self._sample)
         self._servers = [_HttpServer(listener, self._respond_from_thread) for listener in sockets]
@@ -109,7 +114,7 @@ class HttpPort:
                     json.dumps(build_status_document(node, self._history)).encode(), _JSON
                 )
             case "/metrics":
-                return _Response(render_metrics(node), METRICS_TYPE)
+                return _Response(render_metrics(node, self._sync_latency), METRICS_TYPE)
             case _:
                 body = b"there are /, /status, /metrics, /healthz and /readyz\n"
                 return _Response(body, status=HTTPStatus.NOT_FOUND)

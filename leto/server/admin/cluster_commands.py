@@ -99,7 +99,8 @@ class ClusterCommands:
             case b"SLOTS", _:
                 return tuple([_slots_entry(shard) for shard in shards if shard.slots])
             case b"SHARDS", _:
-                return tuple([_shards_entry(shard) for shard in shards])
+                uses_tls = self._topology.status.certificate_expires_at_ms is not None
+                return tuple([_shards_entry(shard, uses_tls=uses_tls) for shard in shards])
             case _, (node_id,):
                 for shard in shards:
                     ids = [format_node_id(node.node_id) for node in shard.nodes]
@@ -207,13 +208,14 @@ def _slots_entry(shard: ShardView) -> Reply:
     return (shard.slots[0], shard.slots[-1], *node_entries)
 
 
-def _shards_entry(shard: ShardView) -> Reply:
+def _shards_entry(shard: ShardView, *, uses_tls: bool) -> Reply:
     """Build a shard's entry in CLUSTER SHARDS: its slot range and a description of each node."""
     node_entries = tuple(
         MapReply.of(
             {
                 b"id": format_node_id(node.node_id),
                 b"port": node.address.port,
+                **({b"tls-port": node.address.port} if uses_tls else {}),
                 b"ip": node.address.host.encode(),
                 b"endpoint": node.address.host.encode(),
                 b"role": b"master" if node.is_leader else b"replica",

@@ -4,6 +4,7 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import WriteMode
+from leto.server.world import FilesRead
 
 NOT_LEADER = ErrorReply("not leader 127.0.0.1:1379")
 MOVED = ErrorReply("MOVED 12182 127.0.0.1:1379")  # the slot of foo
@@ -63,6 +64,16 @@ def test_hosts_of_ipv6_stand_without_brackets_as_in_redis(world):
     assert b" fd00::1:99@0 " in client.execute("CLUSTER NODES")
     assert [b"fd00::1"] * 3 == [host for host, *_ in client.execute("CLUSTER SLOTS")[0][2:]]
     assert "[fd00" not in repr(client.execute("CLUSTER SHARDS"))
+
+
+def test_cluster_shards_names_the_tls_port_only_with_tls(world):
+    machine = world.founded()
+    client = world.client(machine)
+    assert "tls-port" not in repr(client.execute("CLUSTER SHARDS"))
+
+    machine.tell(FilesRead(secrets=(), certificate_ends_ms=1 << 50))
+
+    assert "b'tls-port', 1379" in repr(client.execute("CLUSTER SHARDS"))
 
 
 def test_a_transaction_is_sent_to_the_leader_as_a_whole(world):
