@@ -388,18 +388,28 @@ def use_former_names_in_rules(rules: Iterable[bytes]) -> tuple[bytes, ...]:
     return tuple([_COMMAND_RULE.sub(replace, rule) for rule in rules])
 
 
-# Redis commands that Leto does not have. Clients still name them in rules.
-_UNSUPPORTED_COMMANDS: Final = (
-    "debug failover migrate pfdebug pfselftest restore-asking shutdown module|load"
-    " module|loadex module|unload cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|delslots"
-    " cluster|count-failure-reports cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget"
-    " cluster|links cluster|meet cluster|replicate cluster|reset"
-    " cluster|saveconfig cluster|set-config-epoch cluster|setslot"
-)
+# The commands of Redis and Valkey that Leto does not have, and the categories that hold only such
+# commands. Clients and imported users still name them in rules.
+_UNSUPPORTED_NAMES: Final = """
+    @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk @vectorset
+    arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
+    arnext arop arring arscan arseek arset
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
+    clusterscan commandlog debug failover hotkeys migrate pfdebug pfselftest restore-asking shutdown
+    trimslots client|capa client|import-source module|load module|loadex module|unload
+    cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|cancelslotmigrations
+    cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|failover
+    cluster|flushslot cluster|flushslots cluster|forget cluster|getslotmigrations cluster|links
+    cluster|meet cluster|migrateslots cluster|migration cluster|replicate cluster|reset
+    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slot-stats cluster|syncslots
+"""
+_UNSUPPORTED: Final = frozenset(_UNSUPPORTED_NAMES.encode().split())
+_MODULE_COMMAND: Final = re.compile(rb"_?(?:bf|cf|cms|ft|json|search|tdigest|timeseries|topk|ts)\.")
+_ALL_DATABASES_RULE: Final = b"alldbs"  # Valkey's default; Leto's users may use every database
 
 
 def drop_unsupported_rules(rules: Sequence[bytes], command_level: int) -> tuple[bytes, ...]:
-    """Return the rules without those that name a command which some node may not have.
+    """Return the rules without those that have no effect here, or that some node may not know.
 
     The arguments of each selector are joined into one rule.
     """
@@ -416,16 +426,24 @@ def drop_unsupported_rules(rules: Sequence[bytes], command_level: int) -> tuple[
 
 
 def _is_unsupported(rule: bytes, command_level: int) -> bool:
-    """Return whether an ACL rule names a command that the cluster lacks, so that it is dropped.
+    """Return whether an ACL rule concerns a feature that the cluster lacks, so that it is dropped.
 
-    That is true for Redis commands that Leto never supports. It is also true for commands of Redis
-    7.2 or older that Leto added only at `REDIS_8_LEVEL`, while `command_level` is below that:
-    clients expect such rules to be accepted everywhere. Rules for newer commands are kept.
+    That is true for `alldbs`, and for commands and categories that Leto never supports. It is also
+    true for commands of Redis 7.2 or older that Leto added only at `REDIS_8_LEVEL`, while
+    `command_level` is below that: clients expect such rules to be accepted everywhere. Rules for
+    newer commands are kept.
 
     `known_level` is the level from which every node knows the command's name, and `since` is the
     Redis version that introduced the command.
     """
-    if rule[:1] in {b"+", b"-"} and rule[1:].lower() in _UNSUPPORTED_COMMANDS.encode().split():
+    if rule.lower() == _ALL_DATABASES_RULE:
+        return True
+    name = rule[1:].lower()
+    if rule[:1] in {b"+", b"-"} and (
+        name in _UNSUPPORTED
+        or name.partition(b"|")[0] in _UNSUPPORTED
+        or _MODULE_COMMAND.match(name)
+    ):
         return True
     command = _command_named_by(rule)
     return (
