@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from tests.support.real_nodes import start
-from tests.support.redis_source import contents, fill, followed
+from tests.support.redis_source import contents, fill, followed, read_until
 
 WRITES = (
     lambda client, n: client.set(f"text {n % 50}", n, px=10_000_000),
@@ -62,14 +62,11 @@ def test_nothing_is_missing_after_the_switch_though_the_link_was_cut(source, new
     writer.start()
 
     with followed(port, node, "--pause", "10") as importer:
-        said = importer.stderr.readline()
-        assert "now the cluster follows" in said
+        read_until(importer, "now the cluster follows")
         for _ in range(cuts):
             time.sleep(0.5)
             source.client_kill_filter(_type="replica")
-            assert "the link broke, and goes on where it stood\n" in iter(
-                importer.stderr.readline, ""
-            )
+            read_until(importer, "continues where it stopped")
         importer.stdin.write("\n")
         importer.stdin.flush()
         told = importer.stderr.read()
@@ -102,6 +99,6 @@ def test_keys_are_copied_one_by_one_where_nobody_may_follow(source, new_node):
     with followed(port, node) as importer:
         told, result = importer.stderr.read(), importer.stdout.read()
 
-    assert "lets nobody follow it: ERR unknown command 'PSYNC'" in told
-    assert "12 keys read, 0 not taken" in result
+    assert "does not allow replication (ERR unknown command 'PSYNC'" in told
+    assert "12 keys read, 0 missing" in result
     assert contents(source) == contents(redis.Redis(port=node.port))

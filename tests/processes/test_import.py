@@ -32,7 +32,7 @@ def test_a_cluster_has_all_that_redis_had(source, new_node, monkeypatch, capsys)
     assert source.pfcount("counted") == target.pfcount("counted")
     assert 1 == target.fcall("one", 0)
     assert b"too" == redis.Redis(port=node.port, db=15).get("elsewhere")
-    assert "leto import: the cluster has 13 keys: say --replace" in refused
+    assert "leto import: the cluster has 13 keys: use --replace" in refused
 
 
 def test_what_cannot_be_taken_is_listed(source, new_node, monkeypatch, capsys):
@@ -49,7 +49,7 @@ def test_what_cannot_be_taken_is_listed(source, new_node, monkeypatch, capsys):
     assert 1 == main()
 
     told = capsys.readouterr()
-    assert "1 keys read, 1 not taken or not whole\n" == told.out
+    assert "1 keys read, 1 missing or incomplete\n" == told.out
     assert "* in database 16: 1 keys: Leto has 16 databases" in told.err
 
 
@@ -77,7 +77,7 @@ def test_a_dump_is_the_same_after_it_has_been_to_a_cluster(
         return main()
 
     assert 1 == leto("import", damaged)
-    assert f"{damaged} is damaged, and nothing of it was taken: " in capsys.readouterr().err
+    assert f"{damaged} is damaged, so nothing was imported: " in capsys.readouterr().err
     assert 0 == redis.Redis(port=node.port).dbsize()
     assert 0 == leto("import", dump)
     assert 0 == leto("export", dump)
@@ -125,7 +125,7 @@ def test_an_append_only_file_is_read_with_all_writes_behind_its_base(
     moved = base.rename(tmp_path / "moved.rdb")
 
     assert 1 == leto_import(monkeypatch, node, increment)
-    assert "is only a part of an append-only file: name its folder" in capsys.readouterr().err
+    assert "is only a part of an append-only file: pass its directory" in capsys.readouterr().err
     assert 1 == leto_import(monkeypatch, node, moved)
     assert "is only the first part of an append-only file" in capsys.readouterr().err
     moved.rename(base)
@@ -134,7 +134,7 @@ def test_an_append_only_file_is_read_with_all_writes_behind_its_base(
     redis.Redis(port=node.port).rpush("list", "of somebody else")
     assert 0 == leto_import(monkeypatch, node, folder, "--replace"), capsys.readouterr()
 
-    assert "ends in the middle of a write, which is left out" in capsys.readouterr().err
+    assert "ends in the middle of a write, which was skipped" in capsys.readouterr().err
     target = redis.Redis(port=node.port)
     assert expected_count == target.pfcount("counted")
     actual = contents(target)
@@ -176,9 +176,9 @@ def test_what_leto_does_not_know_is_named_before_anything_is_written(
     assert 0 == redis.Redis(port=node.port).dbsize()
     assert 1 == leto_import(monkeypatch, node, path, "--skip-unknown")
 
-    assert "Leto cannot take array in database 0: Leto has no arrays" in told
-    assert "nothing was written: say --skip-unknown to import the rest" in told
-    assert "2 keys read, 1 not taken" in capsys.readouterr().out
+    assert "cannot import array in database 0: Leto has no arrays" in told
+    assert "nothing was imported: use --skip-unknown" in told
+    assert "2 keys read, 1 missing or incomplete" in capsys.readouterr().out
     assert {b"k", b"l"} == set(redis.Redis(port=node.port).keys())
 
 
@@ -197,7 +197,8 @@ def test_an_export_names_what_older_servers_cannot_load(new_node, monkeypatch, c
     expected = (
         'only Redis 7.4 and newer can load this file, since fields of these hashes expire: "a hash"'
     )
-    assert expected in capsys.readouterr().err
+    messages = capsys.readouterr().err
+    assert expected in messages
 
 
 @pytest.mark.thorough

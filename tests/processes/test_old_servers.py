@@ -11,11 +11,11 @@ from redis.sentinel import Sentinel
 
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import free_ports, start
-from tests.support.redis_source import followed, program_of
+from tests.support.redis_source import followed, program_of, read_until
 
 RELEASES = ["installed", "redis-server=7.2", "redis-server=8", "valkey-server=9"]
 COPIED = "now the cluster follows"
-SWITCHED = "let applications use the cluster now"
+SWITCHED = "point your applications at the cluster now"
 
 
 @pytest.fixture(scope="module")
@@ -31,15 +31,6 @@ def port_of(client):
 
 def follow(client, node, *flags):
     return followed(port_of(client), node, "--replace", *flags, password="")
-
-
-def read_until(importer, text):
-    said = ""
-    while text not in said:
-        line = importer.stderr.readline()
-        assert line, said
-        said += line
-    return said
 
 
 def press_enter(importer):

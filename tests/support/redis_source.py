@@ -93,6 +93,16 @@ def followed(port, node, *flags, password=":s3cret@"):
     )
 
 
+def read_until(importer, text):
+    """Return the messages of an import up to the line that contains `text`."""
+    output = ""
+    while text not in output:
+        line = importer.stderr.readline()
+        assert line, output
+        output += line
+    return output
+
+
 def fill(client):
     client.set(b"\xff\n binary", b"\0\r\n")
     client.set("empty", "")

@@ -23,6 +23,7 @@ from leto_adapters.importing.load_files import check_files, write_files
 from leto_adapters.importing.psync import PsyncRejected
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.servers import Server, fetch_layout
+from leto_adapters.importing.settings import copy_settings
 from leto_adapters.importing.target import Target
 
 REDIS_PORT: Final = 6379
@@ -46,7 +47,7 @@ def main(arguments: Sequence[str]) -> int:
         "origin",
         type=_parse_origin,
         metavar="FILE|URL",
-        help="a dump.rdb, an append-only file or its folder, or a running server:"
+        help="a dump.rdb, an append-only file or its directory, or a running server:"
         " redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// with TLS;"
         " the password can also be set in REDISCLI_AUTH",
     )
@@ -56,7 +57,9 @@ def main(arguments: Sequence[str]) -> int:
         " append-only file or --follow, first delete all keys of the cluster",
     )
     parser.add_switch(
-        "--skip-unknown", "skip the types and commands of a file that Leto does not know"
+        "--skip-unknown",
+        "skip the types and commands that Leto does not support; with --follow, switch without"
+        " asking about them",
     )
     parser.add_switch("--follow", "keep copying the writes of a running server until you switch")
     parser.add_argument(
@@ -65,7 +68,7 @@ def main(arguments: Sequence[str]) -> int:
         default=DEFAULT_PAUSE_S,
         metavar="SECONDS",
         help="with --follow: how long the old server pauses writes after the switch, before"
-        f" it refuses them (at least {PAUSE_MIN_S}; default {DEFAULT_PAUSE_S})",
+        f" it rejects them (at least {PAUSE_MIN_S}; default {DEFAULT_PAUSE_S})",
     )
     parser.add_path("--from-cacert", "CA certificates for the old server (default: --cacert)")
     parser.add_path("--from-cert", "client certificate for the old server")
@@ -73,9 +76,9 @@ def main(arguments: Sequence[str]) -> int:
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
     if options.follow and (isinstance(options.origin, Path) or options.origin.database is not None):
-        parser.error("--follow wants a running server, and all its databases: redis://10.0.0.1")
+        parser.error("--follow needs the URL of a server, without a database: redis://10.0.0.1")
     if options.pause < 0:
-        parser.error(f"--pause {options.pause} is not a time to wait")
+        parser.error("--pause must not be negative")
 
     def run_import() -> int:
         """Import from the files or the server, print a summary, and return the exit code."""
@@ -102,7 +105,7 @@ def _connect_to_target(options: Namespace, credentials: Credentials, report: Rep
     key_count = target.key_count()
     if key_count and not options.replace:
         target.close()
-        raise Failed(f"the cluster has {key_count} keys: say --replace to write over them")
+        raise Failed(f"the cluster has {key_count} keys: use --replace to overwrite them")
     return target
 
 
@@ -116,16 +119,20 @@ def _copy_from_server(
     """
     if options.follow:
         try:
-            LiveImport(server, target, report, options.pause).run()
+            LiveImport(
+                server, target, report, pause_s=options.pause, accepts_losses=options.skip_unknown
+            ).run()
         except PsyncRejected as error:
             report.print_message(
-                f"{error}. So its keys are copied one by one: let no application write there"
+                f"{error}, so its keys are copied one by one. Writes during the copy may be lost"
             )
         else:
             return
     for address in fetch_layout(server).slots:
         with attrs.evolve(server, address=address).connect() as client:
             copy_keys(client, target, report, database)
+    with server.connect() as client:
+        copy_settings(client, target, report)
 
 
 def _parse_origin(text: str) -> Origin | Path:
@@ -136,10 +143,12 @@ def _parse_origin(text: str) -> Origin | Path:
         url = urlsplit(text)
         port, path = url.port or REDIS_PORT, url.path.strip("/")
     except ValueError as error:
-        raise ArgumentTypeError(f"{text!r} is not an address: {error}") from error
+        raise ArgumentTypeError(f"{text!r} is not a valid URL: {error}") from error
     is_valid_database = not path or (path.isascii() and path.isdigit())
     if url.scheme not in {"redis", "rediss"} or not url.hostname or not is_valid_database:
-        raise ArgumentTypeError(f"{text!r} is not an address: write redis://10.0.0.1:{REDIS_PORT}")
+        raise ArgumentTypeError(
+            f"{text!r} is not a valid URL: write it as redis://10.0.0.1:{REDIS_PORT}"
+        )
     password = unquote(url.password or "") or os.environ.get("REDISCLI_AUTH", "")
     credentials = Credentials(user=unquote(url.username or ""), password=password)
     is_tls, database = url.scheme == "rediss", int(path) if path else None

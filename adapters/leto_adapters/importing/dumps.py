@@ -6,6 +6,7 @@ existing key and sets the expiry time; further commands append the rest of a lar
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
+from tempfile import TemporaryFile
 from typing import Final
 
 from leto.kv import DATABASE_COUNT
@@ -19,7 +20,6 @@ from leto.kv.types.sets import Set
 from leto.kv.types.sorted_sets.commands import SCORE, SortedSet
 from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, format_id
 from leto.kv.types.streams.value import (
-    Delivery,
     Stream,
     decode_entry_fields,
     encode_entry_part,
@@ -34,6 +34,7 @@ STRING_BYTES: Final = 8 << 20  # the most data of a string or stream in one comm
 MSET_KEYS_MAX: Final = 400
 MSET_BYTES_MAX: Final = 64 << 10  # approximate
 
+_LENGTH_BYTES: Final = 8
 _STREAM_ENTRY_PREFIX: Final = encode_entry_part(b"")  # marks a part that is an entry
 _APPEND_COMMANDS: Final = {Hash: "HSET", List: "RPUSH", Set: "SADD", SortedSet: "ZADD"}
 
@@ -73,7 +74,7 @@ class DumpWriter:
                 self._report.key_count += 1
             case Library(code=code):
                 self._target.write(
-                    0, b"a library", make_request("FUNCTION", "LOAD", "REPLACE", code)
+                    0, b"function library", make_request("FUNCTION", "LOAD", "REPLACE", code)
                 )
             case Unsupported():
                 self._report.record_skipped(item.name, item.database, item.reason)
@@ -113,20 +114,32 @@ class DumpWriter:
 
 
 def commands_for(key: Key) -> Iterator[Request]:
-    """Yield the commands that recreate a key, replacing any existing key with its name."""
+    """Yield the commands that recreate a key, replacing any existing key with its name.
+
+    If there are several, the last one sets the expiry again: the key may have expired after the
+    first, and the next would then have created a part of it that never expires.
+    """
     name, expires_at_ms = key.name, key.expires_at_ms or 0
     if isinstance(key.value, ChunkedCollection):
-        collection = key.value
-        make_commands = (
-            _stream_commands if collection.collection_type is Stream else _collection_commands
-        )
-        yield from make_commands(collection.collection_type, name, expires_at_ms, collection.chunks)
-        return
-    first_chunk = key.value[:STRING_BYTES]
+        collection_type, chunks = key.value.collection_type, key.value.chunks
+        make_commands = _stream_commands if collection_type is Stream else _collection_commands
+        commands = make_commands(collection_type, name, expires_at_ms, chunks)
+    else:
+        commands = _string_commands(name, expires_at_ms, key.value)
+    command_count = 0
+    for command in commands:
+        command_count += 1
+        yield command
+    if expires_at_ms and command_count > 1:
+        yield make_request("PEXPIREAT", name, expires_at_ms)
+
+
+def _string_commands(name: bytes, expires_at_ms: int, value: bytes) -> Iterator[Request]:
+    """Yield a SET for the start of a string, and an APPEND for each further `STRING_BYTES`."""
     expiry_args = ("PXAT", expires_at_ms) if expires_at_ms else ()
-    yield make_request("SET", name, first_chunk, *expiry_args)
-    for offset in range(STRING_BYTES, len(key.value), STRING_BYTES):
-        yield make_request("APPEND", name, key.value[offset : offset + STRING_BYTES])
+    yield make_request("SET", name, value[:STRING_BYTES], *expiry_args)
+    for offset in range(STRING_BYTES, len(value), STRING_BYTES):
+        yield make_request("APPEND", name, value[offset : offset + STRING_BYTES])
 
 
 def _restore_command(
@@ -187,63 +200,39 @@ def _stream_commands(
     """Yield the commands that recreate a stream from `chunks` of serialized parts.
 
     Each part is one entry, or a piece of the stream's metadata. A small stream takes one RESTORE.
-    For a large one, RESTORE creates the first entries, with provisional counters
-    (`encode_state_part`: last id, highest deleted id, entries added). XADD appends the other
-    entries. The metadata is collected in a `Stream` without entries, from which further commands
-    set the real counters and the consumer groups.
+    For a large one, RESTORE creates the first entries and the metadata, XADD appends the other
+    entries, and XSETID corrects the counters. Only RESTORE can recreate all of the metadata, such
+    as pending entries that have been deleted. The metadata comes last in `chunks`, so the other
+    entries wait in a temporary file.
     """
-    parts: list[bytes] = []
+    first_entries: list[bytes] = []
+    metadata: list[bytes] = []  # starts with the part that has the counters
     size_bytes = 0
-    for chunk in chunks:
-        parts += chunk
-        size_bytes += sum(map(len, chunk))
-        if size_bytes >= STRING_BYTES:
-            break
-    else:
-        yield _restore_command(collection_type, name, expires_at_ms, parts)
-        return
-    entries = [part for part in parts if part.startswith(_STREAM_ENTRY_PREFIX)]
-    last_id = entries[-1][len(_STREAM_ENTRY_PREFIX) :][:ID_BYTES] if entries else FIRST_ID
-    yield _restore_command(
-        collection_type,
-        name,
-        expires_at_ms,
-        [*entries, encode_state_part(last_id, FIRST_ID, len(entries))],
-    )
-    metadata = Stream()
-    metadata.load([part for part in parts if not part.startswith(_STREAM_ENTRY_PREFIX)])
-    for chunk in chunks:
-        for part in chunk:
-            if part.startswith(_STREAM_ENTRY_PREFIX):
-                record = part.removeprefix(_STREAM_ENTRY_PREFIX)
-                yield make_request("XADD", name, format_id(record), *decode_entry_fields(record))
+    with TemporaryFile() as other_entries:
+        for part in chain.from_iterable(chunks):
+            if not part.startswith(_STREAM_ENTRY_PREFIX):
+                metadata.append(part)
+            elif size_bytes < STRING_BYTES:
+                first_entries.append(part)
+                size_bytes += len(part)
             else:
-                metadata.load([part])
-    counter_args = (
-        "ENTRIESADDED",
-        metadata.added_count,
-        "MAXDELETEDID",
-        format_id(metadata.max_deleted_id),
-    )
-    yield make_request("XSETID", name, format_id(metadata.last_id), *counter_args)
-    yield from _consumer_group_commands(name, metadata)
-
-
-def _consumer_group_commands(key: bytes, stream: Stream) -> Iterator[Request]:
-    """Yield the commands that recreate a stream's groups, consumers and pending entries.
-
-    `XCLAIM ... FORCE`, with a minimum idle time of 0, creates each pending entry.
-    """
-    for group_name, group in stream.groups.items():
-        yield make_request(
-            *("XGROUP", "CREATE", key, group_name, format_id(group.last_id)),
-            *("ENTRIESREAD", group.entries_read),
+                record = part.removeprefix(_STREAM_ENTRY_PREFIX)
+                other_entries.write(len(record).to_bytes(_LENGTH_BYTES, "big") + record)
+        if not other_entries.tell():
+            yield _restore_command(collection_type, name, expires_at_ms, first_entries + metadata)
+            return
+        last_id = first_entries[-1].removeprefix(_STREAM_ENTRY_PREFIX)[:ID_BYTES]
+        provisional_counters = encode_state_part(last_id, FIRST_ID, len(first_entries))
+        yield _restore_command(
+            collection_type, name, 0, [*first_entries, provisional_counters, *metadata[1:]]
         )
-        for consumer in group.consumers:
-            yield make_request("XGROUP", "CREATECONSUMER", key, group_name, consumer)
-        for delivery in map(Delivery.decode, group.pending):
-            yield make_request(
-                *("XCLAIM", key, group_name, delivery.consumer, 0, format_id(delivery.stream_id)),
-                *("TIME", delivery.time_ms, "RETRYCOUNT", delivery.delivery_count),
-                *("FORCE", "JUSTID"),
-            )
+        other_entries.seek(0)
+        while length := other_entries.read(_LENGTH_BYTES):
+            record = other_entries.read(int.from_bytes(length, "big"))
+            yield make_request("XADD", name, format_id(record), *decode_entry_fields(record))
+    counters = Stream()
+    counters.load(metadata[:1])
+    yield make_request(
+        *("XSETID", name, format_id(counters.last_id), "ENTRIESADDED", counters.added_count),
+        *("MAXDELETEDID", format_id(counters.max_deleted_id)),
+    )

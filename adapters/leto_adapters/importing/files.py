@@ -95,9 +95,7 @@ class DataFiles:
             try:
                 yield from self._read_file(file, is_last=is_last, was_checked=was_checked)
             except MalformedRdb as error:
-                raise Failed(
-                    f"{file.path} is damaged, and nothing of it was taken: {error}"
-                ) from error
+                raise Failed(f"{file.path} is damaged, so nothing was imported: {error}") from error
 
     def _read_file(self, file: _File, *, is_last: bool, was_checked: bool) -> Iterator[FileItem]:
         """Yield one file's RDB items, if it starts with any, and then its AOF commands."""
@@ -107,16 +105,16 @@ class DataFiles:
             yield from read_dump(rdb_input)
             if rdb_input.aux_fields.get(b"aof-base") == b"1" and not self._has_manifest:
                 raise Failed(
-                    f"{file.path} is only the first part of an append-only file: name the folder"
+                    f"{file.path} is only the first part of an append-only file: pass the directory"
                     " that also holds the later writes and the manifest"
                 )
         if rdb_input.offset == file.size_bytes:
             return
         if not file.starts_with(_AOF_PREFIXES, rdb_input.offset):
             raise MalformedRdb(
-                f"it goes on at byte {rdb_input.offset} after its end"
+                f"unexpected data after the end of the dump, at byte {rdb_input.offset}"
                 if rdb_input.offset
-                else "it is neither a dump of Redis nor an append-only file"
+                else "it is neither an RDB file nor an append-only file"
             )
         yield from self._read_writes(file, rdb_input, chunks, is_last=is_last)
 
@@ -152,15 +150,15 @@ class DataFiles:
                         case _:
                             yield request
             if parser.error is not None:
-                raise MalformedRdb(f"it does not hold writes: {parser.error}")
+                raise MalformedRdb(f"invalid command: {parser.error}")
             chunk = next(chunks, None)
             if chunk is None:
                 break
             parser.feed(chunk)
         if parser.buffered_bytes or transaction is not None:
             if not is_last:
-                raise MalformedRdb("its last write is cut short, although another file follows")
-            self.notes.append(f"{file.path} ends in the middle of a write, which is left out")
+                raise MalformedRdb("its last write is incomplete, although another file follows")
+            self.notes.append(f"{file.path} ends in the middle of a write, which was skipped")
 
 
 def _open(path: Path, exit_stack: ExitStack) -> _File:
@@ -175,14 +173,14 @@ def _find_files(path: Path) -> tuple[list[Path], bool]:
         manifests = sorted(path.glob("*.manifest")) or sorted(path.glob("*/*.manifest"))
         if len(manifests) != 1:
             raise Failed(
-                f"{path} has {len(manifests) or 'no'} manifests of an append-only file: name the"
-                " dump.rdb, or one manifest"
+                f"{path} has {len(manifests) or 'no'} manifests of an append-only file: pass the"
+                " path of dump.rdb, or of one manifest"
             )
         return _read_manifest(manifests[0]), True
     if path.suffix == ".manifest":
         return _read_manifest(path), True
     if _AOF_PART_PATTERN.fullmatch(path.name):
-        raise Failed(f"{path} is only a part of an append-only file: name its folder")
+        raise Failed(f"{path} is only a part of an append-only file: pass its directory")
     return [path], False
 
 
@@ -199,7 +197,7 @@ def _read_manifest(manifest: Path) -> list[Path]:
             path = manifest.parent / fields["file"]
             sequence_number, file_type = int(fields["seq"]), fields["type"]
         except (KeyError, ValueError) as error:
-            raise Failed(f"{manifest} has a line that Redis does not write: {line!r}") from error
+            raise Failed(f"{manifest} has an invalid line: {line!r}") from error
         if "\0" in fields["file"]:
             raise Failed(f"{manifest} has an invalid file name: {line!r}")
         if file_type == "b":
@@ -207,5 +205,7 @@ def _read_manifest(manifest: Path) -> list[Path]:
         elif file_type == "i":
             increments.append((sequence_number, path))
     if len(bases) > 1 or not (bases or increments):
-        raise Failed(f"{manifest} names {len(bases)} bases, and {len(increments)} increments")
+        raise Failed(
+            f"{manifest} is invalid: it lists {len(bases)} base files and {len(increments)} incremental files"
+        )
     return bases + [path for _, path in sorted(increments)]

@@ -15,12 +15,12 @@ from typing import Final
 
 import attrs
 
-from leto.resp import ErrorReply
 from leto_adapters.commands.subcommand import Failed, Unreachable
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.sentinels import find_sentinel_remedies
 from leto_adapters.importing.servers import Layout, Master, Server, fetch_layout, find_master
+from leto_adapters.importing.settings import copy_settings
 from leto_adapters.importing.source import SourceServer
 from leto_adapters.importing.spool import FullResyncNeeded
 from leto_adapters.importing.target import EXPIRY_PAUSE_MS, Target
@@ -29,6 +29,7 @@ from leto_adapters.importing.users import copy_users
 LAG_REPORT_INTERVAL_S: Final = 30.0  # when stderr is not a terminal
 LAYOUT_CHECK_INTERVAL_S: Final = 30.0  # for Redis Cluster, whose slots may migrate
 PAUSE_MIN_S: Final = 10  # time for the cluster to apply the last writes
+INITIAL_COPY_ATTEMPTS_MAX: Final = 3  # each makes the source server fork
 LAST_WRITES_TIMEOUT_S: Final = 20.0  # abort the switchover after this long without progress
 
 _READ_TIMEOUT_S: Final = 0.1
@@ -37,16 +38,17 @@ _SWITCH_BACKLOG_MAX_BYTES: Final = 1 << 20  # a larger backlog would pause write
 
 
 class LiveImport:
-    """A live migration from one Redis server, or from all masters of a Redis Cluster.
+    """A live migration from one Redis server, or from all masters of a Redis Cluster."""
 
-    Args:
-        seed_server: The server that the operator named.
-        target: The destination cluster.
-        report: The receiver of progress and skipped keys.
-        pause_s: How long the source servers pause writes during the switchover.
-    """
-
-    def __init__(self, seed_server: Server, target: Target, report: Report, pause_s: int) -> None:
+    def __init__(
+        self,
+        seed_server: Server,
+        target: Target,
+        report: Report,
+        *,
+        pause_s: int,
+        accepts_losses: bool,
+    ) -> None:
         """Prepare to replicate from `seed_server`, and any other masters of its Redis Cluster.
 
         Args:
@@ -54,7 +56,9 @@ class LiveImport:
             target: The destination cluster.
             report: The receiver of progress messages and skipped keys.
             pause_s: How long the Redis servers pause writes while applications switch to `target`.
+            accepts_losses: Whether to switch without a confirmation although keys were skipped.
         """
+        self._accepts_losses = accepts_losses
         self._seed_server = seed_server
         self._target = target
         self._report = report
@@ -62,7 +66,8 @@ class LiveImport:
         self._lag_reported_at = 0.0
         self._layout_checked_at = 0.0
         self._sources: list[SourceServer] = []  # one per master; set by `_follow`
-        self._reported_disconnect_count = 0
+        self._failed_copy_count = 0  # initial copies that were interrupted, in a row
+        self._copied_users: set[bytes] = set()
         self._reported_remedies: set[str] = set()
 
     def run(self) -> None:
@@ -90,15 +95,15 @@ class LiveImport:
             self._sources = []
             for address in layout.slots:
                 server = attrs.evolve(self._seed_server, address=address)
-                source = SourceServer(server, has_all_keys=len(layout.slots) == 1)
+                source = SourceServer(server, self._report, has_all_keys=len(layout.slots) == 1)
                 self._sources.append(exit_stack.enter_context(closing(source)))
                 source.link.start()
-            reply = self._target.execute("HOLDEXPIRY", str(EXPIRY_PAUSE_MS))
-            if isinstance(reply, ErrorReply):
-                raise Failed(f"the cluster cannot follow: {reply.message}")
+            error_reply = self._target.configure("HOLDEXPIRY", str(EXPIRY_PAUSE_MS))
+            if error_reply is not None:
+                raise Failed(f"the cluster cannot pause key expiry: {error_reply.message}")
             while True:
                 try:
-                    self._copy_dumps()
+                    self._copy_initial_data()
                     switch_requested.clear()  # ignore requests made during the initial copy
                     self._report.print_message(
                         f"{self._report.key_count} keys copied; now the cluster follows."
@@ -106,10 +111,9 @@ class LiveImport:
                     )
                     return self._follow_until_switched(layout, switch_requested)
                 except FullResyncNeeded as error:
-                    self._report.print_message(f"{error}: all is copied once more")
+                    self._report.print_message(f"{error}: copying everything again")
                     if len(self._sources) > 1:
                         return False
-                    self._reported_disconnect_count = self._sources[0].link.disconnect_count
 
     def _follow_until_switched(self, layout: Layout, switch_requested: Event) -> bool:
         """Apply writes until a switchover succeeds (True) or the layout changes (False).
@@ -124,7 +128,7 @@ class LiveImport:
             should_switch = switch_requested.is_set() and backlog_bytes < _SWITCH_BACKLOG_MAX_BYTES
             if len(layout.slots) > 1 and self._poll_for_layout_change(layout, force=should_switch):
                 self._report.print_message(
-                    "the slots of the Redis Cluster have moved: all is copied once more"
+                    "the slots of the Redis Cluster have moved: copying everything again"
                 )
                 return False
             if should_switch:
@@ -161,19 +165,38 @@ class LiveImport:
 
     # --- initial copy --------------------------------------------------------------------
 
-    def _copy_dumps(self) -> None:
-        """Verify each source's RDB snapshot, then replace the cluster's data and copy the users.
+    def _copy_initial_data(self) -> None:
+        """Copy the sources' snapshots, users and settings.
 
-        `target.flush` waits for all pending writes. FLUSHALL has no database or key, so it is
-        written to database 0 with the label `*` for error reports. `pause_expiry` is called
-        repeatedly, because the pause ends unless it is renewed.
+        Raises:
+            FullResyncNeeded: The copy was interrupted, and must be repeated.
+            Failed: That has happened `INITIAL_COPY_ATTEMPTS_MAX` times in a row.
+        """
+        try:
+            self._copy_dumps()
+        except FullResyncNeeded as error:
+            self._failed_copy_count += 1
+            if self._failed_copy_count < INITIAL_COPY_ATTEMPTS_MAX:
+                raise
+            raise Failed(
+                f"gave up after {self._failed_copy_count} attempts: {error}; see that server's log"
+            ) from error
+        self._failed_copy_count = 0
+        self._copy_users()
+        with self._sources[0].server.connect() as client:
+            copy_settings(client, self._target, self._report)
+
+    def _copy_dumps(self) -> None:
+        """Verify each source's RDB snapshot, then replace the cluster's keys.
+
+        `pause_expiry` is called repeatedly, because the pause ends unless it is renewed.
         """
         self._target.flush()
         self._report.reset()
         for source in self._sources:
-            source.check_dump(self._report)
+            source.check_dump()
         self._target.pause_expiry()
-        self._target.write(0, b"*", (b"FLUSHALL",))
+        self._target.delete_all_keys()
         writer = DumpWriter(self._target, self._report)
         for source in self._sources:
             for item in source.read_dump():
@@ -182,20 +205,24 @@ class LiveImport:
                 self._report.print_progress(f"{self._report.key_count} keys")
         writer.flush()
         self._target.flush()
-        self._copy_users()
-        self._report.print_skipped()
 
     def _copy_users(self) -> None:
-        """Copy the ACL users of the first source server to the target cluster."""
+        """Copy the ACL users of the first source server to the target cluster.
+
+        Delete the users that were copied earlier, but no longer exist or can no longer be copied.
+        """
         with self._sources[0].server.connect() as client:
-            copy_users(client, self._target, self._report)
+            copied_users = copy_users(client, self._target, self._report)
+        for name in sorted(self._copied_users - copied_users):
+            self._target.configure("ACL", "DELUSER", name)
+        self._copied_users = copied_users
 
     # --- replication streams -------------------------------------------------------------
 
     def _copy_writes(self) -> None:
         """Apply the writes received from each source, waiting briefly if there are none."""
         for source in self._sources:
-            source.copy_writes(self._target, self._report, _READ_TIMEOUT_S / len(self._sources))
+            source.copy_writes(self._target, _READ_TIMEOUT_S / len(self._sources))
         self._target.pause_expiry()
         self._report_lag()
 
@@ -213,6 +240,7 @@ class LiveImport:
                     if not self._check_sentinels_allow_pause(servers):
                         return False
                     self._copy_users()
+                    self._check_losses_are_accepted()
                     masters = [
                         exit_stack.enter_context(closing(Master(server))) for server in servers
                     ]
@@ -225,9 +253,22 @@ class LiveImport:
                     raise
                 self._report_switched(masters, time.monotonic() - started_at)
         except _SwitchAborted as error:
-            self._report.print_message(f"not switched: {error}. The cluster still follows")
+            self._report.print_message(f"not switched, and still following: {error}")
             return False
         return True
+
+    def _check_losses_are_accepted(self) -> None:
+        """Raise `_SwitchAborted` the first time that the switchover would lose data.
+
+        The operator accepts the losses by requesting the switchover again.
+        """
+        self._target.flush()
+        if self._report.skipped_count and not self._accepts_losses:
+            self._accepts_losses = True
+            raise _SwitchAborted(
+                f"{self._report.skipped_count} keys or users are missing or incomplete, as listed"
+                " above. Press Enter again to switch anyway"
+            )
 
     def _check_sentinels_allow_pause(self, servers: Sequence[Server]) -> bool:
         """Return whether pausing the servers cannot trigger a Sentinel failover.
@@ -242,13 +283,13 @@ class LiveImport:
             return True
         self._reported_remedies.update(remedies)
         self._report.print_message(
-            "not switched: Sentinel would promote a replica while the old server lets writers wait,"
-            " and what applications write there would be missing here. Run this first:"
+            "not switched: Sentinel would promote a replica while the old server pauses writes, and"
+            " writes to that replica would be lost. Run these commands first:"
         )
         for remedy in remedies:
             self._report.print_message(f"  {remedy}")
         self._report.print_message(
-            "Then press Enter again. (Without these commands, that switches nevertheless.)"
+            "Then press Enter again. The import will switch even if you have not run them."
         )
         return False
 
@@ -264,10 +305,13 @@ class LiveImport:
         with _abort_switch_on_failure():
             end_offsets = [master.reject_writes() for master in masters]
         self._copy_writes_until(end_offsets, masters)
+        self._check_losses_are_accepted()
         self._target.resume_expiry()
         self._target.flush()
         if not all(master.rejects_writes or master.is_paused for master in masters):
-            raise _SwitchAborted(f"{self._pause_s} s were too short: choose a longer --pause")
+            raise _SwitchAborted(
+                f"the pause of {self._pause_s} s ended too early: use a longer --pause"
+            )
 
     def _copy_writes_until(self, end_offsets: Sequence[int], masters: Sequence[Master]) -> None:
         """Apply writes until each source reaches its end offset, keeping the masters paused."""
@@ -282,7 +326,7 @@ class LiveImport:
             ):
                 progressed_at = time.monotonic()
             elif time.monotonic() - progressed_at > LAST_WRITES_TIMEOUT_S:
-                raise _SwitchAborted("the last writes do not come: is the replica still connected?")
+                raise _SwitchAborted("the last writes have not arrived; check the replication link")
             self._copy_writes()
             with _abort_switch_on_failure():
                 for master in masters:
@@ -291,27 +335,28 @@ class LiveImport:
     def _report_switched(self, masters: Sequence[Master], duration_s: float) -> None:
         """Print that the switchover is complete, and what happens to writes on the old servers."""
         all_reject_writes = all(master.rejects_writes for master in masters)
+        afterwards = "and then rejects them" if all_reject_writes else "so stop it within that time"
         self._report.print_message(
-            f"switched in {duration_s:.2f} s: let applications use the cluster now. The old server lets"
-            f" writers wait for {self._pause_s} s{', and then refuses them' if all_reject_writes else ': stop it before'}"
+            f"switched in {duration_s:.2f} s: point your applications at the cluster now. The old"
+            f" server pauses writes for {self._pause_s} s, {afterwards}"
         )
 
     # --- progress ------------------------------------------------------------------------
 
     def _report_lag(self) -> None:
-        """Print the replication lag, and a message if a link has reconnected meanwhile.
+        """Print the replication lag, and the number of skipped keys if there are any.
 
         The lag is measured in the spools, the files that buffer received writes until they are
-        applied.
+        applied. It is unknown while a link is down.
         """
-        disconnect_count = sum([source.link.disconnect_count for source in self._sources])
-        if disconnect_count > self._reported_disconnect_count:
-            self._report.print_message("the link broke, and goes on where it stood")
-        self._reported_disconnect_count = disconnect_count
         oldest_unread_at = min([source.spool.oldest_unread_at for source in self._sources])
         behind_s = max(time.time() - oldest_unread_at, 0)
         backlog_bytes = sum([source.spool.unread_bytes for source in self._sources])
         lag = f"{behind_s:.1f} s behind ({backlog_bytes} bytes)"
+        if not all(source.link.is_connected for source in self._sources):
+            lag = "not connected to the old server"
+        if self._report.skipped_count:
+            lag += f"; {self._report.skipped_count} missing or incomplete"
         self._report.print_progress(lag)
         if (
             not sys.stderr.isatty()

@@ -11,14 +11,15 @@ from typing import Final
 
 from leto.kv import DATABASE_COUNT
 from leto.kv.generic.dumps import read_redis_dump
-from leto.kv.rdb import Key, Library, MalformedRdb
-from leto.kv.types.streams.records import LAST_ID, format_id, next_id, parse_id
+from leto.kv.rdb import ChunkedCollection, Key, Library, MalformedRdb
+from leto.kv.types.streams.value import Stream
 from leto.resp import ErrorReply, Reply, Request, Simple
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.subcommand import Client, make_request
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.replies import as_bytes, as_integer, as_map, as_strings, as_tuple
 from leto_adapters.importing.report import Report
+from leto_adapters.importing.stream_pages import read_stream_parts
 from leto_adapters.importing.target import Target
 from leto_adapters.importing.users import copy_users
 
@@ -96,6 +97,11 @@ class _KeyCopier:
         self._writer = writer
         # PEXPIRETIME exists since Redis 7.0; older servers only report the remaining TTL.
         self._has_pexpiretime = not isinstance(client.execute("PEXPIRETIME", ""), ErrorReply)
+        # Hash fields can expire since Redis 7.4 and Valkey 9.
+        probe_reply = client.execute("HPEXPIRETIME", "", "FIELDS", 1, "")
+        self._has_field_expiry = not (
+            isinstance(probe_reply, ErrorReply) and "unknown command" in probe_reply.message
+        )
 
     def copy(self, database: int, keys: Sequence[bytes]) -> None:
         """Copy keys of the selected database: small ones in batches, large ones in pages."""
@@ -129,14 +135,19 @@ class _KeyCopier:
             if isinstance(dump, ErrorReply):  # the service may forbid DUMP
                 self._copy_in_chunks(database, key)
             elif isinstance(dump, bytes) and expiry_reply != _TTL_KEY_MISSING:
-                expires_at_ms = self._parse_expiry_ms(expiry_reply)
-                try:
-                    value = read_redis_dump(dump)
-                except MalformedRdb as error:
-                    self._report.record_skipped(key, database, str(error))
-                    continue
-                if value is not None:
-                    self._writer.write(Key(database, key, value, expires_at_ms))
+                self._write_dump(database, key, dump, self._parse_expiry_ms(expiry_reply))
+
+    def _write_dump(
+        self, database: int, key: bytes, dump: bytes, expires_at_ms: int | None
+    ) -> None:
+        """Write the value of a DUMP payload to the target, or report why it cannot be read."""
+        try:
+            value = read_redis_dump(dump)
+        except MalformedRdb as error:
+            self._report.record_skipped(key, database, f"Leto cannot read it: {error}")
+            return
+        if value is not None:
+            self._writer.write(Key(database, key, value, expires_at_ms))
 
     def _expiry_request(self, key: bytes) -> Request:
         """Return the command that reads a key's expiry: as a Unix time if possible, else a TTL."""
@@ -158,11 +169,16 @@ class _KeyCopier:
         if type_name == "none":  # expired or deleted since the scan
             return
         if type_name not in _FIRST_PAGE_REQUESTS:
-            self._report.record_skipped(key, database, f"Leto has no type {type_name}")
+            self._report.record_skipped(
+                key, database, f"Leto does not support the type {type_name}"
+            )
             return
         first_page = self._client.execute_pipeline([_FIRST_PAGE_REQUESTS[type_name](key)])[0]
         if isinstance(first_page, ErrorReply):
             self._report.record_skipped(key, database, first_page.message)
+            return
+        if type_name == "stream":
+            self._copy_stream(database, key, as_map(first_page), expires_at_ms)
             return
         self._target.write(database, key, make_request("DEL", key))
         for request in self._value_commands(type_name, key, first_page):
@@ -182,10 +198,8 @@ class _KeyCopier:
                 return self._list_commands(key, as_strings(first_page))
             case "set":
                 return self._collection_commands(key, first_page, "SSCAN", "SADD")
-            case "zset":
-                return self._collection_commands(key, first_page, "ZSCAN", "ZADD")
             case _:
-                return self._stream_commands(key, as_map(first_page))
+                return self._collection_commands(key, first_page, "ZSCAN", "ZADD")
 
     def _string_commands(self, key: bytes, chunk: bytes) -> Iterator[Request]:
         """Yield a SET for a string's first chunk, then fetch and APPEND each further chunk.
@@ -233,69 +247,44 @@ class _KeyCopier:
             yield from _batch_into_commands(
                 (write_command, key), strings, 1 if write_command == "SADD" else 2
             )
+            if write_command == "HSET":
+                yield from self._expiring_field_commands(key, strings[::2])
             if cursor == b"0":
                 return
             reply = self._client.execute_checked(scan_command, key, cursor, "COUNT", PAGE_ELEMENTS)
 
-    def _stream_commands(self, key: bytes, stream_info: Mapping[bytes, Reply]) -> Iterator[Request]:
-        """Yield the commands that recreate a stream, given its XINFO STREAM reply."""
-        # Creating and destroying a group creates the stream, even if it has no entries.
-        yield make_request("XGROUP", "CREATE", key, "", 0, "MKSTREAM")
-        yield make_request("XGROUP", "DESTROY", key, "")
-        start: bytes | None = b"-"
-        while start is not None:
-            entries = as_tuple(
-                self._client.execute_checked("XRANGE", key, start, "+", "COUNT", PAGE_ELEMENTS)
-            )
-            start = _next_page_start(entries)
-            for entry in entries:
-                entry_id, fields = as_tuple(entry)
-                yield make_request("XADD", key, as_bytes(entry_id), *as_strings(fields))
-        counter_args: list[bytes | str | int] = []
-        if b"entries-added" in stream_info:  # since Redis 7.0
-            counter_args += ["ENTRIESADDED", as_integer(stream_info[b"entries-added"])]
-            counter_args += ["MAXDELETEDID", as_bytes(stream_info[b"max-deleted-entry-id"])]
-        yield make_request(
-            "XSETID", key, as_bytes(stream_info[b"last-generated-id"]), *counter_args
+    def _expiring_field_commands(self, key: bytes, fields: Sequence[bytes]) -> Iterator[Request]:
+        """Fetch the expiry times of hash fields, and yield the commands that set them."""
+        if not self._has_field_expiry or not fields:
+            return
+        expiry_times = self._client.execute_checked(
+            "HPEXPIRETIME", key, "FIELDS", len(fields), *fields
         )
-        for group in as_tuple(self._client.execute_checked("XINFO", "GROUPS", key)):
-            yield from self._consumer_group_commands(key, as_map(group))
+        for field, expires_at_ms in zip(fields, as_tuple(expiry_times), strict=True):
+            if expires_at_ms == _TTL_KEY_MISSING:  # it has expired since it was read
+                yield make_request("HDEL", key, field)
+            elif as_integer(expires_at_ms) >= 0:
+                yield make_request("HPEXPIREAT", key, as_integer(expires_at_ms), "FIELDS", 1, field)
 
-    def _consumer_group_commands(
-        self, key: bytes, group_info: Mapping[bytes, Reply]
-    ) -> Iterator[Request]:
-        """Yield the commands that recreate a consumer group, its consumers and pending entries.
+    def _copy_stream(
+        self,
+        database: int,
+        key: bytes,
+        stream_info: Mapping[bytes, Reply],
+        expires_at_ms: int | None,
+    ) -> None:
+        """Copy a stream page by page, given its XINFO STREAM reply.
 
-        `group_info` comes from XINFO GROUPS. `XCLAIM ... FORCE`, with a minimum idle time of 0,
-        creates each pending entry.
+        A stream that remembers idempotent ids is dumped instead, since only DUMP returns them.
         """
-        group_name = as_bytes(group_info[b"name"])
-        entries_read = group_info.get(b"entries-read")
-        entries_read_args = ("ENTRIESREAD", entries_read) if isinstance(entries_read, int) else ()
-        last_id = as_bytes(group_info[b"last-delivered-id"])
-        yield make_request("XGROUP", "CREATE", key, group_name, last_id, *entries_read_args)
-        for consumer in as_tuple(
-            self._client.execute_checked("XINFO", "CONSUMERS", key, group_name)
-        ):
-            consumer_name = as_bytes(as_map(consumer)[b"name"])
-            yield make_request("XGROUP", "CREATECONSUMER", key, group_name, consumer_name)
-        now_ms = time.time_ns() // 1_000_000
-        start: bytes | None = b"-"
-        while start is not None:
-            pending = as_tuple(
-                self._client.execute_checked("XPENDING", key, group_name, start, "+", PAGE_ELEMENTS)
-            )
-            start = _next_page_start(pending)
-            for pending_entry in pending:
-                entry_id, consumer, idle_ms, delivery_count = as_tuple(pending_entry)
-                delivery_args = (
-                    "TIME",
-                    now_ms - as_integer(idle_ms),
-                    "RETRYCOUNT",
-                    as_integer(delivery_count),
-                )
-                claim_args = (key, group_name, as_bytes(consumer), 0, as_bytes(entry_id))
-                yield make_request("XCLAIM", *claim_args, *delivery_args, "FORCE", "JUSTID")
+        if stream_info.get(b"iids-tracked"):
+            dump = self._client.execute("DUMP", key)
+            if isinstance(dump, bytes):
+                self._write_dump(database, key, dump, expires_at_ms)
+                return
+            self._report.record_skipped(key, database, "only DUMP can read its idempotent ids")
+        stream = ChunkedCollection(Stream, read_stream_parts(self._client, key, stream_info))
+        self._writer.write(Key(database, key, stream, expires_at_ms))
 
 
 def _batch_into_commands(
@@ -316,15 +305,6 @@ def _batch_into_commands(
             args, size_bytes = [], 0
     if args:
         yield make_request(*prefix, *args)
-
-
-def _next_page_start(page: Sequence[Reply]) -> bytes | None:
-    """Return the stream id at which the next page starts, or None if this page is the last.
-
-    The id is the successor of the page's last id, because exclusive ranges need Redis 6.2.
-    """
-    last_id = parse_id(as_bytes(as_tuple(page[-1])[0])) if len(page) == PAGE_ELEMENTS else None
-    return None if last_id in {None, LAST_ID} else format_id(next_id(last_id))
 
 
 def _parse_scan_reply(reply: Reply) -> tuple[bytes, Sequence[bytes]]:

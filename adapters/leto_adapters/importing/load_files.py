@@ -17,6 +17,7 @@ from leto_adapters.commands.subcommand import Failed
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.files import DataFiles, FileItem
 from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
+from leto_adapters.importing.settings import print_advice_for_files
 from leto_adapters.importing.target import Target
 from leto_adapters.importing.writes import WriteStream
 
@@ -43,10 +44,10 @@ def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> boo
             unsupported.setdefault(f"{quote_arg(name)}{database_text}", reason)
     if unsupported and not skips_unknown:
         for key_text, reason in islice(unsupported.items(), LISTED_KEYS_MAX):
-            report.print_message(f"Leto cannot take {key_text}: {reason}")
+            report.print_message(f"cannot import {key_text}: {reason}")
         if len(unsupported) > LISTED_KEYS_MAX:
-            report.print_message(f"Leto cannot take {len(unsupported) - LISTED_KEYS_MAX} more keys")
-        raise Failed("nothing was written: say --skip-unknown to import the rest")
+            report.print_message(f"cannot import {len(unsupported) - LISTED_KEYS_MAX} more keys")
+        raise Failed("nothing was imported: use --skip-unknown to import everything else")
     return has_writes
 
 
@@ -68,8 +69,7 @@ def _find_unsupported(
         case Key() if item.database >= DATABASE_COUNT:
             yield item.name, item.database, DATABASE_TOO_HIGH_REASON
         case tuple():
-            write = stream.translate(item, 0)
-            if write is not None:
+            for write in stream.translate(item, 0):
                 reason = _check_write(write, stream.database)
                 if reason is not None:
                     yield write[1] if len(write) > 1 else write[0], stream.database, reason
@@ -87,12 +87,11 @@ def write_files(files: DataFiles, target: Target, report: Report, *, has_writes:
     """Write the contents of validated files to the cluster.
 
     `has_writes` means that the files contain AOF commands, which are the items that are tuples.
-    These assume the files' own keys, so the cluster is emptied first (in database 0, with the label
-    `*` for error reports). Expiry is then paused until the end, because a later command may extend
-    a key's TTL.
+    These assume the files' own keys, so the cluster is emptied first. Expiry is then paused until
+    the end, because a later command may extend a key's TTL.
     """
     if has_writes:
-        target.write(0, b"*", (b"FLUSHALL",))
+        target.delete_all_keys()
     rdb_writer, aof_translator = DumpWriter(target, report), WriteStream()
     for index, item in enumerate(files.read(was_checked=True)):
         if has_writes:
@@ -113,3 +112,4 @@ def write_files(files: DataFiles, target: Target, report: Report, *, has_writes:
     target.flush()
     for note in files.notes:
         report.print_message(note)
+    print_advice_for_files(target, report)

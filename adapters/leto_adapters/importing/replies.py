@@ -37,4 +37,4 @@ def as_integer(reply: Reply) -> int:
 
 
 def _raise_unexpected_reply(reply: Reply) -> NoReturn:
-    raise Failed(f"the server does not answer as Redis does: {reply!r:.100}")
+    raise Failed(f"unexpected reply from the old server: {reply!r:.100}")

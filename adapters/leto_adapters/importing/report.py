@@ -1,7 +1,7 @@
 """The output of an import: progress, skipped keys and the final summary.
 
-Each key that was not imported completely is listed with the reason, up to `LISTED_KEYS_MAX`.
-Further ones are only counted.
+Each key that was not imported completely is printed at once with the reason, up to
+`LISTED_KEYS_MAX`. Further ones are only counted.
 """
 
 import sys
@@ -25,38 +25,42 @@ class Report:
     def __init__(self) -> None:
         self.key_count = 0
         self.write_count = 0  # commands replayed from an append-only file
-        self._skip_reason_by_label: dict[str, str] = {}
+        self._listed_labels: set[str] = set()
         self._unlisted_count = 0
         self._progress_printed_at = 0.0
 
+    @property
+    def skipped_count(self) -> int:
+        """The number of keys and other items that were not imported completely."""
+        return len(self._listed_labels) + self._unlisted_count
+
     def record_skipped(self, key: bytes, database: int | None, reason: str) -> None:
-        """Record that a key, or another item such as a user, was not imported completely."""
+        """Print and count a key, or another item such as a user, that was not copied completely."""
         database_text = "" if database is None else f" in database {database}"
         label = f"{quote_arg(key)}{database_text}"
-        if len(self._skip_reason_by_label) < LISTED_KEYS_MAX:
-            self._skip_reason_by_label.setdefault(label, reason)
-        elif label not in self._skip_reason_by_label:
-            self._unlisted_count += 1
+        if label in self._listed_labels:
+            return
+        if len(self._listed_labels) < LISTED_KEYS_MAX:
+            self._listed_labels.add(label)
+            self.print_message(f"missing or incomplete: {label}: {reason}")
+            return
+        if not self._unlisted_count:
+            self.print_message("more keys are missing or incomplete; they are only counted")
+        self._unlisted_count += 1
 
     def reset(self) -> None:
         """Clear the key count and the skipped keys before a full resync."""
         self.key_count = self._unlisted_count = 0
-        self._skip_reason_by_label.clear()
-
-    def print_skipped(self) -> None:
-        """Print the keys skipped so far, with their reasons."""
-        for label, reason in self._skip_reason_by_label.items():
-            self.print_message(f"not taken, or not all of it: {label}: {reason}")
-        if self._unlisted_count:
-            self.print_message(f"not taken, or not all of it: {self._unlisted_count} more")
+        self._listed_labels.clear()
 
     def print_message(self, text: str) -> None:
         """Print a permanent line to stderr, replacing any progress line.
 
-        Unprintable characters are escaped, because error replies quote a command's arguments.
+        Unprintable characters are escaped, because error replies quote a command's arguments. The
+        line is written in one piece, because the threads of replication links print too.
         """
         prefix = _CLEAR_LINE if self._progress_printed_at else ""
-        print(f"{prefix}{escape_unprintable(text)}", file=sys.stderr, flush=True)
+        print(f"{prefix}{escape_unprintable(text)}\n", end="", file=sys.stderr, flush=True)
 
     def print_progress(self, text: str) -> None:
         """Update the progress line if stderr is a terminal, at most twice a second."""
@@ -71,8 +75,6 @@ class Report:
         """Print the final summary, and return the exit code: 1 if anything was skipped."""
         if self._progress_printed_at:
             print(_CLEAR_LINE, end="", file=sys.stderr)
-        self.print_skipped()
-        skipped_count = len(self._skip_reason_by_label) + self._unlisted_count
         writes = f" and {self.write_count} writes" if self.write_count else ""
-        print(f"{self.key_count} keys{writes} read, {skipped_count} not taken or not whole")
-        return subcommand.EXIT_FAILURE if skipped_count else 0
+        print(f"{self.key_count} keys{writes} read, {self.skipped_count} missing or incomplete")
+        return subcommand.EXIT_FAILURE if self.skipped_count else 0

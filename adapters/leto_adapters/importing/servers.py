@@ -74,7 +74,7 @@ def _check_no_slot_migration(address: Address, cluster_nodes: bytes) -> None:
     """Raise `Failed` if a master's own line in CLUSTER NODES shows migrating slots (`[...]`)."""
     for line in cluster_nodes.splitlines():
         if b"myself" in line.split(b" ")[2] and b" [" in line:
-            raise Failed(f"{address} is moving slots: begin when the Redis Cluster has done that")
+            raise Failed(f"{address} is migrating slots: start the import when it has finished")
 
 
 def find_master(server: Server) -> Server:
@@ -90,7 +90,7 @@ def find_master(server: Server) -> Server:
             return server
         address = Address(info["master_host"], int(info["master_port"]))
         server = attrs.evolve(server, address=address)
-    raise Failed(f"{server.address} is a replica of replicas in a circle")
+    raise Failed(f"{server.address} is part of a replication chain that has no master")
 
 
 class Master:
@@ -143,7 +143,7 @@ class Master:
                 self._paused_until = requested_at + duration_s
                 return int(subcommand.parse_info(info_reply)["master_repl_offset"])
             error_message = pause_reply.message
-        raise Failed(f"{self.address} does not let its writers wait: {error_message}")
+        raise Failed(f"{self.address} rejected CLIENT PAUSE: {error_message}")
 
     def renew_pause(self, duration_s: int) -> None:
         """Extend a write pause once half of it has elapsed.

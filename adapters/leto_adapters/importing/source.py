@@ -27,19 +27,21 @@ class SourceServer:
 
     Args:
         server: Its address and credentials.
+        report: The receiver of progress messages and skipped keys.
         has_all_keys: True if it is the only source, and not one master of a Redis Cluster.
     """
 
-    def __init__(self, server: Server, *, has_all_keys: bool) -> None:
+    def __init__(self, server: Server, report: Report, *, has_all_keys: bool) -> None:
         """Prepare to replicate from `server`; `link.start` connects to it.
 
         `has_all_keys` is true for a standalone server, and false for one of several masters of a
         Redis Cluster.
         """
         self.server = server
+        self._report = report
         self._has_all_keys = has_all_keys
         self.spool = Spool()
-        self.link = ReplicationLink(server.connect, self.spool)
+        self.link = ReplicationLink(server, self.spool, report.print_message)
         self._write_translator = WriteStream()
         self._parser = RequestParser()
         self._read_bytes = 0  # of the command stream, fed to the parser
@@ -56,7 +58,7 @@ class SourceServer:
 
     # --- the snapshot --------------------------------------------------------------------
 
-    def check_dump(self, report: Report) -> None:
+    def check_dump(self) -> None:
         """Receive and validate the RDB snapshot, then rewind the spool for `read_dump`.
 
         Raises:
@@ -66,10 +68,10 @@ class SourceServer:
         try:
             rdb_input = RdbInput(self._read_chunks())
             for _ in read_dump(rdb_input):
-                report.print_progress(f"{rdb_input.offset >> 20} MiB received")
+                self._report.print_progress(f"{rdb_input.offset >> 20} MiB received")
         except MalformedRdb as error:
             raise Failed(
-                f"the dump of {self.server.address} cannot be read, and nothing was written:"
+                f"cannot read the snapshot of {self.server.address}, so it was not imported:"
                 f" {error}"
             ) from error
         self.spool.rewind()
@@ -93,7 +95,7 @@ class SourceServer:
 
     # --- the command stream --------------------------------------------------------------
 
-    def copy_writes(self, target: Target, report: Report, timeout_s: float) -> None:
+    def copy_writes(self, target: Target, timeout_s: float) -> None:
         """Replay the next spooled commands on the target, waiting up to `timeout_s` for data.
 
         Raises:
@@ -105,10 +107,10 @@ class SourceServer:
             for request in requests:
                 if not self._has_all_keys and request[0].upper() in _FLUSH_COMMANDS:
                     # Replaying it would also delete the other masters' keys.
-                    raise FullResyncNeeded("a master has deleted its keys")
-                self._write_translator.replay(request, sent_ms, target, report)
+                    raise FullResyncNeeded(f"{self.server.address} has deleted all its keys")
+                self._write_translator.replay(request, sent_ms, target, self._report)
         if self._parser.error is not None:
-            raise Failed(f"the server's writes cannot be read: {self._parser.error}")
+            raise Failed(f"cannot parse the writes of {self.server.address}: {self._parser.error}")
         if not self.spool.unread_bytes:
             target.flush()
         self.link.applied_offset = self.offset

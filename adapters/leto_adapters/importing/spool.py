@@ -29,7 +29,7 @@ class Spool:
         self._state_changed = Condition()
         self._written_bytes = self._read_bytes = 0  # offsets in the current file
         self.retains_read_data = False  # set by the reader to allow `rewind`
-        self._was_reset = False
+        self._reset_reason = ""  # empty unless the reader has yet to learn of a reset
         self._error: Exception | None = None
         self._arrival_times: deque[tuple[int, float]] = deque()  # (end offset, Unix time)
 
@@ -55,11 +55,11 @@ class Spool:
                 self._arrival_times[-1] = self._written_bytes, self._arrival_times[-1][1]
             self._state_changed.notify()
 
-    def reset(self) -> None:
-        """Discard all data. The reader's next `read` raises `FullResyncNeeded`."""
+    def reset(self, reason: str) -> None:
+        """Discard all data. The reader's next `read` raises `FullResyncNeeded` with `reason`."""
         with self._state_changed:
             self._truncate()
-            self._was_reset = True
+            self._reset_reason = reason
             self._state_changed.notify()
 
     def fail(self, error: Exception) -> None:
@@ -83,9 +83,9 @@ class Spool:
             self._state_changed.wait_for(self._is_readable, timeout_s)
             if self._error is not None:
                 raise self._error
-            if self._was_reset:
-                self._was_reset = False
-                raise FullResyncNeeded("the link broke, and the server sends everything again")
+            if self._reset_reason:
+                reason, self._reset_reason = self._reset_reason, ""
+                raise FullResyncNeeded(reason)
             data = os.pread(self._file.fileno(), CHUNK_BYTES, self._read_bytes)
             self._read_bytes += len(data)
             while len(self._arrival_times) > 1 and self._arrival_times[0][0] <= self._read_bytes:
@@ -112,7 +112,7 @@ class Spool:
 
     def _is_readable(self) -> bool:
         """Return whether `read` has something to report: data, a reset or an error."""
-        return self.unread_bytes > 0 or self._was_reset or self._error is not None
+        return self.unread_bytes > 0 or bool(self._reset_reason) or self._error is not None
 
     def _truncate(self) -> None:
         """Discard the file's content and reset the offsets. The caller holds the lock."""

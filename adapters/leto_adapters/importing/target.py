@@ -1,259 +1,184 @@
-"""The destination cluster of an import.
+"""The destination cluster of an import, which may have several shards.
 
-Writes are pipelined to the leader in batches, and resent after a failover. They belong to a client
-session (§6.3), so each is applied once and in order.
+Each write goes to the shard that owns its keys. A write without keys, such as FLUSHALL, goes to all
+shards.
 """
 
 import time
-from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from typing import Final, TypeAlias
+from bisect import bisect_right
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, closing
+from typing import Final
 
-import attrs
-
-from leto.resp import ErrorReply, Reply, Request
-from leto.server.addresses import Address, parse_address
+from leto.kv.sharding.slots import (
+    NO_SLOT,
+    SEVERAL_SLOTS,
+    slot_of_first_key,
+    slot_of_request,
+)
+from leto.resp import ErrorReply, Request
+from leto.server.addresses import Address
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.status import parse_members
-from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable, make_request
-
-SkippedCallback: TypeAlias = Callable[[bytes, int, str], None]
-"""A callback for a rejected write. It receives the key, its database and the reason."""
-
-LEADER_TIMEOUT_S: Final = 30.0
-BATCH_COMMANDS: Final = 200
-BATCH_BYTES: Final = 512 << 10
-# Enough to keep the cluster busy; a session remembers 1,000 replies.
-BATCHES_IN_FLIGHT_MAX: Final = 3
+from leto_adapters.commands.shards import ALL_SLOTS, parse_other_shards, parse_slot_range
+from leto_adapters.commands.subcommand import Credentials, Failed, make_request
+from leto_adapters.importing.shard_writer import ShardWriter, SkippedCallback
 
 EXPIRY_PAUSE_MS: Final = 300_000  # expiry resumes after this time if this process dies
+
 _EXPIRY_PAUSE_INTERVAL_S: Final = 30.0
-_RETRY_S: Final = 0.2
-
-# Error codes that allow a retry ("not" starts "not leader"), and codes that end the import.
-_TRANSIENT_ERROR_CODES: Final = frozenset(
-    ["not", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY", "MOVED", "READONLY"]
-)
-_FATAL_ERROR_CODES: Final = frozenset(["MISCONF", "OOM", "NOAUTH", "NOPERM", "NOSESSION"])
-
-
-class _LeaderLost(Unreachable):
-    """The error for a node that responds but cannot accept writes now."""
-
-
-@attrs.define
-class _Batch:
-    """A pipeline of commands for one database, with each command's key for error reports."""
-
-    database: int = 0
-    keys: list[bytes] = attrs.field(factory=list[bytes])
-    requests: list[Request] = attrs.field(factory=list[Request])
-    size_bytes: int = 0
+_LIBRARY_ALREADY_DELETED: Final = "ERR Library not found"
 
 
 class Target:
-    """A pipelined writer to the destination cluster that follows its leader.
+    """A writer that distributes commands over the shards of the destination cluster.
+
+    Attributes:
+        address: The address of the node that answered first.
+        looks_standalone: Whether that node presents itself as a standalone Redis server.
 
     Raises:
-        Failed: The cluster has no leader, has several shards, or rejects this client.
+        Failed: A shard has no leader, or rejects this client.
     """
 
     def __init__(
         self, addresses: Sequence[Address], credentials: Credentials, on_skipped: SkippedCallback
     ) -> None:
-        """Connect, reject a sharded cluster, and register a session that deduplicates retries.
-
-        `on_skipped` is called for each write that the cluster rejects. The INFO field `groups` is
-        the number of shards. `_expiry_pause_renewed_at` starts in the past, so that the first
-        `pause_expiry` sends its command at once.
-        """
-        self._addresses = list(addresses)
-        self._credentials = credentials
+        """Connect to the leader of each shard. `on_skipped` is called for each rejected write."""
+        with subcommand.connect(addresses, credentials) as client:
+            info = subcommand.parse_info(client.execute("INFO"))
         self._on_skipped = on_skipped
-        self._client = subcommand.connect(addresses, credentials)  # fail at once on a wrong address
-        if subcommand.parse_info(self._client.execute("INFO", "groups")).get("groups", "1") != "1":
-            self._client.close()
-            raise Failed(
-                "the cluster has several shards: import into one shard, and split it afterwards"
-            )
-        self._last_command_number = 0  # the session's last sequence number
-        self._expiry_pause_renewed_at = -_EXPIRY_PAUSE_INTERVAL_S
-        self._batch = _Batch()
-        self._in_flight: deque[_Batch] = deque()
-        self._last_completed_command_number = 0  # the last sequence number of a completed batch
-        self._session = self._register_session()
+        self.address = client.address
+        self.looks_standalone = info.get("cluster_enabled") == "0"
+        addresses_by_slots = _find_shards(info, client.address, addresses)
+        slot_ranges = sorted(addresses_by_slots, key=lambda slots: parse_slot_range(slots).start)
+        self._first_slots = [parse_slot_range(slots).start for slots in slot_ranges]
+        with ExitStack() as exit_stack:
+            self._shards = [
+                exit_stack.enter_context(
+                    closing(ShardWriter(slots, addresses_by_slots[slots], credentials, on_skipped))
+                )
+                for slots in slot_ranges
+            ]
+            self._exit_stack = exit_stack.pop_all()
+        self._renews_expiry_pause_at = 0.0
 
     def close(self) -> None:
-        """Close the connection without waiting for batches in flight."""
-        self._client.close()
+        """Close the connections without waiting for pending writes."""
+        self._exit_stack.close()
 
     def key_count(self) -> int:
-        """Return the number of keys in all databases."""
-        return sum(subcommand.key_counts(subcommand.fetch_info(self._client)).values())
+        """Return the number of keys in all shards and databases."""
+        return sum([shard.key_count() for shard in self._shards])
 
-    def write(self, database: int, key: bytes, request: Request) -> None:
-        """Add a command to the current batch, and send the batch if it is full.
+    def write(self, database: int, label: bytes, request: Request) -> None:
+        """Queue a command for the shards that it concerns. `label` names it in error reports.
 
-        `key` is used only to report a failure. So that a resent command is applied only once, it is
-        wrapped in `SESSION PERFORM`, with the session id, its sequence number, and the lowest
-        sequence number that still awaits a reply.
+        A sharded cluster rejects a command whose keys are in several hash slots, so such a command
+        is split if that does not change its effect.
         """
-        batch = self._batch
-        if batch.database != database and batch.requests:
-            self._send_batch()
-            batch = self._batch
-        batch.database = database
-        self._last_command_number += 1
-        session_prefix = make_request(
-            "SESSION", "PERFORM", str(self._session), self._last_command_number
-        )
-        batch.requests.append(
-            (*session_prefix, b"%d" % (self._last_completed_command_number + 1), *request)
-        )
-        batch.keys.append(key)
-        batch.size_bytes += sum(map(len, request))
-        if len(batch.requests) >= BATCH_COMMANDS or batch.size_bytes >= BATCH_BYTES:
-            self._send_batch()
+        if request[0].upper() == b"FUNCTION":
+            self._change_functions(label, request)
+            return
+        slot = 0 if len(self._shards) == 1 else slot_of_request(request)
+        if slot == NO_SLOT:
+            self._write_to_all_shards(database, label, request)
+        elif slot == SEVERAL_SLOTS:
+            for key, part in _split_by_key(request) or [(label, request)]:
+                self._shard_of(slot_of_first_key(part)).write(database, key, part)
+        else:
+            self._shard_of(slot).write(database, label, request)
+
+    def _shard_of(self, slot: int) -> ShardWriter:
+        return self._shards[bisect_right(self._first_slots, slot) - 1]
+
+    def _write_to_all_shards(self, database: int, label: bytes, request: Request) -> None:
+        """Apply a command at each shard, after all earlier writes and before all later ones."""
+        self.flush()
+        for shard in self._shards:
+            shard.write(database, label, request)
+        self.flush()
+
+    def _change_functions(self, label: bytes, request: Request) -> None:
+        """Apply a FUNCTION command at each shard, in a form that may be repeated.
+
+        Libraries belong to the whole cluster, so their changes cannot use one shard's session.
+        """
+        error = self.configure(*_make_repeatable(request))
+        if error is not None and error.message != _LIBRARY_ALREADY_DELETED:
+            self._on_skipped(label, None, error.message)
+
+    def delete_all_keys(self) -> None:
+        """Queue the deletion of all keys."""
+        self.write(0, b"FLUSHALL", (b"FLUSHALL",))
 
     def pause_expiry(self) -> None:
-        """Keep key expiry paused. Call this regularly; it renews the pause every 30 seconds.
-
-        HOLDEXPIRY pauses expiry for the given milliseconds. It has no database or key, so it is
-        written to database 0 with the label `*` for error reports.
-        """
-        if time.monotonic() - self._expiry_pause_renewed_at > _EXPIRY_PAUSE_INTERVAL_S:
-            self._expiry_pause_renewed_at = time.monotonic()
-            self.write(0, b"*", make_request("HOLDEXPIRY", EXPIRY_PAUSE_MS))
+        """Keep key expiry paused. Call this regularly; it renews the pause every 30 seconds."""
+        if time.monotonic() >= self._renews_expiry_pause_at:
+            self._renews_expiry_pause_at = time.monotonic() + _EXPIRY_PAUSE_INTERVAL_S
+            self.write(0, b"HOLDEXPIRY", make_request("HOLDEXPIRY", EXPIRY_PAUSE_MS))
 
     def resume_expiry(self) -> None:
-        """Resume key expiry with `HOLDEXPIRY 0`, and let the next `pause_expiry` act at once.
+        """Resume key expiry, and let the next `pause_expiry` act at once."""
+        self._renews_expiry_pause_at = 0.0
+        self.write(0, b"HOLDEXPIRY", make_request("HOLDEXPIRY", 0))
 
-        The command has no database or key, so it is written to database 0 with the label `*` for
-        error reports.
-        """
-        self._expiry_pause_renewed_at = -_EXPIRY_PAUSE_INTERVAL_S
-        self.write(0, b"*", make_request("HOLDEXPIRY", 0))
-
-    def execute(self, *args: str | bytes) -> Reply:
-        """Flush, then send an idempotent command outside the session, and return its reply.
-
-        Transient errors are retried on the current leader for about `LEADER_TIMEOUT_S`.
-        """
-        self.flush()
-        last_error: Exception = Failed("it was not asked")
-        for _ in range(round(LEADER_TIMEOUT_S / _RETRY_S)):
-            try:
-                reply = self._client.execute(*args)
-                if (
-                    not isinstance(reply, ErrorReply)
-                    or reply.message.split()[0] not in _TRANSIENT_ERROR_CODES
-                ):
-                    return reply
-                last_error = _LeaderLost(reply.message)
-            except Unreachable as unreachable:
-                last_error = unreachable
-            time.sleep(_RETRY_S)
-            with suppress(Unreachable):
-                self._reconnect_to_leader()
-        raise Failed(f"no leader does it: {last_error}")
+    def configure(self, *args: str | bytes) -> ErrorReply | None:
+        """Send an idempotent command to every shard; return the first error, or None."""
+        replies = [shard.execute(*args) for shard in self._shards]
+        return next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
 
     def flush(self) -> None:
-        """Send the current batch, and wait until all batches have been applied."""
-        if self._batch.requests:
-            self._send_batch()
-        while self._in_flight:
-            self._wait_for_oldest_batch()
+        """Wait until all queued writes have been applied."""
+        for shard in self._shards:
+            shard.flush()
 
-    def _send_batch(self) -> None:
-        """Send the current batch, first waiting for the oldest one if too many are in flight."""
-        if len(self._in_flight) >= BATCHES_IN_FLIGHT_MAX:
-            self._wait_for_oldest_batch()
-        batch, self._batch = self._batch, _Batch()
-        self._in_flight.append(batch)
-        try:
-            self._transmit(batch)
-        except Unreachable as error:
-            self._resend_in_flight(error)
 
-    def _transmit(self, batch: _Batch) -> None:
-        """Send a SELECT of the batch's database and then its commands, without awaiting replies."""
-        self._client.send([make_request("SELECT", batch.database), *batch.requests])
+def _find_shards(
+    info: Mapping[str, str], node_address: Address, given_addresses: Sequence[Address]
+) -> Mapping[str, Sequence[Address]]:
+    """Return the known addresses of each shard by its slot range, from the INFO of one node.
 
-    def _wait_for_oldest_batch(self) -> None:
-        """Wait for the oldest batch's replies; if the leader is lost, resend all batches."""
-        try:
-            self._receive_replies(self._in_flight[0])
-        except Unreachable as error:
-            self._resend_in_flight(error)
+    Raises:
+        Failed: No node is known for some slots.
+    """
+    other_shards = parse_other_shards(info)
+    if not other_shards:
+        return {ALL_SLOTS: given_addresses}
+    addresses_by_slots = {shard.slots: list(shard.nodes.values()) for shard in other_shards}
+    for slots, addresses in addresses_by_slots.items():
+        if not addresses:
+            raise Failed(f"no node is known for the slots {slots}: see leto status")
+    if not info["slots"]:
+        raise Failed(f"the node at {node_address} owns no slots: use the address of another node")
+    return {info["slots"]: [node_address], **addresses_by_slots}
 
-    def _receive_replies(self, batch: _Batch) -> None:
-        """Read the replies to `batch`, the oldest in flight, and mark it as complete.
 
-        The first reply belongs to the SELECT before the batch, and is ignored. A transient error
-        raises `_LeaderLost`, and a fatal one `Failed`. Any other error only reports its key as
-        skipped.
-        """
-        replies = self._client.receive(1 + len(batch.requests))[1:]
-        error_messages = [reply.message for reply in replies if isinstance(reply, ErrorReply)]
-        for error in error_messages:
-            code = error.partition(" ")[0]
-            if code in _TRANSIENT_ERROR_CODES:
-                raise _LeaderLost(error)
-            if code in _FATAL_ERROR_CODES:
-                raise Failed(f"the cluster takes no more: {error}")
-        for key, reply in zip(batch.keys, replies, strict=True):
-            if isinstance(reply, ErrorReply):
-                self._on_skipped(key, batch.database, reply.message)
-        self._in_flight.popleft()
-        self._last_completed_command_number += len(batch.requests)
+def _make_repeatable(request: Request) -> Request:
+    """Add REPLACE to a FUNCTION LOAD or RESTORE that would fail if its libraries already exist."""
+    match [arg.upper() for arg in request[1:]]:
+        case [b"LOAD", _]:
+            return (b"FUNCTION", b"LOAD", b"REPLACE", request[2])
+        case [b"RESTORE", _] | [b"RESTORE", _, b"APPEND"]:
+            return (*request[:3], b"REPLACE")
+        case _:
+            return request
 
-    def _resend_in_flight(self, last_error: Unreachable) -> None:
-        """Find the new leader and resend all batches in flight, until they complete or time out."""
-        deadline = time.monotonic() + LEADER_TIMEOUT_S
-        while self._in_flight:
-            if time.monotonic() > deadline:
-                raise Failed(f"no leader takes writes: {last_error}") from last_error
-            time.sleep(_RETRY_S)
-            try:
-                self._reconnect_to_leader()
-                while self._in_flight:
-                    self._transmit(self._in_flight[0])
-                    self._receive_replies(self._in_flight[0])
-            except Unreachable as error:
-                last_error = error
 
-    def _register_session(self) -> int:
-        """Register a client session with the leader, waiting out an election; return its id."""
-        with suppress(Unreachable):
-            self._reconnect_to_leader()
-        reply = self.execute("SESSION", "REGISTER")
-        if isinstance(reply, int):
-            return reply
-        reason = reply.message if isinstance(reply, ErrorReply) else repr(reply)
-        hint = "; see --password-file" if reason.startswith("NOAUTH") else ""
-        raise Failed(f"{self._client.address} answers: {reason}{hint}")
+def _split_by_key(request: Request) -> list[tuple[bytes, Request]]:
+    """Return each key of a replicated command with a command for that key alone, if possible.
 
-    def _reconnect_to_leader(self) -> None:
-        self._client.close()
-        self._client = self._find_leader()
-
-    def _find_leader(self) -> Client:
-        """Return a connection to the current leader, and remember all members' addresses."""
-        client = subcommand.connect(self._addresses, self._credentials)
-        info = subcommand.fetch_info(client)
-        member_addresses = [
-            parse_address(member.address) for member in parse_members(info, client.address)
-        ]
-        self._addresses += [
-            address
-            for address in member_addresses
-            if address is not None and address not in self._addresses
-        ]
-        if info.get("raft_role") == "leader":
-            return client
-        client.close()
-        leader_address = parse_address(info.get("leader_address", ""))
-        if leader_address is None:
-            raise Unreachable(f"the node at {client.address} knows no leader")
-        return Client(leader_address, self._credentials)
+    The list is empty for a command that cannot be split, such as RENAME. Redis replicates MSETNX
+    and MSETEX only if their condition held, so it also holds for each key.
+    """
+    match request[0].upper(), request[1:]:
+        case b"DEL" | b"UNLINK", keys:
+            return [(key, (request[0], key)) for key in keys]
+        case b"MSET" | b"MSETNX", args:
+            pairs = zip(args[::2], args[1::2], strict=False)
+            return [(key, (b"SET", key, value)) for key, value in pairs]
+        case b"MSETEX", (key_count, *rest):
+            end = 2 * int(key_count)
+            pairs = zip(rest[:end:2], rest[1:end:2], strict=False)
+            return [(key, (b"MSETEX", b"1", key, value, *rest[end:])) for key, value in pairs]
+        case _:
+            return []

@@ -36,17 +36,15 @@ class WriteStream:
         `sent_ms` is the Unix time from which the command's relative TTL counts. The command's first
         argument, or else its name, serves as the key in error reports.
         """
-        write = self.translate(request, sent_ms)
-        if write is None:
-            return
-        key = write[1] if len(write) > 1 else write[0]
-        if self.database < DATABASE_COUNT:
-            target.write(self.database, key, write)
-        else:
-            report.record_skipped(key, self.database, DATABASE_TOO_HIGH_REASON)
+        for write in self.translate(request, sent_ms):
+            key = write[1] if len(write) > 1 else write[0]
+            if self.database < DATABASE_COUNT:
+                target.write(self.database, key, write)
+            else:
+                report.record_skipped(key, self.database, DATABASE_TOO_HIGH_REASON)
 
-    def translate(self, request: Request, sent_ms: int) -> Request | None:
-        """Return the write for a command sent at Unix time `sent_ms`, or None if it needs none.
+    def translate(self, request: Request, sent_ms: int) -> list[Request]:
+        """Return the writes that reproduce a command sent at Unix time `sent_ms`.
 
         MULTI and EXEC are dropped: atomicity is unnecessary, since no client reads during the
         import. A command with the wrong number of arguments is returned as it is, so that it is
@@ -58,13 +56,15 @@ class WriteStream:
         name = request[0].upper()
         if name == b"SELECT":
             self.database = _selected_database(request)
-            return None
+            return []
         if name in _IGNORED_COMMANDS or name.startswith(_ANNOTATION):
-            return None
+            return []
+        if name == b"RESTORE-ASKING":  # a key that has migrated within a Redis Cluster
+            return self.translate((b"RESTORE", *request[1:]), sent_ms)
         rewrite = _EXPIRY_REWRITERS.get(name)
         if rewrite is None or isinstance(command_for(request), ErrorReply):
-            return request
-        return rewrite(request, sent_ms)
+            return [request]
+        return [rewrite(request, sent_ms)]
 
 
 def _selected_database(request: Request) -> int:

@@ -35,7 +35,7 @@ def test_what_is_spooled_comes_out_in_order_and_leaves_nothing():
         assert b"onetwo" == spool.read(0)
         assert b"" == spool.read(0)
     spool.write(b"old")
-    spool.reset()
+    spool.reset("the backlog is too small")
     spool.write(b"new")
 
     with pytest.raises(FullResyncNeeded):
@@ -57,16 +57,17 @@ def test_what_is_spooled_comes_out_in_order_and_leaves_nothing():
         ("RESTORE k 5 dump REPLACE", "RESTORE k 5005 dump REPLACE ABSTTL"),
         ("RESTORE k 5 dump ABSTTL", "RESTORE k 5 dump ABSTTL"),
         ("RESTORE k 0 dump", "RESTORE k 0 dump"),
-        ("MULTI", None),
-        ("PING", None),
+        ("RESTORE-ASKING k 5 dump", "RESTORE k 5005 dump ABSTTL"),
+        ("MULTI", ""),
+        ("PING", ""),
         ("INCR k", "INCR k"),
     ],
 )
-def test_time_that_a_key_has_left_counts_from_when_it_was_said(sent, done):
+def test_replicated_commands_are_translated_into_writes(sent, done):
     writes = WriteStream()
 
-    assert writes.translate(tuple(sent.encode().split()), 5_000) == (
-        None if done is None else tuple(done.encode().split())
-    )
-    assert writes.translate((b"SELECT", b"9"), 5_000) is None
+    assert writes.translate(tuple(sent.encode().split()), 5_000) == [
+        tuple(write.encode().split()) for write in done.split(";") if write
+    ]
+    assert [] == writes.translate((b"SELECT", b"9"), 5_000)
     assert 9 == writes.database

@@ -15,7 +15,7 @@ import attrs
 
 from leto.kv.digests import xxh3_128_digest
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES
-from leto.kv.types.streams.records import ID_BYTES, StreamId, id_time_ms
+from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, StreamId, id_time_ms
 from leto.resp import INTEGER_MAX, Request
 
 DURATION_S_MAX: Final = 86_400  # these limits and defaults match Redis
@@ -69,7 +69,7 @@ class Producers:
         """Remove the producers whose newest id has expired."""
         while self.ids_by_producer:
             producer, producer_ids = next(iter(self.ids_by_producer.items()))
-            if not self._is_expired(next(reversed(producer_ids.values())), stamp_ms):
+            if not self._is_expired(next(reversed(producer_ids.values()), FIRST_ID), stamp_ms):
                 break
             del self.ids_by_producer[producer]
             self.size_bytes -= _size_bytes(producer) + sum(map(_size_bytes, producer_ids))
@@ -81,6 +81,11 @@ class Producers:
             self.duration_s, self.count_max = settings
             self.ids_by_producer.clear()
             self.size_bytes = 0
+
+    @property
+    def is_default(self) -> bool:
+        """True if the settings are the defaults, and no idempotent id was ever recorded."""
+        return self == Producers()
 
     @property
     def idempotent_id_count(self) -> int:
@@ -97,17 +102,17 @@ class Producers:
     # Snapshot format.
 
     def dump(self) -> Iterator[bytes]:
-        """Yield a `p` part with the settings and counters, and an `i` part for each remembered id.
+        """Yield a `p` part with the settings and counters, and an `i` part for each id."""
+        yield self.encode_settings_part()
+        for producer, producer_ids in self.ids_by_producer.items():
+            for idempotent_id, stream_id in producer_ids.items():
+                yield encode_idempotent_id_part(producer, idempotent_id, stream_id)
 
-        An `i` part contains the stream id, the length-prefixed producer, and the idempotent id.
-        """
-        yield b"p" + _SETTINGS.pack(
+    def encode_settings_part(self) -> bytes:
+        """Encode the settings and counters as a part of a dump."""
+        return b"p" + _SETTINGS.pack(
             self.duration_s, self.count_max, self.added_count, self.duplicate_count
         )
-        for producer, producer_ids in self.ids_by_producer.items():
-            length = len(producer).to_bytes(_LENGTH_BYTES, "big")
-            for idempotent_id, stream_id in producer_ids.items():
-                yield b"i" + stream_id + length + producer + idempotent_id
 
     def load(self, part: bytes) -> None:
         """Restore the settings (`p`) or one remembered id (`i`) from a part that `dump` has
@@ -142,6 +147,12 @@ class Producers:
             > producer_start + int.from_bytes(part[1 + ID_BYTES : producer_start], "big")
             > producer_start
         )
+
+
+def encode_idempotent_id_part(producer: bytes, idempotent_id: bytes, stream_id: StreamId) -> bytes:
+    """Encode a remembered id as a part of a dump."""
+    length = len(producer).to_bytes(_LENGTH_BYTES, "big")
+    return b"i" + stream_id + length + producer + idempotent_id
 
 
 def auto_idempotent_id(fields_and_values: Request) -> bytes:
