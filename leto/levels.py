@@ -87,6 +87,9 @@ PARTIAL_BATCHES_LEVEL: Final = 6
 
 # Level 7.
 
+EVICTION_LEVEL: Final = 7
+"""The control command `EVICT`, and the settings that govern it; see `leto.kv.eviction`."""
+
 
 def level_of_version(version: str) -> int:
     """Return the command level that is needed for the commands that `version` introduced.

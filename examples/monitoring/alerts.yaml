@@ -116,15 +116,17 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}."
           remedy: "Delete keys or other files, or enlarge the disk. `INFO memory` shows the size of the data."
       - alert: LetoMemoryIsFull
-        expr: max by (job) (leto_data_bytes / leto_data_max_bytes) >= 1
+        expr: max by (job) (leto_health_condition{condition="memory_full"})
         for: 10s
         labels: {severity: critical}
         annotations:
           summary: "The data of {{ $labels.job }} has reached the limit `-maxmemory`, so nodes refuse writes that add data."
           remedy: "Delete keys, or give all nodes more memory. If you have set a limit, raise it: `CONFIG SET maxmemory`."
       - alert: LetoMemoryRunsOut
+        # Eviction keeps the data near 90 %, and the node then reports no condition.
         expr: >-
           leto_data_bytes / leto_data_max_bytes > 0.9
+          and on (job, instance) leto_health_condition{condition=~"memory_full|memory_runs_out"}
           or process_resident_memory_bytes{job=~"leto.*"} / leto_memory_max_bytes > 0.9
         for: 5m
         labels: {severity: warning}

@@ -16,6 +16,7 @@ It does not depend on the log, the network or a clock. Reading order:
 - `memory_guard`: rejects requests that would need too much memory.
 - `script_recording`: records a script's writes, and replays them.
 - `sharding`: which shard owns a key.
+- `eviction`: which keys may be evicted.
 - `acl`: users and their permissions.
 - `events`: keyspace notifications.
 - `errors`: error replies.

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from leto.control_commands import CLOCK, LEVEL
-from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, RELAYED
+from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, EVICT, RELAYED
 from leto.kv.sharding.changes import CHANGE_SHARD_MAP
 from leto.kv.state import KeyValueState
 from leto.resp import OK, Reply, Request
@@ -59,6 +59,13 @@ def _publish_relayed(state: KeyValueState, args: Request) -> Reply:
     return OK
 
 
+def _evict(state: KeyValueState, args: Request) -> Reply:
+    """Evict keys from the database `args[0]`. The other arguments are keys and WATCH tokens."""
+    for key, token in zip(args[1::2], args[2::2], strict=True):
+        state.evict_if_allowed(int(args[0]), key, token)
+    return OK
+
+
 def _ok_after(steps: Steps[None]) -> Steps[Reply]:
     yield from steps
     return OK
@@ -71,5 +78,6 @@ CONTROL_HANDLERS: Final[dict[bytes, ControlHandler]] = {
     CHANGE_SHARD_MAP: _change_shard_map,
     CLOCK: _correct_clock,
     COMPARE: _check_consistency,
+    EVICT: _evict,
     RELAYED: _publish_relayed,
 }

@@ -116,6 +116,11 @@ NEGATIVE_TTL: Final = ErrorReply("ERR Invalid TTL value, must be >= 0")
 NEGATIVE_IDLE_TIME: Final = ErrorReply("ERR Invalid IDLETIME value, must be >= 0")
 INVALID_FREQUENCY: Final = ErrorReply("ERR Invalid FREQ value, must be >= 0 and <= 255")
 IDLE_TIME_NOT_TRACKED: Final = ErrorReply("ERR idle times are not tracked")
+IDLE_TIME_NOT_TRACKED_WITH_LFU: Final = ErrorReply(
+    "ERR An LFU maxmemory policy is selected, idle time not tracked."
+    " Please note that when switching between policies at runtime LRU and LFU data will take some time"
+    " to adjust."
+)
 FREQUENCY_NOT_TRACKED: Final = ErrorReply(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked."
     " Please note that when switching between policies at runtime LRU and LFU data will take some time"

@@ -338,6 +338,10 @@ class KeyspaceEvents:
             for key in keyspace.keys_expiring_by(unix_ms):
                 self._queue_event(db_index, "x", "expired", key)
 
+    def record_eviction(self, db_index: int, key: bytes) -> None:
+        """Queue the event for a key that the current request has evicted."""
+        self._queue_event(db_index, "e", "evicted", key)
+
     def _truncate_events(self, count: int) -> None:
         """Drop all queued events after the first `count`, when their command is rolled back."""
         del self._pending_events[count:]

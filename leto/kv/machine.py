@@ -353,7 +353,7 @@ class KeyValueMachine(KeyValueState):
         fork._fork_recorder = ScriptRecorder(fork._databases, fork.script_record, self._read_prng)
         parent_sessions = self._parent_sessions  # set if this is a fork that has used no session
         fork._parent_sessions = self._sessions if parent_sessions is None else parent_sessions
-        fork.shard_map = self.shard_map
+        fork.shard_map, fork.eviction_rules = self.shard_map, self.eviction_rules
         fork._read_prng = self._read_prng
         return fork
 
@@ -543,6 +543,7 @@ class KeyValueMachine(KeyValueState):
         Return the object through which the log must be applied from now on.
         """
         self._events = KeyspaceEvents(self, self._execute_to_end, classes) if classes else None
+        self._on_evicted = None if self._events is None else self._events.record_eviction
         return self._events or self
 
     def is_read_only(self, request: Request) -> bool:

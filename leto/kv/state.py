@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from zlib import crc32
 
 from leto.kv.acl import Users
+from leto.kv.eviction import EvictionRules, parse_eviction_rules
 from leto.kv.generic import commands as keys
 from leto.kv.rdb import write_dump
+from leto.kv.requests.transactions import watch_token_of
 from leto.kv.sharding.changes import BEGIN, StoredShardMap
 from leto.kv.sharding.slots import first_session_id
 from leto.kv.storage.databases import LIBRARIES_DB, SETTINGS_DB, Databases, release_databases
@@ -85,6 +87,11 @@ class KeyValueState:
         self._on_consistency_check: ConsistencyCheckHook | None = None
         self.on_transaction_progress: TransactionProgressHook | None = None
         self.publish: Publish = lambda _channel, _message, _is_sharded: 0
+        # Derived from the settings. None if the policy is `noeviction`.
+        self.eviction_rules: EvictionRules | None = None
+        self.evicted_count = 0  # keys evicted on this node since its statistics were reset
+        # Called with the database index and the key, while keyspace notifications are enabled.
+        self._on_evicted: Callable[[int, bytes], None] | None = None
         self.shard_map: ShardMap | None = None  # None while the cluster has only one shard
         # Called with the arguments of each shard map change, or with none after a snapshot is
         # restored.
@@ -103,7 +110,18 @@ class KeyValueState:
         """Store cluster-wide settings, and call the hook."""
         for name, value in settings.items():
             self._databases[SETTINGS_DB].put(name, value)
+        self.eviction_rules = parse_eviction_rules(self.settings)
         self._on_settings_changed()
+
+    def evict_if_allowed(self, db_index: int, key: bytes, token: bytes) -> None:
+        """Evict a key if the rules allow it, and if its WATCH token is still `token`."""
+        rules, keyspace = self.eviction_rules, self._databases[db_index]
+        if rules is None or not rules.allows(db_index, keyspace, key):
+            return
+        if watch_token_of(keyspace, key) == token and keyspace.remove(key):
+            self.evicted_count += 1
+            if self._on_evicted is not None:
+                self._on_evicted(db_index, key)
 
     def change_users(self, args: Request) -> Reply:
         """Apply the arguments of a `CHANGE_USERS` request, call the hook, and return the reply."""
@@ -186,6 +204,11 @@ class KeyValueState:
     def memory_bytes(self) -> int:
         """An estimate of the memory that keys, values and sessions occupy."""
         return self._databases.memory_bytes + self._sessions.memory_bytes
+
+    @property
+    def usage_statistics_bytes(self) -> int:
+        """An estimate of the memory that this node's statistics for eviction occupy."""
+        return sum([keyspace.usage.memory_bytes for keyspace in self._databases if keyspace.usage])
 
     def freeze(self) -> FrozenState:
         """Return a copy-on-write view of the whole state, for a snapshot or a consistency check."""
@@ -363,6 +386,7 @@ class KeyValueState:
         self._databases.set_time(self.unix_ms)  # includes databases that are not in the snapshot
         self._snapshot_reader = None
         self.users.on_restored()
+        self.eviction_rules = parse_eviction_rules(self.settings)
         self._on_users_changed(None)
         self._on_settings_changed()
         self.shard_map = self.stored_shard_map.load()
@@ -380,6 +404,7 @@ class KeyValueState:
         """Reset the data, sessions, command level and clock correction to their initial values."""
         self.set_command_level(1)
         self.correction_ms = 0
+        self.eviction_rules = None
         self._databases.pause_expiry(0)
         self._databases.begin_restore()
         self.shard_map = self.stored_shard_map.load()

@@ -11,6 +11,7 @@ The modules, in reading order:
     - `auth`: authentication with the cluster's secret.
     - `forwarding`: the requests that followers forward to the leader.
     - `consistency_check`: the messages for comparing the nodes' data.
+    - `usage_report`: the reads and the memory limit that nodes report for eviction.
     - `messages`: the table of frame types, and the encoding of Raft's messages.
 """
 
@@ -43,6 +44,7 @@ from leto.wire.messages import (
     encode,
     encode_as_body,
 )
+from leto.wire.usage_report import UsageReport
 from leto.wire.values import NO_CLUSTER, ClusterId
 
 __all__ = [
@@ -80,6 +82,7 @@ __all__ = [
     "ServerMessage",
     "Subject",
     "Unreadable",
+    "UsageReport",
     "Word",
     "check_hello",
     "compute_proof",

@@ -62,6 +62,7 @@ from leto.wire.handshake import (
     read_hello,
     read_ping,
 )
+from leto.wire.usage_report import UsageReport, put_usage_report, read_usage_report
 from leto.wire.values import (
     FIRST_PAYLOAD_OFFSET,
     U8,
@@ -80,7 +81,12 @@ from leto.wire.values import (
 )
 
 ServerMessage: TypeAlias = (
-    ForwardedBatch | BatchRejected | ForwardedAdminCommand | AdminCommandResponse | CheckMessage
+    ForwardedBatch
+    | BatchRejected
+    | ForwardedAdminCommand
+    | AdminCommandResponse
+    | CheckMessage
+    | UsageReport
 )
 """The messages outside Raft and connection management: forwarding and consistency checks."""
 
@@ -368,6 +374,7 @@ _CODECS: Final = (
     _make_codec(7, ForwardedAdminCommand, put_admin_command, read_admin_command),
     _make_codec(8, AdminCommandResponse, put_admin_response, read_admin_response),
     _make_codec(9, CheckMessage, put_check_message, read_check_message),
+    _make_codec(10, UsageReport, put_usage_report, read_usage_report),
     _make_codec(16, AppendEntries, _encode_append, _read_append),
     _make_codec(17, AppendEntriesResponse, _encode_append_response, _read_append_response),
     _make_codec(18, PreVote, _encode_pre_vote, _read_pre_vote),

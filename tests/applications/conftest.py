@@ -1,7 +1,9 @@
 """Three nodes that forward, as applications meet them: one address, and leaders that die."""
 
+import shutil
 import threading
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -48,3 +50,12 @@ def cluster(new_node):
     for node in others:
         start(node)
     return Cluster([first, *others])
+
+
+@pytest.fixture
+def node_js():
+    """Where Node.js is, if `npm ci` has been run in this folder."""
+    found = shutil.which("node")
+    if found is None or not (Path(__file__).parent / "node_modules" / "bullmq").is_dir():
+        pytest.skip("node is not installed, or `npm ci` was not run in tests/applications")
+    return found

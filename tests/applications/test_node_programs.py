@@ -1,7 +1,6 @@
 """Node's usual Redis programs, unmodified, while the leader dies."""
 
 import json
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -12,15 +11,6 @@ pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("applications")]
 
 HERE = Path(__file__).parent
 MANY = 40
-
-
-@pytest.fixture
-def node_js():
-    """Where Node.js is, if `npm ci` has been run in this folder."""
-    found = shutil.which("node")
-    if found is None or not (HERE / "node_modules" / "bullmq").is_dir():
-        pytest.skip("node is not installed, or `npm ci` was not run in tests/applications")
-    return found
 
 
 def test_ioredis_node_redis_and_bullmq_do_everything_once(cluster, node_js):

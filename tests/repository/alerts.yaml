@@ -136,6 +136,7 @@ tests:
       - {series: 'leto_two_clusters{job="leto", instance="a1"}', values: 1x120}
       - {series: 'leto_data_bytes{job="leto", instance="a1"}', values: 100x120}
       - {series: 'leto_data_max_bytes{job="leto", instance="a1"}', values: 100x120}
+      - {series: 'leto_health_condition{job="leto", instance="a1", condition="memory_full", severity="problem"}', values: 1x120}
       - {series: 'leto_memory_max_bytes{job="leto", instance="a1"}', values: 1000x120}
       - {series: 'process_resident_memory_bytes{job="leto", instance="a1"}', values: 950x120}
     promql_expr_test:

@@ -79,6 +79,9 @@ class _NodeCollector(Collector):
         version, requests = server.settings.version, server.clients.statistics.request_count
         yield InfoMetricFamily("leto_build", "The version of Leto", {"version": version})
         yield CounterMetricFamily("leto_requests", "Commands received from clients", requests)
+        yield CounterMetricFamily(
+            "leto_evicted_keys", "Keys evicted because of maxmemory", server.evicted_key_count
+        )
         yield _histogram(
             "leto_commit_seconds",
             "Time from the proposal of a batch by this leader to its commitment",

@@ -9,6 +9,7 @@ from leto.kv import errors
 from leto.kv.commands.options import at_least_parser, read_options
 from leto.kv.commands.table import CommandGroup
 from leto.kv.storage.collection import Value
+from leto.kv.storage.key_usage import frequency_of, idle_ms_of, new_usage
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES, Keyspace
 from leto.kv.storage.paged_string import (
     STRING_TYPES,
@@ -45,13 +46,25 @@ def _object_encoding(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> 
 
 
 @command("OBJECT FREQ key", "RO; 4.0.0", "Return how often a key is used")
-def _object_freq(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return None if keyspace.get(arguments[2]) is None else errors.FREQUENCY_NOT_TRACKED
+def _object_freq(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    key, statistics = arguments[2], keyspace.usage
+    if keyspace.get(key) is None:
+        return None
+    if statistics is None or not statistics.is_lfu:
+        return errors.FREQUENCY_NOT_TRACKED
+    return frequency_of(statistics.get(key) or new_usage(stamp_ms), stamp_ms)
 
 
 @command("OBJECT IDLETIME key", "RO; 2.2.3", "Return the seconds since a key was last used")
-def _object_idletime(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
-    return None if keyspace.get(arguments[2]) is None else errors.IDLE_TIME_NOT_TRACKED
+def _object_idletime(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    key, statistics = arguments[2], keyspace.usage
+    if keyspace.get(key) is None:
+        return None
+    if statistics is None:
+        return errors.IDLE_TIME_NOT_TRACKED
+    if statistics.is_lfu:
+        return errors.IDLE_TIME_NOT_TRACKED_WITH_LFU
+    return idle_ms_of(statistics.get(key) or new_usage(stamp_ms), stamp_ms) // 1000
 
 
 @command("OBJECT REFCOUNT key", "RO; 2.2.3", "Return how many keys share the value")

@@ -54,6 +54,12 @@ RELAYED: Final = b"RELAYED"
 `DATABASE 0 RELAYED (PUBLISH | SPUBLISH) channel message`
 """
 
+EVICT: Final = b"EVICT"
+"""The eviction of keys that still have these WATCH tokens. It requires command level 7.
+
+`DATABASE 0 EVICT database-index key token [key token ...]`
+"""
+
 _ENVELOPE_PREFIXES: Final = frozenset([DATABASE, FORWARDED, DENY_GROWTH, AS_USER])
 
 

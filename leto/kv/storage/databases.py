@@ -174,7 +174,7 @@ class Databases:
             keyspace.entry_index = self.database_0.entry_index
             keyspace.undo, keyspace.meter = self._undo, self.meter
             if db_index < DATABASE_COUNT:
-                keyspace.dirty_keys = self._dirty_keys
+                keyspace.track_dirty_keys(self._dirty_keys)
                 keyspace.pause_expiry(self.database_0.expiry_paused_until_ms)
                 keyspace.key_filter = self.database_0.key_filter
         return keyspace
@@ -257,7 +257,10 @@ class Databases:
     @property
     def has_unfreed_values(self) -> bool:
         """True if deleted values are still waiting to be freed."""
-        return any(keyspace.unfreed_count for keyspace in self._keyspaces.values())
+        for keyspace in self._keyspaces.values():  # noqa: SIM110 - `any` is slower
+            if keyspace.unfreed_count:
+                return True
+        return False
 
     def free_some(self) -> None:
         """Free a bounded amount of deleted data in each database, including the internal ones."""
@@ -342,7 +345,7 @@ class Databases:
         """Record each modified key in `dirty_keys` from now on. None stops the tracking."""
         self._dirty_keys = dirty_keys
         for keyspace in self:
-            keyspace.dirty_keys = dirty_keys
+            keyspace.track_dirty_keys(dirty_keys)
 
     def set_key_filter(self, key_filter: Callable[[bytes], bool] | None) -> None:
         """Hide the keys in client databases for which `key_filter` is false. None hides no keys."""

@@ -38,6 +38,7 @@ import attrs
 from leto.kv import errors
 from leto.kv.storage.collection import Collection, Value
 from leto.kv.storage.expiry_index import ExpiryIndex
+from leto.kv.storage.key_usage import KeyUsage
 from leto.kv.storage.lazy_free import LazyFreeQueue
 from leto.kv.storage.meter import COPIED_BYTES_PER_WORK_UNIT, ResourceMeter
 from leto.kv.storage.paged_string import (
@@ -209,11 +210,22 @@ class Keyspace:
         self.blocking_keys: dict[bytes, None] = {}  # the keys that clients are blocked on
         # Blocking keys that changed, until `Databases.pop_ready_keys` collects them.
         self.ready_keys: dict[bytes, None] = {}
-        # Set by `Databases` while modified keys are tracked.
-        self.dirty_keys: DirtyKeys | None = None
+        self._dirty_keys: DirtyKeys | None = None  # see `track_dirty_keys`
+        self.usage: KeyUsage | None = None  # see `track_usage`; a copy only reads the original's
+        self._reports_changes = False  # one of those two needs to know which keys change
         # Set by `Databases` while keys of other shards are still stored. Keys for which it returns
         # false are hidden from commands that list keys.
         self.key_filter: Callable[[bytes], bool] | None = None
+
+    def track_dirty_keys(self, dirty_keys: DirtyKeys | None) -> None:
+        """Record each modified key in `dirty_keys` from now on. None stops the tracking."""
+        self._dirty_keys = dirty_keys
+        self._reports_changes = dirty_keys is not None or self.usage is not None
+
+    def track_usage(self, usage: KeyUsage | None) -> None:
+        """Report each modified key to these statistics from now on. None stops the reports."""
+        self.usage = usage
+        self._reports_changes = usage is not None or self._dirty_keys is not None
 
     # Reading.
 
@@ -245,6 +257,14 @@ class Keyspace:
             + self._key_count * KEY_OVERHEAD_BYTES
             + (len(self._expiry.keys) + len(self._expiry.elements)) * EXPIRY_OVERHEAD_BYTES
         )
+
+    def memory_bytes_of(self, key: bytes) -> int:
+        """Return the part of `memory_bytes` that deleting a visible key would free."""
+        value = self.get(key)
+        assert value is not None, "the key is visible"
+        value_bytes = len(value) if isinstance(value, STRING_TYPES) else value.size_bytes
+        expiry_bytes = 0 if self.expires_at_ms(key) is None else EXPIRY_OVERHEAD_BYTES
+        return KEY_OVERHEAD_BYTES + len(key) + value_bytes + expiry_bytes
 
     def get(self, key: bytes) -> Value | None:
         """Return the value of a key, or None if the key is missing or has expired."""
@@ -552,8 +572,10 @@ class Keyspace:
                     partial(self._undo_key_change, key, self.get(key), self.expires_at_ms(key))
                 )
         self.ready_keys = self.blocking_keys.copy()
-        if self.dirty_keys is not None:
-            self.dirty_keys[None] = None  # the key None means that every key has changed
+        if self._dirty_keys is not None:
+            self._dirty_keys[None] = None  # the key None means that every key has changed
+        if self._reports_changes and self.usage is not None:
+            self.usage.is_obsolete = True
         self._lazy_free.add_buckets([bucket.values for bucket in _iter_buckets(self._rows)])
         self._rows = _EMPTY_ROWS.copy()
         self._expiry.clear()
@@ -653,8 +675,8 @@ class Keyspace:
     def _hide_expired_keys(self) -> None:
         """Make all keys that have expired by now invisible, without deleting them yet."""
         expiry = self._expiry
-        if self.dirty_keys is not None:
-            self.dirty_keys.update(dict.fromkeys(expiry.keys_expiring_by(self.stamp_ms)))
+        if self._dirty_keys is not None:
+            self._dirty_keys.update(dict.fromkeys(expiry.keys_expiring_by(self.stamp_ms)))
         due_count = expiry.count_due_keys(self.stamp_ms)
         self.expired_count += due_count - expiry.unswept_count
         expiry.unswept_count = due_count
@@ -792,6 +814,7 @@ class Keyspace:
         copy.change_count, copy.prng.state = self.change_count, self.prng.state
         copy._generation, copy.key_filter = self._generation + _FORK_GENERATION, self.key_filter
         copy._key_count, copy._stored_bytes = self._key_count, self._stored_bytes
+        copy.usage = self.usage
         return copy
 
     def _writable_bucket(self, key: bytes) -> _Bucket:
@@ -812,9 +835,9 @@ class Keyspace:
             # Delete the key before the change, so that a recreated key is listed last whether or
             # not the sweep has already deleted it.
             # It was already marked dirty when it expired.
-            saved_dirty_keys, self.dirty_keys = self.dirty_keys, None
+            saved_dirty_keys, self._dirty_keys = self._dirty_keys, None
             self._remove(bucket, key)
-            self.dirty_keys = saved_dirty_keys
+            self._dirty_keys = saved_dirty_keys
         if self.undo is not None:
             value, expires_at_ms = bucket.values.get(key), bucket.expires_at_ms.get(key)
             self.undo.add(partial(self._undo_key_change, key, value, expires_at_ms))
@@ -884,8 +907,8 @@ class Keyspace:
             self._expiry.elements.remove((old_element_expiry_ms, key))
         if self.blocking_keys and key in self.blocking_keys:
             self.ready_keys[key] = None
-        if self.dirty_keys is not None:
-            self.dirty_keys[key] = None
+        if self._reports_changes:
+            self._report_change(key)
 
     def discard(self, value: Collection) -> None:
         """Queue a deleted collection to be freed incrementally, if it is large.
@@ -930,8 +953,15 @@ class Keyspace:
         """Mark a key as ready for blocked clients, and as dirty if keys are being tracked."""
         if self.blocking_keys and key in self.blocking_keys:
             self.ready_keys[key] = None
-        if self.dirty_keys is not None:
-            self.dirty_keys[key] = None
+        if self._reports_changes:
+            self._report_change(key)
+
+    def _report_change(self, key: bytes) -> None:
+        """Report a modified key to client-side caching and to the statistics for eviction."""
+        if self._dirty_keys is not None:
+            self._dirty_keys[key] = None
+        if self.usage is not None:
+            self.usage.changed_keys[key] = None
 
     def _remove_expiry(self, bucket: _Bucket, key: bytes) -> bool:
         """Remove a key's expiry time from its bucket and the index. Return whether it had one."""

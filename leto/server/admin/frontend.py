@@ -23,7 +23,7 @@ from leto.server.clients.dispatch import CommandDispatcher
 from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
 from leto.server.runtime_config import RuntimeConfig
-from leto.wire import CheckMessage
+from leto.wire import AdminCommandResponse, ForwardedAdminCommand
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -160,5 +160,6 @@ class AdminFrontend:
 
     def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
         """Handle a message from the frontend of another node."""
-        if not isinstance(message, CheckMessage):  # only the key-value frontend handles these
+        # Only the key-value frontend handles the other messages.
+        if isinstance(message, ForwardedAdminCommand | AdminCommandResponse):
             self.leader_commands.on_peer_message(sender, message)

@@ -147,7 +147,10 @@ def check_memory(server: ServerStatus) -> Iterator[Condition]:
             f"memory full: the data of {name} has reached -maxmemory, so it refuses writes that add"
             f" data: {remedy}",
         )
-    elif MEMORY_WARNING_FRACTION * data_max_bytes < data_bytes < data_max_bytes:
+    elif (
+        MEMORY_WARNING_FRACTION * data_max_bytes < data_bytes < data_max_bytes
+        and not server.can_evict()
+    ):
         yield Condition(
             "memory_runs_out",
             Severity.WARNING,
@@ -418,8 +421,9 @@ def memory_remedy(*, is_limit_derived: bool) -> str:
 
 
 def is_memory_full(server: ServerStatus) -> bool:
-    """Return whether the data has reached `maxmemory`, so that no data can be added."""
-    return 0 < server.runtime_config.memory_max_bytes <= server.machine.memory_bytes
+    """Return whether the data has reached `maxmemory`, and eviction cannot free any memory."""
+    is_at_limit = 0 < server.runtime_config.memory_max_bytes <= server.machine.memory_bytes
+    return is_at_limit and not server.can_evict()
 
 
 def spare_voter_count(server: ServerStatus) -> int | None:

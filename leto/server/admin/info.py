@@ -13,6 +13,7 @@ from typing import Final
 
 from leto.kv import REDIS_VERSION, CommandGroup, errors
 from leto.kv import Kind as CommandKind
+from leto.kv.eviction import POLICY_PARAMETER
 from leto.kv.storage.keyspace import EXPIRY_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES
 from leto.raft.configuration import Member
 from leto.raft.types import NodeId
@@ -278,7 +279,7 @@ def _memory_fields(server: ServerStatus) -> InfoFields:
     yield "maxmemory", server.runtime_config.memory_max_bytes
     yield "maxmemory_human", _format_size(server.runtime_config.memory_max_bytes)
     yield "maxmemory_auto", int(server.runtime_config.derives_memory_max)
-    yield "maxmemory_policy", "noeviction"
+    yield "maxmemory_policy", server.eviction_parameters[POLICY_PARAMETER].decode()
     yield "mem_allocator", "libc"
 
 
@@ -339,7 +340,7 @@ def _stats_fields(server: ServerStatus) -> InfoFields:
     yield "total_error_replies", sum(server.clients.statistics.error_counts.values())
     yield "instantaneous_ops_per_sec", server.clients.statistics.requests_per_second()
     yield "rejected_connections", server.clients.statistics.rejected_count
-    yield "evicted_keys", 0
+    yield "evicted_keys", server.evicted_key_count
     yield "evicted_clients", server.clients.memory_rejection_count
     for kind, name in _SUBSCRIPTION_FIELDS.items():
         yield name, len(server.clients.pubsub.subscribers[kind])

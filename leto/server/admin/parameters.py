@@ -2,9 +2,10 @@
 A *turn* is one iteration of the event loop; the `Turn` object collects its I/O actions.
 
 Clients and tools adapt their behaviour to these parameters, so Leto offers those that have a
-meaning here. There are three kinds:
+meaning here. There are four kinds:
 
 - Adjustable parameters are stored in `RuntimeConfig`, and accept any valid value.
+- The parameters of eviction are part of the replicated state; see `leto.kv.eviction`.
 - Tuning parameters control how Redis stores and replicates values. Leto accepts and reports them,
   so that programs that set them keep working, but they have no effect.
 - All others are fixed by the node's flags or by design, and accept only their current value.
@@ -19,7 +20,9 @@ import attrs
 from leto.kv import DATABASE_COUNT, errors
 from leto.kv.errors import PATTERNS_TOO_LONG
 from leto.kv.events import ALL_EVENT_CLASSES, SPECIAL_EVENT_CLASSES, parse_event_classes
+from leto.kv.eviction import EVICTION_DEFAULTS, eviction_parameters, parse_eviction_parameter
 from leto.kv.generic.glob import PATTERNS_BYTES_MAX, filter_by_glob
+from leto.levels import EVICTION_LEVEL
 from leto.resp import ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
 from leto.server.world import KeepAlive
@@ -34,7 +37,7 @@ _ALWAYS_DURABLE_REASON: Final = "each write is on the disks of a majority before
 _IMMUTABLE_REASONS: Final = {
     b"appendfsync": _ALWAYS_DURABLE_REASON,
     b"appendonly": _ALWAYS_DURABLE_REASON,
-    b"maxmemory-policy": "nothing is evicted here: at maxmemory writes are refused",
+    **dict.fromkeys(EVICTION_DEFAULTS, "the nodes of a program have no keys to evict"),
     b"replicaof": "nodes follow their leader: RAFT TRANSFER chooses another one",
     b"save": f"{_ALWAYS_DURABLE_REASON}, and snapshots are taken as the log grows",
     b"slaveof": "nodes follow their leader: RAFT TRANSFER chooses another one",
@@ -124,7 +127,7 @@ class ConfigChanges:
     @property
     def must_persist(self) -> bool:
         """True if the changes must go through the log; tuning parameters may be lost on restart."""
-        return not {_KEYSPACE_EVENTS, _MAXMEMORY}.isdisjoint(self.cluster_wide)
+        return not {_KEYSPACE_EVENTS, _MAXMEMORY, *EVICTION_DEFAULTS}.isdisjoint(self.cluster_wide)
 
     def apply(self, status: ServerStatus) -> None:
         """Apply the new values to this node's runtime configuration.
@@ -197,6 +200,11 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
             if isinstance(parsed, str):
                 return _config_set_error(display_name, parsed)
             changes.numeric_values[_NUMERIC_PARAMETERS[name].field] = parsed
+        elif name in EVICTION_DEFAULTS and status.store is not None:
+            stored_value = parse_eviction_parameter(name, value)
+            if isinstance(stored_value, str):
+                return _config_set_error(display_name, stored_value)
+            changes.cluster_wide[name] = stored_value
         elif canonical_name in TUNING_DEFAULTS:
             if rejection := _check_tuning_value(status, canonical_name, value):
                 return _config_set_error(display_name, rejection)
@@ -208,7 +216,22 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
             )
         if name in {_KEYSPACE_EVENTS, _MAXMEMORY} or canonical_name in TUNING_DEFAULTS:
             changes.cluster_wide[canonical_name] = value
+    _omit_defaults_before_upgrade(status, changes.cluster_wide)
     return changes
+
+
+def _omit_defaults_before_upgrade(status: ServerStatus, settings: dict[bytes, bytes]) -> None:
+    """Remove the parameters of eviction from `settings` if they need not and cannot be replicated.
+
+    Until the log supports eviction, they have their default values. A CONFIG SET that only repeats
+    those changes nothing, so it succeeds without RAFT UPGRADE.
+    """
+    view = status.cluster_view
+    is_level_known = view is not None and view.has_replayed_log
+    are_defaults = eviction_parameters(settings) == EVICTION_DEFAULTS
+    if are_defaults and is_level_known and status.machine.command_level < EVICTION_LEVEL:
+        for name in EVICTION_DEFAULTS:
+            settings.pop(name, None)
 
 
 def _check_tuning_value(status: ServerStatus, name: bytes, value: bytes) -> str:
@@ -292,7 +315,7 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
         b"daemonize": b"no",
         b"databases": b"%d" % DATABASE_COUNT,
         b"io-threads": b"1",
-        b"maxmemory-policy": b"noeviction",
+        **status.eviction_parameters,
         _KEYSPACE_EVENTS: runtime_config.keyspace_events.encode(),
         b"port": b"%d" % settings.listen_address.port,
         b"protected-mode": b"yes" if settings.protected_mode else b"no",

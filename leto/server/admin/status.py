@@ -10,6 +10,7 @@ from typing import TypeAlias
 import attrs
 
 from leto.kv import KeyValueMachine
+from leto.kv.eviction import eviction_parameters
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.server.admin.check_result import CheckResult
@@ -68,6 +69,7 @@ class ServerStatus:
     shard_fields: Callable[[], list[dict[str, str]]] = list
     # Returns the health conditions that concern shards.
     extra_conditions: Callable[[], Iterator[Condition]] = lambda: iter(())
+    can_evict: Callable[[], bool] = lambda: False  # returns whether eviction can free memory
     on_stats_reset: Callable[[], None] = lambda: None
     on_config_change: Callable[[], None] = lambda: None  # called after CONFIG SET
 
@@ -109,6 +111,16 @@ class ServerStatus:
     def commit_lag_us(self, index: Index) -> Micros:
         """Return how long this node has known of committed entries after `index`, at least."""
         return self.commit_history.lag_us(self.turn.now, index)
+
+    @property
+    def evicted_key_count(self) -> int:
+        """The number of keys that were evicted since the start, or since CONFIG RESETSTAT."""
+        return 0 if self.store is None else self.store.evicted_count
+
+    @property
+    def eviction_parameters(self) -> dict[bytes, bytes]:
+        """The values of `maxmemory-policy` and of the parameters that limit eviction."""
+        return eviction_parameters({} if self.store is None else self.store.settings)
 
     def reset_stats(self) -> None:
         """Reset the statistics in INFO, for CONFIG RESETSTAT."""

@@ -109,6 +109,9 @@ def client(
             return _kill_clients(clients, access, connection, args)
         case b"REPLY", (mode,):
             return _set_reply_mode(connection, mode)
+        case b"NO-TOUCH", (switch,) if switch.upper() in {b"ON", b"OFF"}:
+            connection.is_no_touch = switch.upper() == b"ON"
+            return OK
         case b"NO-EVICT" | b"NO-TOUCH", (switch,):
             return OK if switch.upper() in {b"ON", b"OFF"} else errors.SYNTAX
         case ((b"CACHING" | b"PAUSE" | b"TRACKING" | b"UNBLOCK" | b"UNPAUSE"), _):

@@ -60,6 +60,7 @@ def format_client_flags(connection: ClientState) -> str:
         ("t", tracking is not None),
         ("R", tracking is not None and tracking.is_redirect_broken),
         ("B", tracking is not None and tracking.is_broadcast),
+        ("T", connection.is_no_touch),
     ]
     return "".join([letter for letter, is_set in flags if is_set]) or "N"
 

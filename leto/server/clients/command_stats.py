@@ -82,17 +82,17 @@ class CommandStats:
             elif name == group_name and received_at == group_received_at:
                 group_count += count
             else:
-                self._record_calls(group_name, now - group_received_at, group_count)
+                if group_count:
+                    self._record_calls(group_name, now - group_received_at, group_count)
                 group_name, group_received_at, group_count = name, received_at, count
-        self._record_calls(group_name, now - group_received_at, group_count)
+        if group_count:
+            self._record_calls(group_name, now - group_received_at, group_count)
 
     def _record_calls(self, name: str, duration_us: Micros, count: int) -> None:
         """Add `count` calls with the same duration to the command's total time and histogram.
 
         The histogram's bucket is the duration rounded down to its `_PRECISION_BITS` leading bits.
         """
-        if not count:
-            return
         self._total_us[name] += duration_us * count
         histogram, shift = (
             self._histograms[name],

@@ -186,7 +186,7 @@ def reset(connection: ClientConnection, clients: ClientTable) -> Reply:
     connection.protocol = RESP2
     connection.try_set_name(b"")
     connection.db_index = 0
-    connection.reads_locally = False
+    connection.reads_locally = connection.is_no_touch = False
     connection.replies.set_mode(ReplyMode.ON)
     connection.reset_transaction()
     clients.unsubscribe(connection)

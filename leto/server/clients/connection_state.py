@@ -131,6 +131,7 @@ class ClientState:
         self.library_info: dict[str, bytes] = {}  # CLIENT SETINFO: lib-name, lib-ver
         self.db_index = 0
         self.reads_locally = False
+        self.is_no_touch = False  # CLIENT NO-TOUCH: its reads do not count for eviction
         self.is_ahead_of_node = False  # the leader has served this client: local data may be stale
         self.client_mode = ClientMode.PLAIN
         self.transaction: TransactionQueue | None = None  # set between MULTI and EXEC

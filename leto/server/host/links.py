@@ -58,6 +58,7 @@ from leto.wire import (
     Ping,
     Proof,
     ServerMessage,
+    UsageReport,
     check_hello,
     encode,
     encode_as_body,
@@ -65,7 +66,8 @@ from leto.wire import (
 
 _NON_RAFT_MESSAGES = (
     *(Hello, Ping, Goodbye, Proof),
-    *(ForwardedBatch, BatchRejected, ForwardedAdminCommand, AdminCommandResponse, CheckMessage),
+    *(ForwardedBatch, BatchRejected, ForwardedAdminCommand, AdminCommandResponse),
+    *(CheckMessage, UsageReport),
 )
 
 _REJECTION_REASONS_MAX = 1_000  # bounds the table that counts rejections by reason
@@ -205,7 +207,7 @@ class Links(LinkOwner):
 
         The message is dropped if there is no link, or if it is bulky and the link is backlogged.
 
-        A bulky message carries log entries or snapshot data, which Raft retransmits.
+        A bulky message carries log entries or snapshot data, which Raft retransmits, or statistics.
         """
         link = self._newest_links.get(to)
         if link is None:
@@ -344,6 +346,7 @@ class Links(LinkOwner):
                 | ForwardedAdminCommand()
                 | AdminCommandResponse()
                 | CheckMessage()
+                | UsageReport()
             ):
                 self._listener.on_peer_message(link.hello.node_id, message)
             case _:
@@ -737,10 +740,10 @@ class Links(LinkOwner):
 
 
 def _is_bulky(message: Message | ServerMessage) -> bool:
-    """Return whether a message carries entries or snapshot data, and may thus be dropped."""
+    """Return whether a message carries entries, snapshot data or statistics, and may be dropped."""
     if isinstance(message, AppendEntries):
         return bool(message.entries)  # heartbeats must never be dropped
-    return isinstance(message, InstallSnapshot)
+    return isinstance(message, InstallSnapshot | UsageReport)
 
 
 def _removed_text(hello: Hello) -> str:

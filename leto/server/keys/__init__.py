@@ -11,6 +11,8 @@ Reading order:
   CLIENT. `slowlog`, `latencies` and `slowlog_command` implement SLOWLOG and LATENCY.
 - `acl_command` serves ACL, `boot_acl` provides the users until a leader is known, and
   `cluster_config` replicates CONFIG SET.
+- `eviction` evicts keys when memory runs short, which `victims` chooses by the statistics of
+  `usage_tracker` and `read_reports`.
 - `consistency_check` compares the data of all nodes, and `memory_limit` derives `maxmemory`.
   `keyspace_info` and `keyspace_stats` provide INFO's fields about keys.
 """

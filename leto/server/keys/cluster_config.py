@@ -4,8 +4,8 @@ A *control command* is one of Leto's internal log commands.
 These changes are replicated through the log, so that all nodes use them, including nodes that join
 later. `leto.server.admin.config_command` changes the settings of a single node.
 
-Invariant: an acknowledged change of `notify-keyspace-events` or `maxmemory` survives a restart. If
-the change cannot be written to the log, it is rejected.
+Invariant: an acknowledged change of `notify-keyspace-events`, `maxmemory` or a parameter of
+eviction survives a restart. If the change cannot be written to the log, it is rejected.
 """
 
 from collections.abc import Sequence
@@ -15,7 +15,8 @@ import attrs
 
 from leto.control_commands import control_command
 from leto.kv import CHANGE_SETTINGS, KeyValueMachine
-from leto.levels import SETTINGS_LEVEL
+from leto.kv.eviction import EVICTION_DEFAULTS
+from leto.levels import EVICTION_LEVEL, SETTINGS_LEVEL
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.admin.config_command import config_reply
 from leto.server.admin.parameters import ConfigChanges, parse_config_changes
@@ -78,7 +79,7 @@ class ClusterConfig:
             changes = parse_config_changes(self._status, request[2:])
             if isinstance(changes, ErrorReply) or not changes.cluster_wide:
                 continue
-            rejection = self._check_can_replicate()
+            rejection = self._check_can_replicate(changes)
             if rejection is None:
                 control_commands.append(_to_control_command(changes))
             elif changes.must_persist:
@@ -101,7 +102,7 @@ class ClusterConfig:
         if isinstance(changes, ErrorReply):
             connection.reply(changes)
             return
-        rejection = self._check_can_replicate() if changes.cluster_wide else None
+        rejection = self._check_can_replicate(changes) if changes.cluster_wide else None
         if rejection is not None and changes.must_persist:
             connection.reply(rejection)
             return
@@ -125,14 +126,16 @@ class ClusterConfig:
         else:
             connection.reply(apply_on_success(OK))
 
-    def _check_can_replicate(self) -> ErrorReply | None:
+    def _check_can_replicate(self, changes: ConfigChanges) -> ErrorReply | None:
         """Return the error if a settings change cannot be written to the log now, or else None.
 
         A follower always forwards such a change to the leader (`force_forward`). The log's command
-        level, the version of its features, must be at least `SETTINGS_LEVEL`.
+        level, the version of its features, must be high enough for these settings.
         """
+        changes_eviction = any(name in EVICTION_DEFAULTS for name in changes.cluster_wide)
+        required_level = EVICTION_LEVEL if changes_eviction else SETTINGS_LEVEL
         rejection = self._admission.check_write(force_forward=True)
-        if rejection is None and self._upgrade.effective_level < SETTINGS_LEVEL:
+        if rejection is None and self._upgrade.effective_level < required_level:
             return self._upgrade.upgrade_needed_error("config set")
         return rejection
 

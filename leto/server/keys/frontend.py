@@ -22,6 +22,7 @@ from leto.server.keys.boot_acl import BootAcl
 from leto.server.keys.client_command import client
 from leto.server.keys.cluster_config import ClusterConfig
 from leto.server.keys.consistency_check import ConsistencyCheck
+from leto.server.keys.eviction import Eviction
 from leto.server.keys.interceptors import Interceptors
 from leto.server.keys.key_clients import KeyValueClientTable
 from leto.server.keys.keyspace_info import KeyspaceInfo
@@ -36,7 +37,7 @@ from leto.server.keys.tracking import ClientTracking
 from leto.server.keys.transactions import Transactions
 from leto.server.runtime_config import RuntimeConfig
 from leto.server.sharding.manager import ShardManager
-from leto.wire import CheckMessage
+from leto.wire import CheckMessage, UsageReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -113,6 +114,8 @@ class KeyValueFrontend(AdminFrontend):
         super().__init__(host, log, runtime_config, clients, access_control, process_usage)
         self._register_status_hooks(machine)
         self._memory_limit = MemoryLimit(turn, self.status, machine.sandbox)
+        self._eviction = Eviction(host, log, machine, self.status)
+        self.status.can_evict = self._eviction.can_free_memory
         self._acl = AclCommands(self.status, timers, submitter, log.upgrade, host.secure_random)
         cluster_config = ClusterConfig(
             self.status, machine, timers, log.admission, log.upgrade, submitter, self._acl
@@ -180,6 +183,12 @@ class KeyValueFrontend(AdminFrontend):
             self._log.applier.set_target(self._machine.configure_keyspace_events(events))
         self._tracking.enforce_key_limit()
         self._interceptors.refresh_hooks()
+        self._eviction.on_reconfigured()
+        memory_limit = self._memory_limit
+        if self._machine.eviction_rules is None:
+            self._log.admission.available_memory_bytes = memory_limit.available_bytes
+        else:
+            self._log.admission.available_memory_bytes = memory_limit.available_bytes_with_eviction
 
     # --- node lifecycle ---
 
@@ -207,6 +216,7 @@ class KeyValueFrontend(AdminFrontend):
         to the state machine and to the parts that build replies.
         """
         self._memory_limit.update()
+        self._eviction.on_limit_updated()
         bytes_max = self._machine.read_bytes_max = self._memory_limit.temporary_bytes_max
         self._log.reads.reply_bytes_max = self._log.applier.reply_bytes_max = bytes_max
 
@@ -225,13 +235,17 @@ class KeyValueFrontend(AdminFrontend):
         """Record the commands that completed in this turn in SLOWLOG and in the statistics."""
         if self._slowlog.pending:
             self._slowlog.record_completed()
+        if self._eviction.is_enabled:
+            self._eviction.record_reads(self._command_stats.completed)
         self._command_stats.end_turn(self._turn.now)
 
     # --- events of the replicated log ---
 
     def on_applied(self) -> None:
-        """Serve blocked clients after entries were applied, and start freeing deleted values."""
+        """Serve blocked clients after entries were applied, evict keys, and free deleted values."""
         self._blocked_clients.serve_ready_keys()
+        if self._eviction.is_enabled:
+            self._eviction.update()
         if self._machine.has_unfreed_values and not self._is_freeing:
             self._is_freeing = True
             self._host.background.add(self._lazy_free())
@@ -242,11 +256,12 @@ class KeyValueFrontend(AdminFrontend):
         self._is_freeing = False
 
     def on_restored(self) -> None:
-        """Update blocked clients, client-side caches and the boot ACL after a snapshot restore.
+        """Update eviction, blocked clients, client-side caches and the boot ACL after a restore.
 
         The *boot ACL* holds the provisional users that apply after a restart. No client has made
         these changes, so the invalidations have no writer (None).
         """
+        self._eviction.on_reconfigured()
         self._blocked_clients.serve_ready_keys()
         self._tracking.send_invalidations(None)
         if self._boot_acl is not None:
@@ -266,8 +281,10 @@ class KeyValueFrontend(AdminFrontend):
         super().on_role_change()
 
     def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
-        """Route a peer's message to the consistency check or to the base frontend."""
-        if not isinstance(message, CheckMessage):
+        """Route a peer's message to the consistency check, to eviction or to the base frontend."""
+        if isinstance(message, UsageReport):
+            self._eviction.on_report(sender, message)
+        elif not isinstance(message, CheckMessage):
             super().on_peer_message(sender, message)
         elif self._consistency_check is not None:
             self._consistency_check.on_message(sender, message)

@@ -16,7 +16,8 @@ class KeyspaceInfo:
         self._expired_at_reset = self._freed_at_reset = 0
 
     def reset(self) -> None:
-        """Restart the counters of expired keys and lazily freed values from zero."""
+        """Restart the counters of expired keys, evicted keys and lazily freed values from zero."""
+        self._machine.evicted_count = 0
         self._expired_at_reset, self._freed_at_reset = (
             self._machine.expired_count,
             self._lazily_freed_count,

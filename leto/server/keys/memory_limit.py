@@ -92,6 +92,16 @@ class MemoryLimit:
             else None
         )
 
+    def available_bytes_with_eviction(self) -> int | None:
+        """Return what `available_bytes` does, but up to the hard limit while keys can be evicted.
+
+        Eviction takes a round trip through the log. Writes that arrive faster, or that are larger
+        than the space that eviction keeps free, should not fail in the meantime.
+        """
+        if self._status.runtime_config.memory_max_bytes and self._status.can_evict():
+            return self.headroom().growth_bytes - KEY_OVERHEAD_BYTES
+        return self.available_bytes()
+
     def headroom(self) -> Headroom:
         """Return the memory that the next log entry may use, and update `_lowest_full_bytes`.
 
@@ -127,6 +137,7 @@ class MemoryLimit:
         log_bytes = status.raft.log_memory_bytes if status.raft is not None else 0
         clients = status.clients.memory
         counted_bytes = data_bytes + log_bytes + clients.total_bytes + self._sandbox.memory_bytes
+        counted_bytes += status.store.usage_statistics_bytes if status.store is not None else 0
         used_bytes = min(resident_bytes, _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes))
         # Copied values share memory with their originals, but only until the next restart.
         used_bytes = max(used_bytes, _BASELINE_BYTES_MIN + data_bytes)

@@ -52,9 +52,12 @@ from leto.wire import (
     Hello,
     Ping,
     ServerMessage,
+    UsageReport,
 )
 
-FrontendMessage: TypeAlias = ForwardedAdminCommand | AdminCommandResponse | CheckMessage
+FrontendMessage: TypeAlias = (
+    ForwardedAdminCommand | AdminCommandResponse | CheckMessage | UsageReport
+)
 """A message from a frontend on one node to the same frontend on another node."""
 
 

@@ -30,6 +30,9 @@ _WALKER: Final = ObjectWalker(
         "KeyValueMachine._databases",  # the replicated data
         "Databases._keyspaces",  # the same data, as scripts and restores refer to it
         "Keyspace._rows",
+        "Keyspace.usage",  # statistics for eviction, one for each key
+        "UsageTracker._databases",  # the same statistics
+        "Eviction._peer_limits_bytes",  # one per member
         "Scripts._databases",  # the same data
         "Libraries._databases",
         "SourceCache._databases",

@@ -60,7 +60,7 @@ def test_shortened_message_is_unreadable(message, data):
     assert word.reason.startswith(type(message).__name__)
 
 
-@pytest.mark.parametrize("number", [0, 10, 15, 27, 65535])
+@pytest.mark.parametrize("number", [0, 14, 15, 27, 65535])
 def test_type_of_a_newer_minor_version_is_ignored(number):
     assert decode(Frame(number, b"whatever")) is None
 

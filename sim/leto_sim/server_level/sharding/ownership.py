@@ -10,6 +10,7 @@ from typing import Final
 
 import attrs
 
+from leto.kv.requests.envelope import EVICT, unwrap_envelope
 from leto.kv.sharding.slots import NO_SLOT, slot_of, slot_of_request
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index
@@ -67,7 +68,8 @@ class OwnershipChecker(ReplyChecker):
         Called when the shard's first node answers a logged request with anything but MOVED.
         """
         text, slot = b" ".join(request), slot_of_request(request)
-        if slot == NO_SLOT and (tag := _TAG.search(text)):
+        is_eviction = unwrap_envelope(request)[0] == EVICT  # it skips the keys of other shards
+        if slot == NO_SLOT and not is_eviction and (tag := _TAG.search(text)):
             slot = slot_of(tag.group())
         if slot >= 0:
             last_shard, last_index = self._executed.get(slot, (shard, 0))

@@ -112,6 +112,12 @@ _KEY_VALUE_LIMITS: Final[_Choices] = {
     "hang_up_percent": (None, None, 15),  # of the clients that have just sent something
     "restarts_in_the_end": (*[None] * 7, 1),
     "waits_for_memory": (*[None] * 30, 1),
+    # The thresholds of eviction.
+    "_CHANGED_KEYS_PER_STEP": (None, 1),
+    "_SCANNED_KEYS_PER_STEP": (None, 1),
+    "_VICTIMS_PER_ROUND_MAX": (None, 1),
+    "_VICTIMS_PER_COMMAND": (None, 1),
+    "_USAGE_REPORT_INTERVAL_US": (None, MS),
 }
 SERVER_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,

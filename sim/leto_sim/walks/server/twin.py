@@ -27,6 +27,7 @@ from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.reply_checker import ONLY_REQUESTED_APPLIED, REFUSED_NEVER_APPLIED
 from leto_sim.server_level.server_log import timestamp_of
+from leto_sim.walks.server.eviction import apply_and_check_eviction, is_eviction
 from leto_sim.walks.server.operations import TOKEN, Operation, Workload, Wrapping
 from leto_sim.world.result import PropertyViolated
 
@@ -68,9 +69,15 @@ class LogReplay:
         machine.begin_entry(entry.id.index)
         run_to_end(machine.advance_time(timestamp_of(data)))
         return [
-            (request, machine.apply(request, timestamp_of(data)))
+            (request, self._apply(request, timestamp_of(data)))
             for request in client_requests_in(data)
         ]
+
+    def _apply(self, request: Request, timestamp_ms: int) -> Reply:
+        """Apply a request and return its reply. For EVICT, return the evicted keys instead."""
+        if is_eviction(request):
+            return apply_and_check_eviction(self.machine, request, timestamp_ms)
+        return self.machine.apply(request, timestamp_ms)
 
 
 class Twin:
@@ -112,8 +119,8 @@ class Twin:
         """Append a committed entry to its shard's log, and execute the operations in it.
 
         Requests that failed or were aborted are skipped. Internal requests change the command level
-        (the version of the commands' behaviour), the clock or the ACL users. A client's operation
-        is recognized by the unique token in its arguments.
+        (the version of the commands' behaviour), the clock or the ACL users, or evict keys. A
+        client's operation is recognized by the unique token in its arguments.
 
         An internal request is (`DATABASE`, database index, name, arguments...). The ACL user
         `guest` has access if the latest change of users grants all keys.
@@ -132,9 +139,19 @@ class Twin:
             elif request[0] == DATABASE and request[2] == CHANGE_USERS:
                 self._admits_guest = GRANT in request or b"~*" in request
                 self._record_state(index)
+            elif is_eviction(request) and isinstance(reply, tuple):
+                self._delete_evicted(int(request[3]), reply, index)
             # The reply of a script may contain older tokens, but its own comes first.
             elif token := TOKEN.search(b" ".join(request)):
                 self._execute(self._find_operation(token.group()), index)
+
+    def _delete_evicted(self, db_index: int, keys: Sequence[Reply], index: Index) -> None:
+        """Delete the keys that log entry `index` has evicted, and record the new state."""
+        for key in keys:
+            assert isinstance(key, bytes), "`LogReplay` returns the evicted keys"
+            self._run_command(db_index, (b"DEL", key))
+        if keys:
+            self._record_state(index)
 
     def _advance_time(self, index: Index) -> None:
         """Advance the model's clock to the latest timestamp in the log, as of entry `index`.

@@ -8,6 +8,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from leto.levels import EVICTION_LEVEL
 from leto_sim import faults
 from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
 from leto_sim.walks.scenario import WalkScenario
@@ -21,6 +22,7 @@ from leto_sim.walks.server.cluster import (
     WalkedShards,
 )
 from leto_sim.walks.server.connection import Call, words
+from leto_sim.walks.server.eviction import draw_eviction_command
 from leto_sim.walks.server.faults import ClusterWalk, draw_duration_us
 from leto_sim.walks.server.limits import (
     PROGRAM_LIMITS,
@@ -77,7 +79,7 @@ class ServerWalk(ClusterWalk):
             run.run_until(
                 lambda: self._operator.has_no_pending_change, "the operator is not answered"
             )
-            run.execute(words("CONFIG SET maxmemory 0"))
+            self._remove_memory_limit()
         clients.await_success(self._cluster.machines)
         clients.await_replies()
         run.settle()
@@ -89,6 +91,9 @@ class ServerWalk(ClusterWalk):
         clients.check_settled(had_faults=not self._is_fault_free)
         run.settle()
         run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
+
+    def _remove_memory_limit(self) -> None:
+        self._run.execute(words("CONFIG SET maxmemory 0"))
 
     # --- Clients ---
 
@@ -177,12 +182,19 @@ class ServerWalk(ClusterWalk):
 
     @action(share=0.1)
     def limit_memory(self, rng: Random) -> None:
-        """Set `maxmemory` to a tiny value or to 0 (no limit), unless the cluster is to be split."""
-        if not self._cluster.scenario.divisions:  # each shard has its own limit
+        """Set `maxmemory` to a tiny value or to 0 (no limit)."""
+        self._has_limited_memory = True
+        self._operator.send(
+            self._choose_server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
+        )
+
+    @action(share=0.2, weight=4)
+    def configure_eviction(self, rng: Random) -> None:
+        """Set a tiny `maxmemory`, an eviction policy, and the keys and databases to evict from."""
+        machine = self._choose_server(rng)
+        if machine.command_level >= EVICTION_LEVEL:  # an older release rejects these parameters
             self._has_limited_memory = True
-            self._operator.send(
-                self._choose_server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
-            )
+            self._operator.send(machine, draw_eviction_command(rng))
 
     @action(share=0.6, weight=0.5)
     def upgrade(self, rng: Random) -> None:
@@ -206,6 +218,11 @@ class ShardWalk(ServerWalk):
 
     def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
         return WalkedShards(sharded_scenario(scenario), traced=traced)
+
+    def _remove_memory_limit(self) -> None:
+        """Remove the limit through every node, because each shard has its own."""
+        for machine in self._cluster.machines:
+            self._run.execute(words("CONFIG SET maxmemory 0"), [machine.client_address])
 
     @action(share=1, weight=4)
     def split(self, _rng: Random) -> None:

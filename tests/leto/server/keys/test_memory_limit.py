@@ -50,6 +50,19 @@ def test_the_limit_follows_from_the_memory_that_is_left(world):
     assert machine.messages("memory has room again: writes are taken")
 
 
+def test_eviction_keeps_a_cache_below_the_derived_limit(world):
+    machine = world.founded(limits=Limits(derives_memory_max=True))
+    client = world.client(machine)
+    assert OK == client.execute("CONFIG SET maxmemory-policy allkeys-lru")
+
+    for number in range(40):
+        measure(machine, 60 * MIB, memory_max_bytes=64 * MIB)
+        assert OK == client.execute(b"SET key%d " % number + b"x" * (MIB // 10))
+
+    assert 5 < client.execute("DBSIZE") < 40
+    assert not machine.messages("memory full: writes that add data are refused")
+
+
 def test_a_script_may_use_only_part_of_the_memory_that_is_left(world):
     machine = world.founded()
     client = world.client(machine)
