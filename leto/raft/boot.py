@@ -47,6 +47,11 @@ def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
     )
 
 
+def check_restored(restored: Restored) -> None:
+    """Raise `InvalidRestored` unless the stored log, snapshot and applied entry fit together."""
+    _check_applied(restored, _restore_log(restored))
+
+
 def _check_applied(restored: Restored, log: Log) -> None:
     """Raise `InvalidRestored` if the state machine's own files do not fit the snapshot and log."""
     applied, snapshot = restored.applied, restored.snapshot

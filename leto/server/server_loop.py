@@ -25,6 +25,7 @@ from leto.server.host.shared_port import shared_port_acceptor
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.boot import boot
+from leto.server.log.machine_files import resume_after_applied
 from leto.server.log.member import FrontendMessage, LocalMember, LogListener
 from leto.server.world import (
     BytesReceived,
@@ -46,6 +47,7 @@ from leto.server.world import (
     Stop,
     StopRequested,
 )
+from leto.wal import Opened
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -57,7 +59,6 @@ if TYPE_CHECKING:
     from leto.server.host.identity import NodeIdentity
     from leto.server.log.log import ReplicatedLog
     from leto.server.program.program import Program
-    from leto.wal import Opened
 
 
 class ServerLoop(LogListener):
@@ -251,7 +252,11 @@ class ServerLoop(LogListener):
         if isinstance(result, str):
             self.terminate(EXIT_BAD_DATA, result)
             return
-        opened, identity = result
+        opened_log, identity = result
+        opened = resume_after_applied(self._log.machine, opened_log)
+        if not isinstance(opened, Opened):
+            self.terminate(EXIT_BAD_DATA, str(opened))
+            return
         member = LocalMember(self._host, self._log, self._links, opened, identity, self)
         self._member = self._frontend.status.member = member
         self._log.admission.on_boot(member.cluster_view)
@@ -277,7 +282,7 @@ class ServerLoop(LogListener):
     def on_restored(self) -> None:
         """Notify the frontend and the program's watchers that a snapshot has been restored."""
         self._frontend.on_restored()
-        self._program.watchers.wake_all()
+        self._program.on_restored()
 
     def on_role_change(self) -> None:
         """Notify the frontend that the Raft role, term or leader has changed."""

@@ -196,6 +196,8 @@ class Settings:
         version: The version that the node reports. A build may add its commit.
         pass_over: The indexes of log entries to skip because no node can apply them.
         program_version: The version of the embedding program, if it defines its own commands.
+        bootstrap_priority: 0, 1 or 2. Of the new nodes that list each other in `join`, one with the
+            highest priority bootstraps the cluster, so the cluster starts with its state.
 
     Raises:
         InvalidSettings: A setting is invalid.
@@ -223,6 +225,7 @@ class Settings:
     version: str = NUMBER
     pass_over: tuple[int, ...] = ()
     program_version: int = 0
+    bootstrap_priority: int = 0
 
     def __attrs_post_init__(self) -> None:
         """Raise `InvalidSettings` if a name or an address is invalid, or settings conflict."""

@@ -24,7 +24,9 @@ class NamedAnswers:
     Each entry is a (timestamp, result) pair, and a result of None marks a cancelled call.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, on_change: Callable[[str], None] | None = None) -> None:
+        """Start empty. `on_change` is called with each key that a call adds or evicts."""
+        self._on_change = on_change
         # A plain dict is slow to find its first item after many deletions at the front.
         self._results: OrderedDict[str, tuple[int, bytes | None]] = OrderedDict()  # None: cancelled
 
@@ -78,9 +80,17 @@ class NamedAnswers:
             if not is_expired and len(self._results) < NAMES_MAX:
                 break
             del self._results[oldest_key]
+            if self._on_change is not None:
+                self._on_change(oldest_key)
         self._results[idempotency_key] = stamp_ms, result
+        if self._on_change is not None:
+            self._on_change(idempotency_key)
 
     # --- snapshots -----------------------------------------------------------------------
+
+    def entry_of(self, name: str) -> tuple[int, bytes | None] | None:
+        """Return the timestamp and the result of one key, or None if it is not cached."""
+        return self._results.get(name)
 
     def freeze(self) -> Sequence[tuple[str, tuple[int, bytes | None]]]:
         """Return a copy of the cache for a snapshot: `(key, (timestamp, result))`, oldest first."""

@@ -96,6 +96,7 @@ _INTERPRETED: Final = (
     # Interpreted code inherits from these classes.
     "raft/errors.py",
     "log/machine.py",
+    "log/machine_files.py",
     "raft/config.py",  # must explain a value of the wrong type, not raise TypeError
     "server/settings.py",  # likewise
 )

@@ -5,13 +5,17 @@ call `replicate` on each host, or `replicate_blocking` if your program does not 
 
 Modules, in reading order:
 
-- `machine`: the base class of replicated objects
+- `objects`: what all replicated objects offer
+- `machine`: the base class of replicated objects in memory
 - `ready_made`: a replicated dict, counter and job queue
 - `locks`: distributed locks and leader election
 - `startup`: `replicate`, which runs a node for the duration of a block
 - `arguments`: validation of the arguments of `replicate`
 - `node`: the handle of a running node, for byte-level state machines and for administration
 - `caller`: turns method calls into log entries, and their results into return values
+- `disk_machine`: the interface of state machines on disk, and `disk_node`: their node's handle
+- `disk_adapter`: runs such a machine in a node, and `machine_directory`: sets up its files
+- `sqlite`: a replicated SQLite database
 - `multiprocess`: one node shared by several worker processes
 - `blocking`: the same API for threads
 """
@@ -29,6 +33,8 @@ from leto.server.program import (
 )
 from leto_adapters.leases import LeaseLost
 from leto_adapters.replicated.blocking import Blocking, replicate_blocking
+from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.disk_node import DiskNode
 from leto_adapters.replicated.machine import Machine
 from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.replicated.ready_made import Counter, Queue, ReplicatedDict
@@ -38,6 +44,8 @@ __all__ = [
     "Blocking",
     "CommandFailed",
     "Counter",
+    "DiskMachine",
+    "DiskNode",
     "GivenUp",
     "LeaseLost",
     "Machine",

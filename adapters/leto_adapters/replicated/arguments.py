@@ -8,15 +8,25 @@ from collections.abc import Sequence
 from os import PathLike
 from typing import Final
 
+import attrs
+
 from leto.raft import Config
+from leto.raft.config import MIB
 from leto.replicated import Machine
-from leto.replicated.machine import context_of
 from leto.server.addresses import Address, parse_address
 from leto.server.settings import DEFAULT_RAFT_CONFIG, InvalidSettings, Settings, is_valid_name
 from leto_adapters.certificates import Tls
+from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.objects import DiskObject, ReplicatedObject, is_replicated
 from leto_adapters.version import running_version
 
 _STATE_MACHINE_METHODS: Final = ("apply", "snapshot", "restore")
+_DISK_MACHINE_METHODS: Final = ("open", "apply", "commit", "sync", "freeze", "install", "close")
+
+DISK_RAFT_CONFIG: Final = attrs.evolve(
+    DEFAULT_RAFT_CONFIG, snapshot_after_entries=10_000, snapshot_after_bytes=16 * MIB
+)
+"""The default for state machines on disk, whose checkpoints are cheap enough to be frequent."""
 
 
 def build_settings(
@@ -32,6 +42,7 @@ def build_settings(
     timeout_s: object,
     tls: object,
     pass_over: object,
+    initial: object,
     program_version: int,
 ) -> Settings:
     """Validate the arguments of `replicate` and convert them to server settings.
@@ -44,6 +55,7 @@ def build_settings(
         InvalidSettings: An argument is invalid. The message names it and says what is expected.
     """
     _check_machine(machine)
+    is_on_disk = isinstance(machine, DiskObject | DiskMachine)
     if not isinstance(name, str) or not is_valid_name(name):
         raise _invalid_argument("name", name, "a short name that no other node has, such as 'a'")
     if not isinstance(directory, str | PathLike) or not str(directory):
@@ -67,13 +79,23 @@ def build_settings(
         raise _invalid_argument("timeout_s", timeout_s, "a number of seconds, or None")
     if not isinstance(pass_over, Sequence) or not all(type(index) is int for index in pass_over):
         raise _invalid_argument("pass_over", pass_over, "a list of indexes")
+    join_addresses = _parse_join(join)
+    if initial is not None:
+        _check_initial(initial, join_addresses, is_on_disk=is_on_disk)
+    raft_config = attrs.evolve(
+        config or (DISK_RAFT_CONFIG if is_on_disk else DEFAULT_RAFT_CONFIG),
+        snapshots_on_demand=is_on_disk,
+        has_initial_state=not isinstance(machine, Machine),  # a `Machine` logs its initial state
+    )
+    if is_on_disk and not raft_config.log_memory_bytes:
+        raft_config = attrs.evolve(raft_config, log_memory_bytes=DISK_RAFT_CONFIG.log_memory_bytes)
     return Settings(
         name=name,
         listen=str(listen_address),
         peer_bind=str(listen_address),
         advertise=None if advertise is None else str(advertised_address),
-        join=_parse_join(join),
-        raft=config or DEFAULT_RAFT_CONFIG,
+        join=join_addresses,
+        raft=raft_config,
         version=running_version(),
         pass_over=tuple(pass_over),
         program_version=program_version,
@@ -81,21 +103,37 @@ def build_settings(
 
 
 def _check_machine(machine: object) -> None:
-    """Raise `InvalidSettings` unless `machine` is an unused `Machine` or a `StateMachine`.
-
-    A `Machine` gets a `caller`, its link to a node, when it is first replicated. A `StateMachine`
-    is any object with `apply`, `snapshot` and `restore`.
-    """
+    """Raise `InvalidSettings` unless `machine` is a new replicated object or a state machine."""
     if isinstance(machine, type):
         raise _invalid_argument("machine", machine, f"an object: {machine.__name__}()")
-    if isinstance(machine, Machine) and context_of(machine).caller is not None:
+    if isinstance(machine, ReplicatedObject) and is_replicated(machine):
         raise _invalid_argument("machine", machine, "a new object: this one was replicated before")
+    if isinstance(machine, Machine | DiskObject | DiskMachine):
+        return
+    is_meant_for_disk = hasattr(machine, "freeze") and not hasattr(machine, "snapshot")
     missing_methods = [
-        method for method in _STATE_MACHINE_METHODS if not callable(getattr(machine, method, None))
+        method
+        for method in (_DISK_MACHINE_METHODS if is_meant_for_disk else _STATE_MACHINE_METHODS)
+        if not callable(getattr(machine, method, None))
     ]
-    if missing_methods and not isinstance(machine, Machine):
+    if missing_methods:
         raise _invalid_argument(
             "machine", machine, f"a Machine, or have {', '.join(missing_methods)}"
+        )
+
+
+def _check_initial(initial: object, join_addresses: str | None, *, is_on_disk: bool) -> None:
+    """Raise `InvalidSettings` unless this node can bootstrap a cluster from the file `initial`."""
+    if not isinstance(initial, str | PathLike):
+        raise _invalid_argument("initial", initial, "the path of a file with existing data")
+    if not is_on_disk:
+        raise InvalidSettings(
+            "initial= is for a state machine on disk: construct any other one with its data"
+        )
+    if join_addresses is not None and "," not in join_addresses:
+        raise InvalidSettings(
+            "initial= starts a new cluster, but a node that joins another one gets the data of that"
+            " node: leave out join=, or list the addresses of all nodes in it"
         )
 
 

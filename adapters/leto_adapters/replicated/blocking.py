@@ -14,12 +14,12 @@ from leto.raft import Config
 from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
 from leto_adapters.certificates import Tls
-from leto_adapters.replicated.machine import Machine
+from leto_adapters.replicated.objects import ReplicatedObject
 from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
-from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread, as_coroutine
+from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 
 ResultT = TypeVar("ResultT")
-SharedT = TypeVar("SharedT", bound=Machine)
+SharedT = TypeVar("SharedT", bound=ReplicatedObject)
 
 
 def replicate_blocking(
@@ -36,6 +36,7 @@ def replicate_blocking(
     pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
+    initial: str | Path | None = None,
 ) -> "Blocking[SharedT]":
     """Start a node that replicates `machine`, and block until it has joined its cluster.
 
@@ -63,6 +64,7 @@ def replicate_blocking(
             pass_over=pass_over,
             shared_by_workers=shared_by_workers,
             timeout_s=timeout_s,
+            initial=initial,
         ),
     )
 
@@ -100,8 +102,7 @@ class Blocking(BlockingProxy[SharedT]):
             The result of `look`.
         """
         self._loop.check_open()
-        read_coroutine = self._target.read(look, policy=policy)
-        return self._loop.run(as_coroutine(read_coroutine))
+        return self._loop.run(self._target.read(look, policy=policy))
 
     def close(self) -> None:
         """Stop the node and its background thread."""

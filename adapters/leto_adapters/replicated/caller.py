@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from leto.levels import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
-from leto.replicated.machine import context_of
 from leto.server.program import ResultCallback
 from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown
-from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.program.session_machine import SessionMachine
 from leto_adapters.replicated.node import RETRY_S, NodeHandle
 
 if TYPE_CHECKING:
@@ -28,19 +27,18 @@ class Caller:
     """The object that submits one machine's commands and reads to its node."""
 
     def __init__(
-        self, machine: ReplicatedMachine, node: NodeHandle[Any], log_access: LogAccess
+        self, machine: SessionMachine, node: NodeHandle[Any], log_access: LogAccess
     ) -> None:
         """Connect a replicated state machine to its node.
 
         Args:
-            machine: The server's wrapper around the user's state machine (`machine.machine`).
+            machine: The server's wrapper around the user's state machine.
             node: The handle through which requests reach the node and results are awaited.
             log_access: Appends the encoded calls to the Raft log.
         """
         self.node = node
         self.machine = machine
         self._commands = machine.commands
-        self._undo_log = context_of(machine.machine).undo_log
         self._calls = CallSubmitter(log_access, machine)
 
     def submit(
@@ -53,7 +51,7 @@ class Caller:
         """Return a coroutine that replicates a command and returns its result.
 
         Commands cannot be nested. A call is nested if it comes from the node's event loop
-        (`is_here`) while the undo log is open, which it is only while a command is being applied.
+        (`is_here`) while a command is being applied.
 
         Args:
             name: The command's name.
@@ -67,7 +65,7 @@ class Caller:
             NotPlain: An argument cannot be encoded.
         """
         self.node.check_process()
-        if self._undo_log.is_open and self.node.is_here:
+        if self.machine.is_executing and self.node.is_here:
             raise TypeError(
                 f"{name} is a command, and one is at work: let both share a plain method"
             )
@@ -109,24 +107,32 @@ class Caller:
         A call may need to know which version of the user's commands each other node runs. Just
         after the start, that is unknown (`PeerVersionUnknown`), so retry briefly.
         """
+
+        def send_and_await_commit(on_result: ResultCallback) -> None:
+            send_request(lambda result: self.machine.call_when_committed(lambda: on_result(result)))
+
         deadline = asyncio.get_running_loop().time() + CONNECT_TIMEOUT_S
         while True:
             try:
-                return self._commands.decode_result(name, await self.node.submit(send_request))
+                response = await self.node.submit(send_and_await_commit)
+                return self._commands.decode_result(name, response)
             except PeerVersionUnknown:
                 if asyncio.get_running_loop().time() > deadline:
                     raise
             await asyncio.sleep(RETRY_S)
 
-    async def upgrade(self) -> None:
-        """Try to bring a log written by an older release up to the current command level.
+    async def prepare_log(self, *, is_leader: bool) -> None:
+        """Give a new log the machine's initial state, or upgrade the log of an older release.
 
-        The command level is the cluster-wide version of how log entries behave. From
-        `PROGRAMS_LEVEL` on, the state machine uses this release's encoding of values. The leader
-        raises the level before its next entry if all nodes support it, so this method triggers an
-        entry by announcing the version of the machine's commands.
+        Only a leader writes the initial state. That is the node that has bootstrapped the cluster,
+        so its data reaches all others.
+
+        From the command level `PROGRAMS_LEVEL` on, the state machine uses this release's encoding
+        of values. The leader raises the level before its next entry if all nodes support it, so any
+        write triggers that.
         """
-        if self.machine.version and self.machine.command_level < PROGRAMS_LEVEL:
+        machine = self.machine
+        if machine.command_level < PROGRAMS_LEVEL if machine.version else is_leader:
             await self.node.submit(self._calls.announce_version)
 
     async def read(self, read_machine: Callable[[], ResultT], policy: ReadPolicy) -> ResultT:

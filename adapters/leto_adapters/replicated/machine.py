@@ -1,26 +1,19 @@
 """The base class of replicated objects.
 
-It extends `leto.replicated.Machine` with consistent reads, waiting for a condition, and locks. The
+It extends `leto.replicated.Machine` with the methods of all replicated objects, and with locks. The
 state of the locks is replicated together with the subclass's fields.
 """
 
-from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Self, TypeVar, cast
 
 from leto import replicated as core
-from leto.raft.events import ReadPolicy
 from leto.replicated import command
 from leto.replicated.machine import context_of
-from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.locks import Lease, LockContext
-from leto_adapters.replicated.node import ReplicatedNode
-from leto_adapters.threads import Asynchronous
-
-ResultT = TypeVar("ResultT")
+from leto_adapters.replicated.objects import ReplicatedObject
 
 
-class Machine(core.Machine, Asynchronous):
+class Machine(core.Machine, ReplicatedObject):
     """The base class of an object that is replicated on every node of a cluster.
 
     Annotated attributes are the replicated fields, and only methods marked with `@command` may
@@ -33,37 +26,6 @@ class Machine(core.Machine, Asynchronous):
 
     _leases: dict[str, Lease]
     _tokens: int = 0  # the last fencing token that was issued
-
-    @property
-    def node(self) -> ReplicatedNode[Self]:
-        """The node that replicates this machine, for cluster status and administration.
-
-        Raises:
-            TypeError: The machine has not been passed to `replicate` yet.
-        """
-        return cast("ReplicatedNode[Self]", self._caller.node)
-
-    def read(
-        self, look: Callable[[Self], ResultT], *, policy: ReadPolicy = ReadPolicy.INDEX
-    ) -> Coroutine[Any, Any, ResultT]:
-        """Call `look` with this machine once it has all previously acknowledged changes.
-
-        Args:
-            look: A function that reads the machine. It must not change it.
-            policy: The consistency of the read; see `ReplicatedNode.query`.
-
-        Returns:
-            A coroutine that returns the result of `look`.
-        """
-        return self._caller.read(lambda: look(self), policy)
-
-    def until(self, is_so: Callable[[Self], object]) -> Coroutine[Any, Any, None]:
-        """Wait until a condition is true on this node's copy of the machine.
-
-        Args:
-            is_so: The condition. It is called with the machine now and after each change.
-        """
-        return self._caller.wait_until(lambda: is_so(self))
 
     def lock(self, name: str, *, ttl_s: float = 10) -> AbstractAsyncContextManager[int]:
         """Return a context manager that waits for a distributed lock and holds it during its block.
@@ -132,9 +94,5 @@ class Machine(core.Machine, Asynchronous):
             del self._leases[name]
 
     @property
-    def _caller(self) -> Caller:
-        """The object that submits this machine's commands; `TypeError` if it is not replicated."""
-        caller = context_of(self).caller
-        if not isinstance(caller, Caller):
-            raise TypeError(f"{type(self).__name__} is not replicated yet")
-        return caller
+    def _attached_caller(self) -> object:
+        return context_of(self).caller

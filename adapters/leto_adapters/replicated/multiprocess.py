@@ -462,6 +462,7 @@ async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[No
     caller = context_of(machine).caller
     assert isinstance(caller, Caller), "the machine is attached to a node"
     assert isinstance(caller.node, ReplicatedNode), "the node runs in this process"
+    assert isinstance(caller.machine, ReplicatedMachine), "only a `Machine` is shared"
     replicated_machine, local_node = caller.machine, caller.node
 
     connections: dict[asyncio.StreamWriter, asyncio.Future[None]] = {}

@@ -13,13 +13,23 @@ There are two ways to form a cluster:
 `join` is not a static list of members. A node that has lost its data has forgotten its votes and
 entries, so it must be admitted as a new member. A node that has data resumes from it, whatever
 `join` says.
+
+A cluster starts with the state of the node that bootstraps it. In the second way, that is a node
+with an `initial` file, or else the one whose address comes first in `join`.
 """
 
 import asyncio
 import os
 import random
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    closing,
+    suppress,
+)
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar, overload
 
@@ -31,15 +41,22 @@ from leto.raft.configuration import MemberRole
 from leto.replicated.machine import context_of
 from leto.server.admin.raft_command import PRIORITY_MAX
 from leto.server.program import NotDone, ObjectMachine
+from leto.server.program.base_machine import ProgramMachine
 from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.program.session_machine import SessionMachine
 from leto.server.server import Server
 from leto.server.settings import InvalidSettings, Settings
-from leto.server.world import Port, Stop
+from leto.server.world import ClockTicked, LogLevel, Port, Stop
+from leto.wal.frames import segment_number
+from leto_adapters import logs
 from leto_adapters.certificates import Tls
 from leto_adapters.directory import DataDirectory, DirectoryInUse, DirectoryUnusable
 from leto_adapters.listening import listen
 from leto_adapters.replicated.arguments import build_settings
 from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.disk_adapter import DiskAdapter
+from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.disk_node import BytesCodec, DiskNode
 from leto_adapters.replicated.machine import Machine
 from leto_adapters.replicated.multiprocess import shared_node
 from leto_adapters.replicated.node import (
@@ -48,13 +65,15 @@ from leto_adapters.replicated.node import (
     replace_flags_with_arguments,
     stopped_error,
 )
+from leto_adapters.replicated.objects import DiskObject, ReplicatedObject
 from leto_adapters.runtime import Runtime
 
 JOIN_TIMEOUT_S: Final = 60.0
 _CATCH_UP_TIMEOUT_S: Final = 5.0  # after this, the block starts with possibly stale data
 _POLL_INTERVAL_S: Final = 0.02  # how often to check whether a starting node has joined
 
-SharedT = TypeVar("SharedT", bound=Machine)
+SharedT = TypeVar("SharedT", bound=ReplicatedObject)
+DiskT = TypeVar("DiskT", bound=DiskMachine)
 MachineT = TypeVar("MachineT", bound=StateMachine)
 
 
@@ -75,7 +94,27 @@ def replicate(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    initial: str | Path | None = None,
 ) -> AbstractAsyncContextManager[SharedT]: ...
+@overload
+def replicate(
+    machine: DiskT,
+    *,
+    name: str,
+    directory: str | Path,
+    address: str,
+    join: str | Sequence[str] | None = None,
+    config: Config | None = None,
+    patience_s: float | None = JOIN_TIMEOUT_S,
+    tls: Tls | None = None,
+    advertise: str | None = None,
+    pass_over: Sequence[int] = (),
+    shared_by_workers: bool = False,
+    timeout_s: float | None = None,
+    priority: int | None = None,
+    role: str | None = None,
+    initial: str | Path | None = None,
+) -> AbstractAsyncContextManager[DiskNode[DiskT]]: ...
 @overload
 def replicate(
     machine: MachineT,
@@ -93,6 +132,7 @@ def replicate(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    initial: str | Path | None = None,
 ) -> AbstractAsyncContextManager[ReplicatedNode[MachineT]]: ...
 def replicate(
     machine: Any,
@@ -110,6 +150,7 @@ def replicate(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    initial: str | Path | None = None,
 ) -> AbstractAsyncContextManager[Any]:
     """Run a node that replicates `machine` for the duration of an `async with` block.
 
@@ -117,8 +158,9 @@ def replicate(
     Only `InvalidSettings` is raised by this call; the other exceptions come from `async with`.
 
     Args:
-        machine: A new `Machine`, or a new object with `apply`, `snapshot` and `restore`. Its
-            earlier state is restored from the snapshot and the log.
+        machine: A new `Machine`, `Sqlite` or `DiskMachine`, or a new object with `apply`,
+            `snapshot` and `restore`. Its earlier state is restored from `directory`. A new cluster
+            starts with the state of its first node: the one without `join`, or the first in `join`.
         name: The node's name in the cluster. A directory keeps the name of its first start.
         directory: The node's data directory. It is created if necessary, and locked.
         address: The `host:port` on which the node listens, and to which its peers connect.
@@ -143,14 +185,18 @@ def replicate(
             `Config.hand_back_after_us`, the leadership returns to the highest priority.
         role: `"voter"`, or `"learner"` for a node that receives all data but has no vote. The node
             requests its role and priority at each start; with None, it keeps those that it has.
+        initial: For a state machine on disk, a file with existing data, from which this node starts
+            a new cluster. The file is copied. It is ignored once `directory` has data.
 
     Returns:
-        An async context manager. For a `Machine`, it yields the machine itself, whose commands can
-        then be awaited. For any other state machine, it yields a `ReplicatedNode`.
+        An async context manager. For a `Machine` or `Sqlite`, it yields the object itself, whose
+        commands can then be awaited. For a `DiskMachine`, it yields a `DiskNode`, and for any
+        other state machine a `ReplicatedNode`.
 
     Raises:
         InvalidSettings: An argument is invalid.
         DirectoryUnusable: The directory cannot be created, opened or locked.
+        FileNotFoundError: The node is new, and `initial` does not exist.
         CannotListen: The address cannot be bound.
         NodeStopped: The cluster rejected the node, its data is corrupt, or it stopped during the
             block, which is then cancelled.
@@ -169,13 +215,19 @@ def replicate(
         timeout_s=timeout_s,
         tls=tls,
         pass_over=pass_over,
-        program_version=0 if machine_wrapper is None else machine_wrapper.commands.version,
+        initial=initial,
+        program_version=_program_version(machine, machine_wrapper),
     )
-    settings = _with_priority_and_role(settings, priority, role)
+    options = _NodeOptions(
+        settings=_with_priority_and_role(settings, priority, role),
+        directory=Path(directory),
+        initial=None if initial is None else Path(initial),
+        join_timeout_s=patience_s,
+        timeout_s=timeout_s,
+        tls=tls,
+    )
     if not shared_by_workers:
-        return _run_node(
-            machine, machine_wrapper, settings, Path(directory), patience_s, timeout_s, tls
-        )
+        return _run_node(machine, machine_wrapper, options)
     if machine_wrapper is None:
         raise InvalidSettings("shared_by_workers=True: only a Machine can be shared")
 
@@ -184,73 +236,159 @@ def replicate(
 
         The node gets None as its timeout for calls, because each worker applies its own.
         """
-        return _run_node(
-            hosted_machine,
-            ReplicatedMachine(hosted_machine),
-            settings,
-            Path(directory),
-            patience_s,
-            None,
-            tls,
-        )
+        hosting_options = attrs.evolve(options, timeout_s=None)
+        return _run_node(hosted_machine, ReplicatedMachine(hosted_machine), hosting_options)
 
     return shared_node(machine, machine_wrapper, name, Path(directory), start, timeout_s)
 
 
+def _program_version(machine: object, machine_wrapper: ReplicatedMachine | None) -> int:
+    """Return the version of the program that this node reports to the others, or 0 if none."""
+    if isinstance(machine, DiskObject):
+        return machine.reported_version
+    return 0 if machine_wrapper is None else machine_wrapper.commands.version
+
+
+@attrs.frozen(kw_only=True)
+class _NodeOptions:
+    """The validated arguments of `replicate`."""
+
+    settings: Settings
+    directory: Path
+    initial: Path | None
+    join_timeout_s: float | None  # limits the wait for admission
+    timeout_s: float | None  # limits each later call
+    tls: Tls | None
+
+
 @asynccontextmanager
 async def _run_node(
-    machine: Any,  # noqa: ANN401 - a `Machine` or a `StateMachine`
+    machine: Any,  # noqa: ANN401 - any kind of machine that `replicate` accepts
     machine_wrapper: ReplicatedMachine | None,
-    settings: Settings,
-    directory: Path,
-    join_timeout_s: float | None,
-    timeout_s: float | None,
-    tls: Tls | None,
+    options: _NodeOptions,
 ) -> AsyncGenerator[Any, None]:
     """Start a node, wait until it has joined, run the block, and then stop the node.
 
-    `machine_wrapper` is the server's wrapper for a `Machine`, or None for a byte-level
-    `StateMachine`. The block gets the machine itself in the first case, and a `ReplicatedNode` in
-    the second. `join_timeout_s` limits the wait for admission, and `timeout_s` each later call.
-
-    A `Machine` gets a `Caller`, which routes its commands to the node. Before the block starts, an
-    empty read waits until the machine is up to date, and `upgrade` moves a log of an older release
-    to the current encoding.
+    `machine_wrapper` is the server's wrapper for a `Machine`, or None for any other machine. The
+    block gets a replicated object itself, and otherwise the node's handle.
     """
-    caller: Caller | None = None
-    try:
-        data_directory = DataDirectory(directory)
-    except DirectoryUnusable as error:
-        message = replace_flags_with_arguments(str(error))
-        if isinstance(error, DirectoryInUse) and machine_wrapper is not None:
-            message += "; workers of one web server share a node with shared_by_workers=True"
-        error.args = (message,)
-        raise
-    with closing(data_directory) as locked_directory:
+    async with AsyncExitStack() as resources:
+        directory = resources.enter_context(
+            closing(_lock_directory(options.directory, is_shareable=machine_wrapper is not None))
+        )
+        server_machine: ReplicatedMachine | DiskAdapter | ObjectMachine
+        if isinstance(machine, DiskObject | DiskMachine):
+            server_machine = await resources.enter_async_context(
+                _open_disk_machine(machine, directory, options.initial)
+            )
+        else:
+            server_machine = machine_wrapper or ObjectMachine(machine)
+        settings = _with_bootstrap_priority(options.settings, server_machine)
         sockets = listen(settings.peer_bind_address)
-        server_machine = ObjectMachine(machine) if machine_wrapper is None else machine_wrapper
         server = Server(settings, random.Random(os.urandom(32)), machine=server_machine)
-        runtime = Runtime(server, locked_directory, {Port.PEER: sockets}, tls)
+        runtime = Runtime(server, directory, {Port.PEER: sockets}, options.tls)
+        if isinstance(server_machine, DiskAdapter):
+            server_machine.run_in_turn = partial(_run_in_turn, server, runtime)
         run_task = await _start_runtime(runtime)
-        node = ReplicatedNode(machine, server, runtime, run_task, timeout_s)
-        if machine_wrapper is not None:
-            caller = context_of(machine).caller = Caller(machine_wrapper, node, node.program)
         try:
-            await _wait_until_joined(server, run_task, join_timeout_s)
-            if caller is not None:  # programs read fields directly, so catch up first
-                with suppress(NotDone, TimeoutError):
-                    async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
-                        await node.query(lambda _: None, patience_s=None)
-                        await caller.upgrade()
+            node_class = DiskNode if isinstance(machine, DiskMachine) else ReplicatedNode
+            node = node_class(machine, server, runtime, run_task, options.timeout_s)
+            caller = _attach_caller(machine, server_machine, node)
+            await _wait_until_joined(server, run_task, options.join_timeout_s)
+            if caller is not None:
+                await _catch_up(node, caller)
+            _warn_if_not_imported(server_machine, options.initial)
             async with cancel_when_stopped(run_task):
-                yield node if machine_wrapper is None else machine
+                yield machine if isinstance(machine, ReplicatedObject) else node
         finally:
             runtime.request_stop("its block has ended")
-            await _wait_until_stopped(run_task)
+            await _wait_until_done(run_task)
         if not run_task.cancelled() and (
             run_task.exception() is not None or run_task.result().exit_code
         ):
             raise stopped_error(run_task) from run_task.exception()
+
+
+def _lock_directory(path: Path, *, is_shareable: bool) -> DataDirectory:
+    """Open and lock the data directory; an error names the arguments of `replicate`."""
+    try:
+        return DataDirectory(path)
+    except DirectoryUnusable as error:
+        message = replace_flags_with_arguments(str(error))
+        if isinstance(error, DirectoryInUse) and is_shareable:
+            message += "; workers of one web server share a node with shared_by_workers=True"
+        error.args = (message,)
+        raise
+
+
+@asynccontextmanager
+async def _open_disk_machine(
+    machine: DiskObject | DiskMachine, directory: DataDirectory, initial: Path | None
+) -> AsyncGenerator[DiskAdapter, None]:
+    """Open a state machine on disk for the duration of a block, and yield the server's adapter."""
+    if isinstance(machine, DiskObject):
+        adapter = DiskAdapter(
+            machine.disk_machine, machine.call_codec, directory.path, machine.comparable_part
+        )
+    else:
+        adapter = DiskAdapter(machine, BytesCodec(), directory.path)
+    has_log = any(segment_number(file.name) is not None for file in directory.files())
+    try:
+        await adapter.open(None if has_log else initial)
+        yield adapter
+    finally:
+        closing_task = adapter.close()
+        await _wait_until_done(closing_task)
+        closing_task.result()
+
+
+def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine) -> Settings:
+    """Return settings under which the node with the cluster's initial state bootstraps it."""
+    if isinstance(server_machine, DiskAdapter) and server_machine.is_imported:
+        return attrs.evolve(settings, bootstrap_priority=2)
+    own_address = str(settings.advertised or settings.listen_address)
+    is_listed_first = own_address in settings.join_addresses[:1]
+    return attrs.evolve(settings, bootstrap_priority=int(is_listed_first))
+
+
+def _run_in_turn(server: Server, runtime: Runtime, work: Callable[[], None]) -> None:
+    """Wake the node, and run `work` in its next turn."""
+    server.program.schedule(work)
+    runtime.post_fact(ClockTicked())
+
+
+def _attach_caller(
+    machine: object, server_machine: ProgramMachine, node: ReplicatedNode[Any]
+) -> Caller | None:
+    """Route the commands of a machine with sessions to the node, and return their `Caller`."""
+    if not isinstance(server_machine, SessionMachine):
+        return None
+    caller = Caller(server_machine, node, node.program)
+    if isinstance(machine, Machine):
+        context_of(machine).caller = caller
+    elif isinstance(machine, DiskObject):
+        machine.caller = caller
+    elif isinstance(node, DiskNode):
+        node.caller = caller
+    return caller
+
+
+async def _catch_up(node: ReplicatedNode[Any], caller: Caller) -> None:
+    """Wait a while for the machine to be up to date, because programs also read it directly."""
+    with suppress(NotDone, TimeoutError):
+        async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
+            await node.query(lambda _: None, patience_s=None)
+            await caller.prepare_log(is_leader=node.is_leader)
+
+
+def _warn_if_not_imported(server_machine: ProgramMachine, initial: Path | None) -> None:
+    """Log a warning if there is an `initial` file, but the cluster was started without one."""
+    if initial and isinstance(server_machine, DiskAdapter) and not server_machine.is_imported:
+        logs.log(
+            LogLevel.WARNING,
+            "the initial file is ignored, because the cluster was started without it",
+            file=str(initial),
+        )
 
 
 async def _start_runtime(runtime: Runtime) -> asyncio.Task[Stop]:
@@ -266,12 +404,12 @@ async def _start_runtime(runtime: Runtime) -> asyncio.Task[Stop]:
     return run_task
 
 
-async def _wait_until_stopped(run_task: asyncio.Task[Stop]) -> None:
-    """Wait for the node's task to end, deferring any cancellation until its files are closed."""
+async def _wait_until_done(task: asyncio.Future[Any]) -> None:
+    """Wait for a task that closes files, and defer any cancellation until it has ended."""
     deferred_cancellation: asyncio.CancelledError | None = None
-    while not run_task.done():
+    while not task.done():
         try:
-            await asyncio.wait((run_task,))
+            await asyncio.wait((task,))
         except asyncio.CancelledError as error:
             deferred_cancellation = error
     if deferred_cancellation is not None:
@@ -317,8 +455,11 @@ async def _wait_until_joined(
     while not server.program.is_ready:
         waited_s = asyncio.get_running_loop().time() - started_at
         raft = server.status.raft
-        is_loading_or_member = raft is None or raft.configuration.members
-        if join_timeout_s is not None and waited_s > join_timeout_s and not is_loading_or_member:
+        # A node that has a leader is admitted, and may be waiting for a large snapshot.
+        is_unadmitted = raft is not None and not raft.configuration.members and raft.leader is None
+        if not is_unadmitted:
+            started_at += waited_s
+        elif join_timeout_s is not None and waited_s > join_timeout_s:
             raise TimeoutError(_describe_join_timeout(server.settings, join_timeout_s))
         await asyncio.wait((run_task,), timeout=_POLL_INTERVAL_S)
         if run_task.done():

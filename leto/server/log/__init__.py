@@ -5,7 +5,7 @@ Suggested reading order:
 - Writes: `pending` (requests that await a reply), `batches` (group commit), `batch_linger` (when to
   wait for more clients), `entries` (the format of an entry), `proposer` (the leader's side),
   `forwarder` (a follower's side), `raft_driver` (drives the Raft core), and `applier`, which
-  applies entries to the `machine`.
+  applies entries to the `machine`. A machine on disk also has `machine_files`.
 - Reads and time: `reads` (read barriers), and `log_clock`, which puts time into the log using
   `peer_clocks` and `leader_clock`.
 - Failures and metrics: `admission` (rejects requests that cannot be served now), `errors` (the

@@ -28,6 +28,7 @@ from leto.server.world import FileFound
 from leto.wal import Corrupt, Opened, Owner, Recovered, Recovery, create_log, open_log
 from leto.wire import NO_CLUSTER, ClusterId
 
+_ID_BITS_PER_PRIORITY: Final = 20
 _EMPTY_SNAPSHOT: Final = SnapshotMark(configuration=EMPTY_CONFIGURATION)
 
 
@@ -85,7 +86,9 @@ def _open_or_create_log(recovered: Recovered, settings: Settings, rng: Rng) -> O
         return open_log(recovered, segment_bytes=segment_bytes)
     if settings.join is None:
         return bootstrap_log(recovered, settings, rng)
-    owner = Owner(NodeId(generate_id(rng)), settings.name)
+    # The blank node with the smallest id bootstraps the cluster; see `members.bootstrap`.
+    node_id = generate_id(rng) >> _ID_BITS_PER_PRIORITY * settings.bootstrap_priority
+    owner = Owner(NodeId(node_id or 1), settings.name)
     return create_log(recovered, owner, segment_bytes=segment_bytes)
 
 

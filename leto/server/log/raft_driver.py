@@ -13,6 +13,7 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import assert_never
 
 from leto.checksums import Checksummed, Part
@@ -54,6 +55,7 @@ from leto.raft.node import Node
 from leto.raft.types import Index, NodeId, RequestId, Term
 from leto.server.host.turn import Turn
 from leto.server.log.log import ReplicatedLog
+from leto.server.log.machine_files import MachineFiles, files_of
 from leto.server.log.storage import Storage
 from leto.server.settings import Limits
 
@@ -93,6 +95,11 @@ class RaftDriver:
         self._log_clock = log.log_clock
         self._send = send
         self._on_applied = on_applied
+        machine_files = files_of(log.machine)
+        if machine_files is not None:
+            # The machine has already applied this term, and may get no further entry of it.
+            log.batches.on_term_applied(machine_files.applied.term)
+            self._on_applied = partial(_commit_and_notify, machine_files, storage, on_applied)
         self._on_role_change = on_role_change
         self._on_fail_stop = on_fail_stop
         self.events = events
@@ -293,3 +300,14 @@ class RaftDriver:
                 assert self._current_apply is not None, "queued entries come from an `Apply`"
                 self._on_applied(self._current_apply.entries)
                 self.events.append(self._make_applied_event(entry.id.index))
+
+
+def _commit_and_notify(
+    machine_files: MachineFiles,
+    storage: Storage,
+    on_applied: Callable[[tuple[Entry, ...]], None],
+    entries: tuple[Entry, ...],
+) -> None:
+    """Commit the entries of one `Apply` in a state machine on disk, and then call `on_applied`."""
+    machine_files.commit(entries[-1].id, storage.log.cluster_id)
+    on_applied(entries)

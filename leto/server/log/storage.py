@@ -27,14 +27,22 @@ from leto.raft.actions import (
     TakeSnapshot,
     Write,
 )
-from leto.raft.entries import SnapshotMark
-from leto.raft.events import EntriesRead, Event, SnapshotChunkRead, SnapshotRestored, Written
+from leto.raft.entries import CHECKPOINT_CHECKSUM, SnapshotMark
+from leto.raft.events import (
+    EntriesRead,
+    Event,
+    SnapshotChunkRead,
+    SnapshotRestored,
+    SnapshotTaken,
+    Written,
+)
 from leto.raft.types import EntryId, Micros
 from leto.server.host.disk_queue import DiskQueue
 from leto.server.host.disk_space import DiskSpace
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log.machine import LoggedMachine
+from leto.server.log.machine_files import MachineFiles, files_of
 from leto.server.settings import Limits
 from leto.wal import (
     Corrupt,
@@ -46,9 +54,11 @@ from leto.wal import (
     WriteAheadLog,
     extract_entries,
     read_chunk,
+    snapshot_name,
 )
 
 CHUNKS_IN_FLIGHT_MAX = 2
+COPY_RETRY_US = 10_000_000  # the pause after a state machine on disk has failed to write a copy
 
 # The snapshot bytes that are restored per turn. This takes 2 ms for small strings, and up to 10 ms
 # for small collections. Reads wait for the whole restore anyway, but the node must keep responding
@@ -147,6 +157,11 @@ class Storage:
         if not self._disk_space.has_space and (steps := self.log.steps_before_snapshot()):
             self._disk_queue.submit(steps, _ignore_result)
         self.snapshot_started_at = self._turn.now
+        machine_files = files_of(self._machine)
+        if machine_files is not None:
+            take = self._copy_machine_files if action.needs_content else self._take_checkpoint
+            take(machine_files, action.last_included)
+            return
         self._snapshot = _SnapshotInProgress(
             self.log.snapshots.take(action.last_included),
             self._machine.snapshot(self._limits.snapshot_chunk_bytes),
@@ -156,7 +171,7 @@ class Storage:
     @property
     def is_taking_snapshot(self) -> bool:
         """True while a snapshot is being written."""
-        return self._snapshot is not None
+        return self.snapshot_started_at is not None
 
     @property
     def next_snapshot_bytes(self) -> int:
@@ -165,6 +180,8 @@ class Storage:
         The next snapshot is no larger than the data in memory, nor than the last snapshot plus the
         log that has been written since.
         """
+        if files_of(self._machine) is not None:
+            return 0  # the next one is a checkpoint
         last_bytes, data_bytes = self.log.snapshots.size_bytes, self._machine.memory_bytes
         if self._snapshot is not None:
             return max(0, (data_bytes or last_bytes) - self._snapshot.writer.size_bytes)
@@ -212,13 +229,38 @@ class Storage:
         """Report the snapshot to the Raft core once all of its chunks have been written."""
         if snapshot.is_exhausted and snapshot.in_flight == 0:
             self._snapshot = None
-            self.saved_at_ms = self._turn.unix_ms
-            if self.snapshot_started_at is not None:
-                self.last_snapshot_duration_us, self.snapshot_started_at = (
-                    self._turn.now - self.snapshot_started_at,
-                    None,
-                )
-            self._emit_event(snapshot.writer.taken)
+            self._on_snapshot_taken(snapshot.writer.taken)
+
+    def _on_snapshot_taken(self, event: SnapshotTaken) -> None:
+        """Record the time and the duration of a snapshot, and report it to the Raft core."""
+        self.saved_at_ms = self._turn.unix_ms
+        if self.snapshot_started_at is not None:
+            self.last_snapshot_duration_us = self._turn.now - self.snapshot_started_at
+            self.snapshot_started_at = None
+        self._emit_event(event)
+
+    def _take_checkpoint(self, machine_files: MachineFiles, last_included: EntryId) -> None:
+        """Sync a state machine on disk, and report that as a snapshot without content."""
+        taken = SnapshotTaken(
+            last_included=last_included, size_bytes=0, checksum=CHECKPOINT_CHECKSUM
+        )
+        machine_files.sync(lambda: self._on_snapshot_taken(taken))
+
+    def _copy_machine_files(self, machine_files: MachineFiles, last_included: EntryId) -> None:
+        """Have a state machine on disk write a snapshot file, or else take a checkpoint."""
+
+        def on_written(size_bytes: int, checksum: int) -> None:
+            writer = self.log.snapshots.take(last_included)
+            writer.size_bytes, writer.checksum = size_bytes, checksum
+            self._on_snapshot_taken(writer.taken)
+
+        def on_failed(reason: str) -> None:
+            self._turn.log_error("cannot write a snapshot for a follower", reason=reason)
+            self._timers.call_in(
+                COPY_RETRY_US, lambda: self._take_checkpoint(machine_files, last_included)
+            )
+
+        machine_files.write_copy(SnapshotWriter(last_included).file, on_written, on_failed)
 
     def read_chunk(self, action: ReadSnapshotChunk) -> None:
         """Read and verify a snapshot chunk for a follower, and pass it to the Raft core.
@@ -258,7 +300,18 @@ class Storage:
     def restore_snapshot(self, action: RestoreSnapshot) -> None:
         """Start restoring the state machine in steps. `SnapshotRestored` is emitted at the end."""
         self.is_restoring = True
-        self._resume_restore(self._restore(action.snapshot))
+        snapshot, machine_files = action.snapshot, files_of(self._machine)
+        if machine_files is None:
+            self._resume_restore(self._restore(snapshot))
+            return
+        file = snapshot_name(snapshot.last_included)
+        damage = Corrupt(file, 0, "the snapshot is damaged: its checksum does not match")
+        machine_files.install(
+            file,
+            snapshot,
+            lambda: self._finish_restore(snapshot.last_included),
+            lambda: self._on_corruption(str(damage)),
+        )
 
     def _restore(self, metadata: SnapshotMark) -> RestoreSteps:
         """Read a snapshot file into the state machine, verifying its checksum on the way.
@@ -295,9 +348,13 @@ class Storage:
                 f"{reader.file}: {failure}" if corruption is None else str(corruption)
             )
             return
+        self._finish_restore(metadata.last_included)
+
+    def _finish_restore(self, last_included: EntryId) -> None:
+        """Allow reads of the restored state machine, and report the restore to the Raft core."""
         self.is_restoring = False
-        self._on_restored(metadata.last_included)
-        self._emit_event(SnapshotRestored(metadata.last_included))
+        self._on_restored(last_included)
+        self._emit_event(SnapshotRestored(last_included))
 
     def _resume_restore(self, restore_steps: RestoreSteps, chunk: bytes | None = None) -> None:
         """Advance a restore, with the data of its last read if any, and schedule its next step."""

@@ -7,9 +7,10 @@ Read these first: `failures` (the errors of requests), `program` (the request AP
 `bytes_machine` adapts a state machine whose commands are bytes, and `rollback` undoes its commands
 when they raise.
 
-`replicated_machine` adapts a `leto.replicated.Machine`, and `calls` executes each call exactly
-once. A key-value server does not import these two modules, because they need cattrs, which is slow
-to import.
+`calls` and `session_machine` execute each call exactly once. On them, `replicated_machine` adapts a
+`leto.replicated.Machine`, and `notes` encodes what a state machine on disk stores for Leto. A
+key-value server does not import these four modules, because they need cattrs, which is slow to
+import.
 """
 
 from leto.server.program.bytes_machine import ObjectMachine

@@ -16,7 +16,7 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import Final, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
 
 import attrs
 
@@ -24,22 +24,20 @@ from leto.replicated import Call
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.program.failures import GivenUp, NotDone, Refused, Unknown, error_from_reply
 from leto.server.program.program import ResultCallback
-from leto.server.program.replicated_machine import (
+from leto.server.program.replicated_machine import NOT_INITIALIZED, VERSION
+from leto.server.program.session_machine import (
     CALL,
     CALL_HEADER,
     NAMED,
-    NOT_INITIALIZED,
     OPEN,
     SETTLE,
-    VERSION,
-    ReplicatedMachine,
+    TEXT_CODEC,
+    SessionMachine,
 )
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, Verdict, registered, reply_of
 
 AttemptCallback: TypeAlias = Callable[[Reply | NotDone, bool], None]
 """A callback that receives a reply or failure, and whether an earlier attempt may have run."""
-
-_TEXT_CODEC: Final = "utf-8", "surrogatepass"
 
 
 class LogAccess(Protocol):
@@ -72,7 +70,7 @@ class PendingCall:
 class CallSubmitter:
     """The submitter of one process's calls, which retries them without executing any twice."""
 
-    def __init__(self, log_access: LogAccess, machine: ReplicatedMachine) -> None:
+    def __init__(self, log_access: LogAccess, machine: SessionMachine) -> None:
         """Start without a session; the first call opens one."""
         self._log_access = log_access
         self._machine = machine
@@ -100,7 +98,7 @@ class CallSubmitter:
         def submit() -> None:
             if self._ensure_version(call, on_result):
                 self._submit_with_idempotency_key(
-                    (NAMED, name.encode(*_TEXT_CODEC), call.body), on_result
+                    (NAMED, name.encode(*TEXT_CODEC), call.body), on_result
                 )
 
         self._log_access.schedule(submit)
@@ -111,24 +109,23 @@ class CallSubmitter:
         A call that has not run yet is cancelled, so that it can never run later.
         """
         self._log_access.schedule(
-            lambda: self._submit_with_idempotency_key(
-                (SETTLE, name.encode(*_TEXT_CODEC)), on_result
-            )
+            lambda: self._submit_with_idempotency_key((SETTLE, name.encode(*TEXT_CODEC)), on_result)
         )
 
     # --- program versions ----------------------------------------------------------------
 
     def announce_version(self, on_result: ResultCallback) -> None:
-        """Write the current program version to the log again, to trigger a level upgrade.
+        """Write the program version to the log, after the fields' initial values if it lacks them.
 
-        The *command level* is the version of Leto's log format. The leader raises it before the
-        next write once all nodes support that, and this request is a write that changes nothing
-        else.
+        This also triggers an upgrade of the *command level*, the version of Leto's log format. The
+        leader raises it before the next write once all nodes support that.
         """
-        request: Request = (VERSION, b"%d" % self._machine.version)
-        self._log_access.schedule(
-            lambda: self._log_access.submit_request(request, lambda _: on_result(b""))
-        )
+
+        def submit() -> None:
+            request = self._machine.initial_request() or (VERSION, b"%d" % self._machine.version)
+            self._log_access.submit_request(request, lambda _: on_result(b""))
+
+        self._log_access.schedule(submit)
 
     def _ensure_version(self, call: Call, on_result: ResultCallback) -> bool:
         """Return whether all nodes support the call; if not, pass a rejection to `on_result`.
@@ -173,8 +170,9 @@ class CallSubmitter:
                 error_from_reply(reply) if isinstance(reply, ErrorReply) else None
             )
 
-        if self._machine.version == 0:
-            self._log_access.submit_request(self._machine.initial_request(), on_reply)
+        request = self._machine.initial_request()
+        if request is not None:
+            self._log_access.submit_request(request, on_reply)
 
     # --- calls within the session --------------------------------------------------------
 
@@ -298,7 +296,7 @@ class CallSubmitter:
                         else failure,
                         may_have_run,
                     )
-            elif reply != NOT_INITIALIZED:
+            elif reply != NOT_INITIALIZED or not self._machine.needs_initial_request:
                 on_done(reply, may_have_run)
             elif isinstance(self._initialization_error, Refused):
                 on_done(self._initialization_error, may_have_run)

@@ -139,6 +139,10 @@ class ResultChecksum:
         self._checksums_by_check.clear()
         self._run_callbacks_if_verified()
 
+    def mark_complete(self) -> None:
+        """Record that no result is missing, because the restored state precedes all commands."""
+        self._is_complete = True
+
     def build_check_command(self, name: bytes, quorum: int = 0) -> Request:
         """Build the COMPARE command that publishes the checksum ended by the previous check.
 

@@ -66,17 +66,27 @@ class Program:
     def is_ready(self) -> bool:
         """True if the node has booted and is a full member of its cluster.
 
-        The only voter of a cluster must also have become its leader. While a leader is known, the
-        node also waits for the role and priority of its settings.
+        It must have restored any snapshot that it started from. The only voter of a cluster must
+        also have become its leader, and have saved the machine's initial state. While a leader is
+        known, the node also waits for the role and priority of its settings.
         """
         local_member = self._status.member
-        if local_member is None or self._own_role.is_worth_waiting_for:
+        if local_member is None or local_member.storage.is_restoring:
+            return False
+        if self._own_role.is_worth_waiting_for:
             return False
         status, own_id = local_member.raft_driver.status, local_member.identity.node_id
         own_member = status.committed_configuration.member(own_id)
         if own_member is None or own_member.role is MemberRole.JOINING:
             return False
-        return status.is_ready or status.configuration.voters != (own_id,)
+        if status.configuration.voters != (own_id,):
+            return True
+        lacks_initial_snapshot = (
+            self._status.settings.raft.has_initial_state
+            and status.first_index == 1
+            and len(status.configuration.members) == 1
+        )
+        return status.is_ready and not lacks_initial_snapshot
 
     @property
     def leader_address(self) -> str | None:
@@ -182,6 +192,14 @@ class Program:
             on_result(error_from_reply(reply) if isinstance(reply, ErrorReply) else b"")
 
         self.queued_work.append(lambda _node: self._leader_commands.execute(request, on_reply))
+
+    def on_restored(self) -> None:
+        """Handle a restore of the state machine from a snapshot, and wake the watchers."""
+        raft = self._status.raft
+        snapshot = None if raft is None else raft.snapshot
+        if self._checksum is not None and snapshot and snapshot.last_included.index == 1:
+            self._checksum.mark_complete()  # the first entry of a log is never a command
+        self.watchers.wake_all()
 
     def run_queued_work(self, member: LocalMember) -> None:
         """Run the work that the program has queued since the last turn."""

@@ -1,16 +1,9 @@
 """The adapter between the log and a program's `leto.replicated.Machine`.
-A call is deduplicated by a session (CALL) or by an idempotency key (NAMED, and SETTLE to fetch or
-cancel it). The *command level* is the version of the log entries' behaviour, which only rises.
-`stamp_ms` is the timestamp of a log entry.
+The *command level* is the version of the log entries' behaviour, which only rises.
 
-This module decodes the requests in the log, and writes and restores snapshots. `leto.replicated`
-executes the calls, and `leto.sessions` deduplicates them. The requests are:
+`leto.replicated` executes the calls. This module writes and restores snapshots, and adds two
+requests to those of `session_machine`:
 
-    OPEN                        opens a session, and returns a session reply
-    CALL header call            executes a call in a session, and returns a session reply
-    NAMED name call             executes a call by idempotency key; null if it was cancelled
-    SETTLE name                 returns that call's result, or cancels it if it has not run
-    COMPARE ..., DIFFER ...     see `consistency_check`
     VERSION number [line ...]   records that all nodes have this program version
     DATABASE 0 LEVEL number     records that all current and future nodes have this command level
 
@@ -24,75 +17,50 @@ identifies the command level. Frames follow, each with a kind, a size and its co
 Invariants:
     1. A snapshot holds the state at the time of the request, although it is written incrementally.
     2. A restore updates the program's object atomically, after the whole snapshot has arrived.
-    3. Every node applies the log identically. A node that cannot do so stops; it never skips a
-       request.
 """
 
 from collections.abc import Iterator
 from itertools import chain
 from struct import Struct
-from typing import Final, Protocol
+from typing import Final
 
 from leto.control_commands import DATABASE, LEVEL
 from leto.levels import PROGRAMS_LEVEL
 from leto.machine import SnapshotUnreadable
-from leto.raft.errors import LetoError
 from leto.replicated import CommandTable, Machine, NotPlain, comparable_outcome
 from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.machine import clone_machine, context_of, convert_to_level
 from leto.replicated.state import StateReader, UnknownField, encode_lines, freeze
 from leto.resp import Reply, Request
-from leto.server.program.base_machine import ProgramMachine
-from leto.sessions import NamedAnswers, SessionTable
-from leto.sessions import Reply as SessionReply
-from leto.sessions.client import SESSION, encode_reply
+from leto.server.program.session_machine import (
+    CALL,
+    NAMED,
+    SETTLE,
+    TEXT_CODEC,
+    ProgramTooOld,
+    SessionMachine,
+)
 from leto.sessions.snapshot import SessionsReader, write_sessions
-from leto.sessions.table import Verdict
-from leto.steps import Incremental, Steps
 
-OPEN: Final = b"OPEN"
-CALL: Final = b"CALL"
-NAMED: Final = b"NAMED"
-SETTLE: Final = b"SETTLE"
 VERSION: Final = b"VERSION"
 NOT_INITIALIZED: Final = b""
 """The reply to a call that precedes the first VERSION request. The call was not executed."""
-
-CALL_HEADER: Final = Struct(">QQQ")  # session id, sequence number, lowest one in flight
 
 # Maps each format byte to its command level.
 SNAPSHOT_FORMATS: Final = {
     b"\x02": LEGACY_LEVEL,
     b"\x03": CURRENT_LEVEL,
 }
-_TEXT_CODEC: Final = "utf-8", "surrogatepass"
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
 
 
-REQUESTS_PER_STEP: Final = 100  # a command typically takes about 50 µs, but may take longer
-
-
-class ProgramTooOld(LetoError):
-    """An error raised when the log or a snapshot needs a newer version of the program."""
-
-
-class MachineObserver(Protocol):
-    """A listener that mirrors the state machine's changes elsewhere."""
-
-    def on_applied(self, request: Request, stamp_ms: int) -> None:
-        """Handle a request that the state machine has just applied."""
-        ...
-
-    def on_restored(self) -> None:
-        """Handle a restore of the program's object from a snapshot."""
-        ...
-
-
-class ReplicatedMachine(ProgramMachine):
+class ReplicatedMachine(SessionMachine):
     """The state machine that wraps a program's `Machine`. Nothing else may modify that object."""
 
+    commands: CommandTable
+    needs_initial_request = True
     supports_levels = True
     upgrades_itself = True  # no RAFT UPGRADE is needed
 
@@ -103,10 +71,6 @@ class ReplicatedMachine(ProgramMachine):
         self.machine = machine
         self._context = context_of(machine)
         self._context.undo_log.commit()
-        self._sessions = SessionTable()
-        self._idempotency_keys = NamedAnswers()
-        self._requests_this_step = 0  # requests applied since the last yield
-        self.observers: list[MachineObserver] = []  # notified of each request and restore
         self._partial_frame: list[bytes] = []  # the chunks of an incomplete snapshot frame
         self._missing_bytes = 0  # the bytes that this frame still needs
         self._reader: StateReader | None = None
@@ -116,96 +80,41 @@ class ReplicatedMachine(ProgramMachine):
         """The program version that the log records for all nodes; 0 before the first call."""
         return self._context.version
 
-    def initial_request(self) -> Request:
-        """Build the VERSION request with the fields' initial values, which precedes all calls."""
+    @property
+    def is_executing(self) -> bool:
+        """True while a command runs, which must not call another one."""
+        return self._context.undo_log.is_open
+
+    def initial_request(self) -> Request | None:
+        """Build the VERSION request with the fields' initial values, unless the log has it."""
+        if self._context.version:
+            return None
         initial_state = clone_machine(self.machine)
         convert_to_level(initial_state, self.command_level)  # a format that all nodes can read
         return (VERSION, b"1", *encode_lines(freeze(initial_state)))
 
-    def advance_time(self, stamp_ms: int) -> None:
-        """Advance the log time, which commands can read and which expires idle sessions."""
-        self.stamp_ms = max(self.stamp_ms, stamp_ms)
-        self._sessions.advance_time(self.stamp_ms)
-
-    def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
-        """Apply a request, notify the observers, and return the reply.
-
-        Every `REQUESTS_PER_STEP` requests, the reply is wrapped in an `Incremental` generator that
-        yields once, so that the event loop can do other work.
-        """
-        reply = self._apply(request, stamp_ms)
-        for observer in self.observers:
-            observer.on_applied(request, stamp_ms)
-        self._requests_this_step += 1
-        if self._requests_this_step < REQUESTS_PER_STEP:
-            return reply
-        self._requests_this_step = 0
-        return Incremental(_yield_then_return(reply))
-
-    def _apply(self, request: Request, stamp_ms: int) -> Reply:
+    def _apply(self, request: Request) -> Reply:
         """Execute one request of the log by its command name, and return the reply.
 
-        OPEN creates a session. COMPARE and DIFFER compare result checksums between nodes. VERSION
-        records the program version of all nodes; calls are rejected before the first one. `DATABASE
-        0 LEVEL n` raises the command level, which selects how the object's values are encoded, so
-        the object is converted.
+        VERSION records the program version of all nodes; calls are rejected before the first one.
+        `DATABASE 0 LEVEL n` raises the command level, which selects how the object's values are
+        encoded, so the object is converted.
         """
-        self.advance_time(stamp_ms)
         self._context.now_ms = self.stamp_ms
-        command_name, *args = request
+        command_name = request[0]
         if self._context.level != self.command_level and command_name != DATABASE:
             # The object is still in the encoding of another level than the log's.
             convert_to_level(self.machine, self.command_level)
-        match command_name:
-            case b"CALL" | b"NAMED" | b"SETTLE" if self._context.version == 0:
-                return NOT_INITIALIZED
-            case b"CALL":
-                session_id, sequence_number, lowest_in_flight = CALL_HEADER.unpack(args[0])
-                reply = self._sessions.perform(
-                    session_id,
-                    sequence_number,
-                    lowest_in_flight,
-                    lambda: self._execute_call(args[1]),
-                )
-                return encode_reply(reply)
-            case b"COMPARE" | b"DIFFER":
-                self.result_checksum.apply(request)
-                return b""
-            case b"OPEN":
-                return encode_reply(
-                    SessionReply(Verdict.DONE, SESSION.pack(self._sessions.register()))
-                )
-            case b"NAMED":
-                idempotency_key = args[0].decode(*_TEXT_CODEC)
-                return self._idempotency_keys.perform(
-                    idempotency_key, self.stamp_ms, lambda: self._execute_call(args[1])
-                )
-            case b"SETTLE":
-                return self._idempotency_keys.settle(args[0].decode(*_TEXT_CODEC), self.stamp_ms)
-            case b"VERSION":
-                self._raise_version(int(args[0]), args[1:])
-                return b""
-            case b"DATABASE" if args[1] == LEVEL and int(args[2]) <= PROGRAMS_LEVEL:
-                self.command_level = max(self.command_level, int(args[2]))
-                convert_to_level(self.machine, self.command_level)
-                return b""
-            case _:
-                raise ProgramTooOld(
-                    f"the log has {command_name[:100]!r}: it is of another kind of program, or of a newer Leto"
-                )
-
-    def cached_reply(self, request: Request) -> Reply:
-        """Return the stored reply to a CALL, NAMED or SETTLE request that was already applied.
-
-        Raises:
-            KeyError: This node has no result for the request.
-        """
-        command_name, header_or_name, *_ = request
-        if command_name == CALL:
-            session_id, sequence_number, _lowest_in_flight = CALL_HEADER.unpack(header_or_name)
-            result = self._sessions.result_of(session_id, sequence_number)
-            return encode_reply(SessionReply(Verdict.DONE, result))
-        return self._idempotency_keys.answer_to(header_or_name.decode(*_TEXT_CODEC))
+        if self._context.version == 0 and command_name in (CALL, NAMED, SETTLE):
+            return NOT_INITIALIZED
+        if command_name == VERSION:
+            self._raise_version(int(request[1]), list(request[2:]))
+            return b""
+        if command_name == DATABASE and request[2] == LEVEL and int(request[3]) <= PROGRAMS_LEVEL:
+            self.command_level = max(self.command_level, int(request[3]))
+            convert_to_level(self.machine, self.command_level)
+            return b""
+        return super()._apply(request)
 
     def _execute_call(self, body: bytes) -> bytes:
         """Execute an encoded call on the program's object, and add its result to the checksum."""
@@ -249,7 +158,7 @@ class ReplicatedMachine(ProgramMachine):
         stores_text = self._context.level == LEGACY_LEVEL
 
         def to_stored_format(result: bytes | None) -> str | bytes | None:
-            return result.decode(*_TEXT_CODEC) if stores_text and result is not None else result
+            return result.decode(*TEXT_CODEC) if stores_text and result is not None else result
 
         sessions, results_by_key, fields = (
             self._sessions.freeze(),
@@ -328,7 +237,7 @@ class ReplicatedMachine(ProgramMachine):
                 idempotency_key, at_ms, result = from_bytes(content)
                 is_text = isinstance(result, str)
                 self._idempotency_keys.restore(
-                    idempotency_key, at_ms, result.encode(*_TEXT_CODEC) if is_text else result
+                    idempotency_key, at_ms, result.encode(*TEXT_CODEC) if is_text else result
                 )
             case _:
                 try:
@@ -342,16 +251,8 @@ class ReplicatedMachine(ProgramMachine):
             raise SnapshotUnreadable("it is not whole")
         self._reader.finish()
         self._reader = None
-        self.result_checksum.reset()
-        for observer in self.observers:
-            observer.on_restored()
+        self._notify_restored()
         self.stamp_ms = self._context.now_ms = self._sessions.stamp_ms
-
-
-def _yield_then_return(reply: Reply) -> Steps[Reply]:
-    """Yield once, so that the node can do other work, and then return `reply`."""
-    yield
-    return reply
 
 
 def _frames_to_chunks(

@@ -13,7 +13,7 @@ from leto.levels import PROGRAMS_LEVEL
 from leto.replicated import decode_response
 from leto.resp import Reply as ServerReply
 from leto.resp import Request
-from leto.server.program import replicated_machine as requests
+from leto.server.program import session_machine as requests
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.sessions import Reply, Verdict, idempotency_keys, reply_of
 from leto.steps import run_to_end
@@ -73,7 +73,9 @@ class ObjectWalk(SessionClients):
     def start(self) -> None:
         """Apply the entries that start every log: the behaviour version, and the initial state."""
         self._apply(level_command(PROGRAMS_LEVEL), self._now_ms)
-        self._apply(self._node.initial_request(), self._now_ms)
+        initial_request = self._node.initial_request()
+        assert initial_request is not None, "the log is empty"
+        self._apply(initial_request, self._now_ms)
 
     def take(self, step: Step, rng: Random) -> None:
         """Perform one step, and fail unless the replicated and the plain object are still equal."""

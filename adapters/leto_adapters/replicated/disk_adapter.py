@@ -1,0 +1,312 @@
+"""The adapter between the log and a program's `DiskMachine`.
+
+It deduplicates calls, and saves Leto's notes with each commit (`leto.server.program.notes`). It
+implements `leto.server.log.machine_files.MachineFiles` with one background thread, which runs the
+machine's slow methods in the order of their requests.
+
+Invariants:
+    1. The machine is frozen only between transactions, so the notes in a copy match its data.
+    2. A call's result is delivered only after its commit, so the caller can read its own write.
+"""
+
+import asyncio
+import itertools
+import os
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final, NoReturn, TypeVar
+from zlib import crc32
+
+import attrs
+
+from leto.levels import PROGRAMS_LEVEL
+from leto.machine import SnapshotUnreadable
+from leto.raft.entries import SnapshotMark
+from leto.raft.types import EntryId
+from leto.resp import Reply, Request
+from leto.server.log.machine_files import CopyFailed, MachineFiles
+from leto.server.program.notes import Notes, NotesHeader
+from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
+from leto.sessions import registered, reply_of
+from leto.wire import ClusterId
+from leto_adapters.directory import DirectoryUnusable
+from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
+
+ResultT = TypeVar("ResultT")
+
+_READ_BYTES: Final = 1 << 20
+
+
+class DiskAdapter(SessionMachine, MachineFiles):
+    """The state machine that wraps a program's `DiskMachine`.
+
+    Args:
+        machine: The program's state machine, which has not been opened yet.
+        commands: The encoding of its calls.
+        data_path: The node's data directory.
+        comparable_part: Returns the part of a result that must be equal on all nodes.
+
+    Attributes:
+        run_in_turn: Runs a function in the node's next turn. Set it before the node starts.
+    """
+
+    summary = "a state machine on disk"
+    run_in_turn: Callable[[Callable[[], None]], None]
+
+    def __init__(
+        self,
+        machine: DiskMachine,
+        commands: CallCodec,
+        data_path: Path,
+        comparable_part: Callable[[bytes], bytes] = bytes,
+    ) -> None:
+        super().__init__(command_level=PROGRAMS_LEVEL)
+        self.commands = commands
+        self._machine = machine
+        self._data_path = data_path.absolute()
+        self._comparable_part = comparable_part
+        self._notes = Notes()
+        self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="leto-machine")
+        self._is_open = False
+        # The callbacks that wait for the open transaction to end; None if there is none.
+        self._after_commit: list[Callable[[], None]] | None = None
+        self._backup_numbers = itertools.count(1)
+
+    @property
+    def applied(self) -> EntryId:
+        """The last entry whose changes have been committed."""
+        return self._notes.header.applied
+
+    @property
+    def cluster_id(self) -> ClusterId:
+        """The cluster whose entries the machine has applied."""
+        return self._notes.header.cluster_id
+
+    @property
+    def is_imported(self) -> bool:
+        """True if the data began as a copy of an existing file, here or on another node."""
+        return self._notes.header.is_imported
+
+    # --- opening and closing -------------------------------------------------------------
+
+    async def open(self, initial: Path | None) -> None:
+        """Open the machine. A new one imports what `leto restore` has left, or else `initial`.
+
+        Raises:
+            DirectoryUnusable: The machine's files were not written by this release of Leto.
+            FileNotFoundError: The machine is new, and `initial` does not exist.
+        """
+        directory = MachineDirectory(self._data_path)
+        restored_file = self._data_path / RESTORED_FILE
+        if directory.needs_setup:
+            await self._set_up(directory, restored_file if restored_file.exists() else initial)
+        else:
+            rows = self._machine.open(directory.path)
+            self._is_open = True
+            try:
+                self._notes.load(rows)
+            except SnapshotUnreadable as error:
+                raise DirectoryUnusable(
+                    f"cannot use the state machine in {directory.path}: {error}. To start a cluster"
+                    " with existing data, pass its file as initial=",
+                    may_pass=False,
+                ) from error
+        restored_file.unlink(missing_ok=True)
+        self.stamp_ms = self._sessions.stamp_ms
+        if self.applied.index > 1:
+            self.result_checksum.reset()  # the results of the earlier entries are unknown
+
+    async def _set_up(self, directory: MachineDirectory, source: Path | None) -> None:
+        """Create the machine's files from `source`, or empty, and commit the first notes.
+
+        If `source` is a copy from another cluster, its sessions and its log time are kept.
+        """
+        if source is not None and not source.is_file():  # noqa: ASYNC240 - once, at the start
+            raise FileNotFoundError(f"initial={str(source)!r}: there is no such file")
+        directory.begin_setup()
+        self._machine.open(directory.path)
+        self._is_open = True
+        if source is not None and (
+            rows := await asyncio.wrap_future(self._thread.submit(self._machine.install, source))
+        ):
+            self._notes.load(rows)
+        self._machine.commit(self._notes.take_changes(NotesHeader(is_imported=source is not None)))
+        await asyncio.wrap_future(self._thread.submit(self._machine.sync))
+        directory.finish_setup()
+
+    def close(self) -> asyncio.Future[None]:
+        """Close the machine once its thread is idle, and return a future for that."""
+
+        async def close_when_idle() -> None:
+            await asyncio.wrap_future(self._thread.submit(bool))
+            self._thread.shutdown()
+            if self._is_open:
+                self._machine.close()
+
+        return asyncio.ensure_future(close_when_idle())
+
+    # --- applying the log ----------------------------------------------------------------
+
+    def _apply(self, request: Request) -> Reply:
+        """Execute a request, and record which session it has changed."""
+        if self._after_commit is None:
+            self._after_commit = []
+        reply = super()._apply(request)
+        if request[0] == CALL:
+            self._notes.on_session_used(CALL_HEADER.unpack(request[1])[0])
+        elif request[0] == OPEN and isinstance(reply, bytes):
+            self._notes.on_session_used(registered(reply_of(reply)))
+        return reply
+
+    def _execute_call(self, body: bytes) -> bytes:
+        """Apply a command to the program's machine, and add its result to the checksum."""
+        result: object = self._machine.apply(body, self.stamp_ms)
+        if not isinstance(result, bytes):
+            raise TypeError(f"apply returned {type(result).__name__}, not bytes")
+        self.result_checksum.add(self._comparable_part(result))
+        return result
+
+    def commit(self, applied: EntryId, cluster_id: ClusterId) -> None:
+        """Commit the machine's transaction with the changed notes, and run what waited for it."""
+        header = attrs.evolve(self._notes.header, applied=applied, cluster_id=cluster_id)
+        self._machine.commit(self._notes.take_changes(header))
+        callbacks, self._after_commit = self._after_commit, None
+        for callback in callbacks or ():
+            callback()
+
+    def call_when_committed(self, callback: Callable[[], None]) -> None:
+        """Call `callback` as soon as all requests that have been applied are committed."""
+        if self._after_commit is None:
+            callback()
+        else:
+            self._after_commit.append(callback)
+
+    # --- checkpoints and copies ----------------------------------------------------------
+
+    def sync(self, on_synced: Callable[[], None]) -> None:
+        """Make all commits durable in the background."""
+        self._run_in_thread(self._machine.sync, lambda _: on_synced())
+
+    def write_copy(
+        self, file: str, on_written: Callable[[int, int], None], on_failed: Callable[[str], None]
+    ) -> None:
+        """Freeze the machine, and write it to `file` in the background; see `MachineFiles`."""
+        assert self._after_commit is None, "a snapshot is taken between transactions"
+        write_frozen, path = self._machine.freeze(), self._data_path / file
+
+        def write_durably() -> Callable[[], None]:
+            try:
+                write_frozen(path)
+                with path.open("rb") as copy:
+                    os.fsync(copy.fileno())
+                return partial(on_written, *_measure(path))
+            except Exception as error:  # noqa: BLE001 - the machine's own files are intact
+                path.unlink(missing_ok=True)
+                return partial(on_failed, f"{type(error).__name__}: {error}")
+
+        self._run_in_thread(write_durably, lambda report_outcome: report_outcome())
+
+    def install(
+        self,
+        file: str,
+        snapshot: SnapshotMark,
+        on_installed: Callable[[], None],
+        on_damaged: Callable[[], None],
+    ) -> None:
+        """Replace the machine's state by a snapshot in the background; see `MachineFiles`."""
+        path = self._data_path / file
+
+        def verify_and_install() -> dict[bytes, bytes] | None:
+            if _measure(path) != (snapshot.size_bytes, snapshot.checksum):
+                return None
+            return dict(self._machine.install(path))
+
+        def adopt_notes(rows: dict[bytes, bytes] | None) -> None:
+            if rows is None:
+                on_damaged()
+                return
+            self._notes.load(rows)
+            if self.applied != snapshot.last_included:
+                raise SnapshotUnreadable(
+                    f"{file} has the notes of entry {self.applied}: the machine's `freeze` must"
+                    " capture the state at the time of the call"
+                )
+            self.stamp_ms = self._sessions.stamp_ms
+            self._notify_restored()
+            on_installed()
+
+        self._run_in_thread(verify_and_install, adopt_notes)
+
+    def _run_in_thread(
+        self, work: Callable[[], ResultT], on_done: Callable[[ResultT], None]
+    ) -> None:
+        """Run `work` in the machine's thread, and pass its result to `on_done` during a turn.
+
+        An exception is raised in that turn instead, which stops the node.
+        """
+        loop = asyncio.get_running_loop()
+        self._thread.submit(work).add_done_callback(
+            lambda done: loop.call_soon_threadsafe(self.run_in_turn, lambda: on_done(done.result()))
+        )
+
+    # --- backups -------------------------------------------------------------------------
+
+    def snapshot(self, _chunk_bytes: int) -> Iterator[bytes]:
+        """Start a copy for a backup, and return its chunks, which are empty until it is written.
+
+        The iterator raises `CopyFailed` if the copy cannot be written.
+        """
+        # At its next start, the node deletes a file with such a name.
+        path = self._data_path / f"snapshot-backup-{next(self._backup_numbers)}.partial"
+        opened_copy: Future[BinaryIO] = Future()
+
+        def write_and_open(write_frozen: Callable[[Path], None]) -> None:
+            try:
+                write_frozen(path)
+                opened_copy.set_result(path.open("rb"))
+            except Exception as error:  # noqa: BLE001 - it is reported to the client
+                opened_copy.set_exception(CopyFailed(f"{type(error).__name__}: {error}"))
+            path.unlink(missing_ok=True)
+
+        def start_copy() -> None:
+            self._thread.submit(write_and_open, self._machine.freeze())
+
+        self.call_when_committed(start_copy)
+        chunks = _read_when_written(opened_copy)
+        next(chunks)  # from now on, the file is closed even if the backup is abandoned
+        return chunks
+
+    def begin_restore(self) -> NoReturn:
+        """Fail, because a snapshot is installed as a file."""
+        raise AssertionError("a state machine on disk restores no chunks")
+
+    finish_restore = begin_restore
+
+    def restore_chunk(self, _chunk: bytes) -> NoReturn:
+        """Fail, because a snapshot is installed as a file."""
+        self.begin_restore()
+
+
+def _measure(path: Path) -> tuple[int, int]:
+    """Return the size and the CRC-32 of a file."""
+    checksum = 0
+    with path.open("rb") as file:
+        while chunk := file.read(_READ_BYTES):
+            checksum = crc32(chunk, checksum)
+        return file.tell(), checksum
+
+
+def _read_when_written(opened_copy: Future[BinaryIO]) -> Iterator[bytes]:
+    """Yield at least one empty chunk, more until the copy is open, and then its content."""
+    try:
+        yield b""
+        while not opened_copy.done():
+            yield b""
+        while chunk := opened_copy.result().read(_READ_BYTES):
+            yield chunk
+    finally:
+        opened_copy.add_done_callback(lambda done: done.exception() or done.result().close())

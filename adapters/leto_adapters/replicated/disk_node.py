@@ -1,0 +1,51 @@
+"""The handle of a node that replicates a program's own `DiskMachine`, whose commands are bytes."""
+
+from collections.abc import Mapping
+from typing import Any, TypeVar, cast
+
+from leto.replicated import Call
+from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.node import ReplicatedNode
+
+MachineT = TypeVar("MachineT")
+
+
+class BytesCodec:
+    """The encoding of calls to a `DiskMachine`: the command and its result stay as they are."""
+
+    version = 1
+
+    def build_call(
+        self, name: str, arguments: tuple[Any, ...], _keywords: Mapping[str, object]
+    ) -> Call:
+        """Return the call for the only argument, or raise `TypeError` if that is not bytes."""
+        [command] = arguments
+        return Call(name, self.version, b"%b" % (command,))
+
+    def decode_result(self, _name: str, response: bytes) -> bytes:
+        return response
+
+
+class DiskNode(ReplicatedNode[MachineT]):
+    """The handle that `replicate` yields for a `DiskMachine`. Its commands take effect once."""
+
+    caller: Caller  # attached by `replicate`
+
+    async def propose(self, command: bytes, *, once: str | None = None) -> bytes:
+        """Replicate a command and return its result. Any node accepts this call.
+
+        When it returns, the command is durable on a majority and committed on this node. It is
+        applied exactly once, even if it has to be sent again after a failover.
+
+        Args:
+            command: The bytes to pass to the machine's `apply`.
+            once: An idempotency key. Within a week, another call with this key returns the first
+                result and applies nothing, on any node and after any restart.
+
+        Returns:
+            The bytes that `apply` returned.
+
+        Raises:
+            NotDone: See `ReplicatedNode.propose`.
+        """
+        return cast("bytes", await self.caller.submit("apply", (command,), {}, once))

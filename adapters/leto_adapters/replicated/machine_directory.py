@@ -1,0 +1,49 @@
+"""The subdirectory of a node's data directory that holds the files of a state machine on disk.
+
+Setting it up takes several steps: the machine creates its files, imports any existing data, and
+commits its first notes. A marker file is present until all of that is durable, so an interrupted
+setup is simply repeated.
+"""
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from leto.server.log.machine_files import MACHINE_DIRECTORY
+from leto_adapters.directory import sync_directory
+
+RESTORED_FILE: Final = "restored.backup"
+"""The file in which `leto restore` leaves a backup, for the first start of the node to import."""
+
+_INCOMPLETE_MARKER: Final = "setup-incomplete"
+
+
+class MachineDirectory:
+    """The directory of a state machine's files, within the data directory at `data_path`."""
+
+    def __init__(self, data_path: Path) -> None:
+        self.path = data_path / MACHINE_DIRECTORY
+        self._marker = self.path / _INCOMPLETE_MARKER
+
+    @property
+    def needs_setup(self) -> bool:
+        """True if the directory is missing or empty, or if its setup was interrupted."""
+        return not self.path.is_dir() or self._marker.exists() or not any(self.path.iterdir())
+
+    def begin_setup(self) -> None:
+        """Create the directory or empty it, and mark it durably as incomplete."""
+        self.path.mkdir(mode=0o700, exist_ok=True)
+        self._marker.touch()
+        for leftover in sorted(self.path.iterdir()):
+            if leftover.is_dir():
+                shutil.rmtree(leftover)
+            elif leftover != self._marker:
+                leftover.unlink()
+        sync_directory(self.path)
+        sync_directory(self.path.parent)
+
+    def finish_setup(self) -> None:
+        """Mark the directory as complete. The machine must have synced its files."""
+        sync_directory(self.path)
+        self._marker.unlink()
+        sync_directory(self.path)

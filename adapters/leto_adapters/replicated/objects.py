@@ -1,0 +1,97 @@
+"""The base classes of the objects that `replicate` yields, whose commands are method calls.
+
+`ReplicatedObject` has what all of them offer, whether their state is in memory (`Machine`) or in
+files (`DiskObject`). It works through a `Caller`, which `replicate` attaches.
+"""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Self, TypeVar, cast
+
+from leto.raft.events import ReadPolicy
+from leto.server.program.session_machine import CallCodec
+from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.node import ReplicatedNode
+from leto_adapters.threads import Asynchronous
+
+ResultT = TypeVar("ResultT")
+
+
+class ReplicatedObject(Asynchronous):
+    """An object that exists on every node of a cluster."""
+
+    @property
+    def node(self) -> ReplicatedNode[Self]:
+        """The node that replicates this machine, for cluster status and administration.
+
+        Raises:
+            TypeError: The machine has not been passed to `replicate` yet.
+        """
+        return cast("ReplicatedNode[Self]", self._caller.node)
+
+    def read(
+        self, look: Callable[[Self], ResultT], *, policy: ReadPolicy = ReadPolicy.INDEX
+    ) -> Coroutine[Any, Any, ResultT]:
+        """Call `look` with this machine once it has all previously acknowledged changes.
+
+        Args:
+            look: A function that reads the machine. It must not change it.
+            policy: The consistency of the read; see `ReplicatedNode.query`.
+
+        Returns:
+            A coroutine that returns the result of `look`.
+        """
+        return self._caller.read(lambda: look(self), policy)
+
+    def until(self, is_so: Callable[[Self], object]) -> Coroutine[Any, Any, None]:
+        """Wait until a condition is true on this node's copy of the machine.
+
+        Args:
+            is_so: The condition. It is called with the machine now and after each change.
+        """
+        return self._caller.wait_until(lambda: is_so(self))
+
+    @property
+    def _attached_caller(self) -> object:
+        """The `Caller` that `replicate` has attached, or None."""
+        raise NotImplementedError
+
+    @property
+    def _caller(self) -> Caller:
+        """The object that submits this machine's commands; `TypeError` if it is not replicated."""
+        caller = self._attached_caller
+        if not isinstance(caller, Caller):
+            raise TypeError(f"{type(self).__name__} is not replicated yet")
+        return caller
+
+
+def is_replicated(replicated_object: ReplicatedObject) -> bool:
+    """Return whether an object has been passed to `replicate` before."""
+    return replicated_object._attached_caller is not None  # noqa: SLF001 - of this module
+
+
+class DiskObject(ReplicatedObject):
+    """A replicated object whose state is in a `DiskMachine`. The attributes are for `replicate`.
+
+    Attributes:
+        disk_machine: The state machine that executes the commands.
+        call_codec: The encoding of the commands and their results.
+        reported_version: A number that the other nodes see in `Program.program_versions`.
+        caller: Submits the commands; None until the object is replicated.
+    """
+
+    def __init__(
+        self, disk_machine: DiskMachine, call_codec: CallCodec, reported_version: int
+    ) -> None:
+        self.disk_machine = disk_machine
+        self.call_codec = call_codec
+        self.reported_version = reported_version
+        self.caller: Caller | None = None
+
+    def comparable_part(self, response: bytes) -> bytes:
+        """Return the part of a command's encoded result that must be equal on all nodes."""
+        return response
+
+    @property
+    def _attached_caller(self) -> object:
+        return self.caller

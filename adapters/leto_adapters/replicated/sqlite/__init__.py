@@ -1,0 +1,19 @@
+"""A replicated SQLite database: `async with replicate(Sqlite(), ...) as db`.
+
+Every node executes the same statements in the same order, on its own database file.
+
+Modules, in reading order:
+
+- `database`: `Sqlite`, the object that a program uses
+- `calls`: the encoding of statements, results and errors in the log
+- `machine`: the state machine on disk, which owns the database file
+- `writer`: executes commands, and rejects those that would make replicas differ
+- `sql_text`: the checks that need only the text of a statement
+- `functions`: replaces SQL functions whose results would differ between nodes
+- `readers`: runs queries in threads
+"""
+
+from leto_adapters.replicated.sqlite.calls import Result
+from leto_adapters.replicated.sqlite.database import Sqlite
+
+__all__ = ["Result", "Sqlite"]

@@ -1,0 +1,138 @@
+"""The encoding of SQL statements in the log, and of their results and errors.
+
+Both use `leto.replicated.encoding`. A call has the same form as that of a `Machine`:
+
+    call      ["execute", [sql, parameters]]
+              ["executemany", [sql, [parameters, ...]]]
+              ["transaction", [[[sql, parameters], ...]]]
+    response  [[rowcount, lastrowid, columns, rows], ...], with one element for each statement
+              {"raised": class name, "message": text, "code": number, "name": the code's name}
+"""
+
+import sqlite3
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from typing import Any, Final, TypeAlias
+
+import attrs
+
+from leto.replicated import Call
+from leto.replicated.calls import encode_call
+from leto.replicated.encoding import from_bytes, to_bytes
+
+Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]
+RowFactory: TypeAlias = Callable[[sqlite3.Cursor, Any], Any]
+
+_INTEGERS: Final = range(-(1 << 63), 1 << 63)
+
+
+@attrs.frozen(kw_only=True)
+class Result:
+    """The result of one statement.
+
+    Attributes:
+        rowcount: The number of rows that an INSERT, UPDATE, DELETE or REPLACE has changed; else -1.
+        lastrowid: The rowid of the last row that this call has inserted so far, or None.
+        rows: The rows of a RETURNING clause, or of a SELECT.
+    """
+
+    rowcount: int
+    lastrowid: int | None
+    rows: list[Any]
+
+
+class SqlCodec:
+    """The encoding of calls to the database. `row_factory` is applied to the rows of results."""
+
+    version = 1
+
+    def __init__(self, row_factory: RowFactory | None) -> None:
+        self._row_factory = row_factory
+
+    def build_call(
+        self, name: str, arguments: tuple[Any, ...], _keywords: Mapping[str, object]
+    ) -> Call:
+        """Encode a call whose parameters have been through `plain_parameters`."""
+        return Call(name, self.version, encode_call(name, list(arguments), {}))
+
+    def decode_result(self, name: str, response: bytes) -> Result | list[Result]:
+        """Return the result of each statement of a transaction, or that of a single statement.
+
+        Raises:
+            sqlite3.Error: The call has failed, and has changed nothing.
+        """
+        decoded = from_bytes(response)
+        if isinstance(decoded, dict):
+            error = getattr(sqlite3, decoded["raised"])(decoded["message"])
+            if decoded["code"] is not None:
+                error.sqlite_errorcode, error.sqlite_errorname = decoded["code"], decoded["name"]
+            raise error
+        results = [
+            Result(rowcount=rowcount, lastrowid=lastrowid, rows=self._build_rows(columns, rows))
+            for rowcount, lastrowid, columns, rows in decoded
+        ]
+        return results if name == "transaction" else results[0]
+
+    def _build_rows(self, columns: list[str], rows: list[list[object]]) -> list[Any]:
+        """Convert decoded rows to tuples, or with the row factory."""
+        if self._row_factory is None or not rows:
+            return [tuple(row) for row in rows]
+        # A row factory takes the names of the columns from a real cursor.
+        with closing(sqlite3.connect(":memory:")) as connection:
+            named_nulls = ", ".join(f"null as {quote_name(column)}" for column in columns)
+            cursor = connection.execute(f"select {named_nulls}")
+            return [self._row_factory(cursor, tuple(row)) for row in rows]
+
+
+def quote_name(name: str) -> str:
+    """Quote the name of a table or column for use in SQL."""
+    escaped = name.replace('"', '""')
+    return f'"{escaped}"'
+
+
+def encode_error(error: Exception) -> bytes:
+    """Encode the error of a statement as a response."""
+    is_sqlite_error = isinstance(error, sqlite3.Error)
+    return to_bytes(
+        {
+            "raised": type(error).__name__ if is_sqlite_error else "ProgrammingError",
+            "message": str(error),
+            "code": getattr(error, "sqlite_errorcode", None),
+            "name": getattr(error, "sqlite_errorname", None),
+        }
+    )
+
+
+def plain_parameters(parameters: object) -> list[object] | dict[str, object]:
+    """Convert the parameters of a statement to SQLite's own types, with `sqlite3`'s adapters.
+
+    Raises:
+        sqlite3.ProgrammingError: They are not a sequence or a mapping, or one has a wrong type.
+        OverflowError: An integer has more than 64 bits.
+    """
+    if isinstance(parameters, Mapping):
+        return {
+            name: _plain_value(repr(name), value)
+            for name, value in parameters.items()
+            if isinstance(name, str) and "\0" not in name  # no statement can refer to any other
+        }
+    if not isinstance(parameters, Sequence):
+        raise sqlite3.ProgrammingError("parameters are of unsupported type")
+    return [_plain_value(number, value) for number, value in enumerate(parameters, 1)]
+
+
+def _plain_value(label: str | int, value: Any) -> object:  # noqa: ANN401 - any parameter
+    """Convert one parameter to None, a number, a string or bytes. `label` names it in errors."""
+    value = sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
+    if isinstance(value, int) and int(value) not in _INTEGERS:
+        raise OverflowError("Python int too large to convert to SQLite INTEGER")
+    if isinstance(value, str) and not value.isascii():
+        value.encode()  # raises for a lone surrogate, as `sqlite3` does
+    if value is None or isinstance(value, int | float | str):
+        return value
+    try:
+        return value if type(value) is bytes else memoryview(value).tobytes()
+    except TypeError:
+        raise sqlite3.ProgrammingError(
+            f"Error binding parameter {label}: type '{type(value).__name__}' is not supported"
+        ) from None

@@ -1,0 +1,158 @@
+"""The `DiskMachine` of the replicated database, which owns its files.
+
+The database is in WAL mode, and commits do not sync: Leto's log makes the writes durable. A frozen
+state is a read transaction on a second connection, from which SQLite's backup API makes a copy.
+
+The file is `database-N.db`, and each install creates the next N. A WAL file is tied to its database
+only by name, so replacing a file under the same name could not be atomic.
+
+Invariants:
+    1. A database file gets its name only when it is complete and durable.
+    2. The file with the highest N is the state; all other files in the directory are leftovers.
+"""
+
+import os
+import re
+import sqlite3
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from leto_adapters.directory import sync_directory
+from leto_adapters.replicated.sqlite.readers import Readers, connect_read_only
+from leto_adapters.replicated.sqlite.writer import Writer
+
+_DATABASE_NAME: Final = re.compile(r"database-(\d+)\.db")
+_INCOMING_NAME: Final = "incoming.partial"
+# A copy is synced in pieces, because one large sync would delay those of the log for seconds.
+_PAGES_PER_SYNC: Final = 4096
+
+
+class SqliteMachine:
+    """A SQLite database as a state machine on disk. Its commands are those of `calls`.
+
+    Attributes:
+        readers: Runs queries, once the machine is open.
+    """
+
+    readers: Readers
+    _directory: Path
+    _file_number: int
+    _writer: Writer
+
+    def __init__(self, *, foreign_keys: bool) -> None:
+        """Prepare a machine. `foreign_keys` applies only if it creates or imports the database."""
+        self._foreign_keys = foreign_keys
+        self._frozen_states: list[sqlite3.Connection] = []  # whose copies are not finished
+
+    @property
+    def enforces_foreign_keys(self) -> bool:
+        """True if the database was created with `foreign_keys=True`."""
+        return self._writer.enforces_foreign_keys
+
+    @property
+    def _path(self) -> Path:
+        return self._directory / f"database-{self._file_number}.db"
+
+    def open(self, directory: Path) -> Mapping[bytes, bytes]:
+        """Open or create the database, and return its notes."""
+        self._directory = directory
+        names = (_DATABASE_NAME.fullmatch(file.name) for file in directory.iterdir())
+        self._file_number = max((int(name[1]) for name in names if name), default=1)
+        self._delete_leftovers()
+        self._writer = Writer(self._path, foreign_keys=self._foreign_keys)
+        self.readers = Readers(self._path)
+        return self._writer.read_notes()
+
+    def apply(self, command: bytes, now_ms: int) -> bytes:
+        """Execute the statements of a call, and return their results or their error."""
+        return self._writer.apply(command, now_ms)
+
+    def commit(self, notes: Mapping[bytes, bytes | None]) -> None:
+        """Commit the commands and the notes. The WAL is not checkpointed during a copy."""
+        self._writer.commit(notes, may_checkpoint=not self._frozen_states)
+
+    def sync(self) -> None:
+        """Sync the WAL. SQLite itself syncs the database file before it overwrites the WAL."""
+        _sync_file(Path(f"{self._path}-wal"))
+        sync_directory(self._directory)
+
+    def freeze(self) -> Callable[[Path], None]:
+        """Begin a read transaction, and return the function that copies what it sees."""
+        frozen = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
+        _begin_reading(frozen)
+        self._frozen_states.append(frozen)
+        return partial(self._write_frozen, frozen)
+
+    def _write_frozen(self, frozen: sqlite3.Connection, file: Path) -> None:
+        """Copy a frozen state to `file`, and release it."""
+        try:
+            _copy_database(frozen, file)
+        finally:
+            try:
+                with closing(frozen):
+                    frozen.execute("commit")
+                    # The WAL has grown meanwhile. The next commit would block the event loop on it.
+                    frozen.execute("pragma wal_checkpoint(passive)").fetchall()
+            finally:
+                self._frozen_states.remove(frozen)
+
+    def install(self, file: Path) -> Mapping[bytes, bytes]:
+        """Replace the database by a copy of `file`, and return its notes.
+
+        Raises:
+            sqlite3.DatabaseError: `file` is not a database, or cannot be replicated.
+        """
+        incoming = self._directory / _INCOMING_NAME
+        with closing(connect_read_only(file)) as source:
+            _begin_reading(source)
+            _copy_database(source, incoming)
+        _sync_file(incoming)
+        self._file_number += 1
+        incoming.rename(self._path)
+        sync_directory(self._directory)
+        old_writer, self._writer = self._writer, Writer(self._path, foreign_keys=self._foreign_keys)
+        self.readers.switch_to(self._path)
+        old_writer.close()
+        self._delete_leftovers()
+        return self._writer.read_notes()
+
+    def close(self) -> None:
+        """Close all connections."""
+        self.readers.close()
+        self._writer.close()
+
+    def _delete_leftovers(self) -> None:
+        """Delete older databases and unfinished copies, once the current name is durable."""
+        sync_directory(self._directory)
+        for file in sorted(self._directory.iterdir()):
+            is_database = _DATABASE_NAME.match(file.name) or file.name.startswith(_INCOMING_NAME)
+            if is_database and not file.name.startswith(self._path.name):
+                file.unlink(missing_ok=True)
+
+
+def _begin_reading(connection: sqlite3.Connection) -> None:
+    """Begin a read transaction, which sees no later commit."""
+    connection.execute("begin")
+    connection.execute("select count(*) from sqlite_master").fetchall()
+
+
+def _copy_database(source: sqlite3.Connection, file: Path) -> None:
+    """Copy a database to a new file, which needs no WAL or journal beside it."""
+    file.touch(mode=0o600)
+    with closing(sqlite3.connect(file, isolation_level=None)) as target:
+        target.execute("pragma journal_mode = off")
+        source.backup(target, pages=_PAGES_PER_SYNC, progress=lambda *_: _sync_file(file))
+    with closing(sqlite3.connect(file, isolation_level=None)) as target:
+        target.execute("pragma journal_mode = delete")  # the copied header may say WAL
+
+
+def _sync_file(path: Path) -> None:
+    """Make a file durable. Closing it drops this process's locks on it, so it must need none."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

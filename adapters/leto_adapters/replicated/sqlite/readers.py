@@ -1,0 +1,95 @@
+"""The read-only connections that run queries, in threads.
+
+A slow query therefore delays neither the node nor the program's event loop. Each query sees the
+last commit before it starts.
+"""
+
+import sqlite3
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final
+
+from leto_adapters.replicated.sqlite.calls import Parameters, RowFactory
+from leto_adapters.replicated.sqlite.writer import SCHEMA_PRAGMAS
+
+_THREAD_COUNT: Final = 4
+# These would change a connection for the queries that use it later.
+_DENIED_ACTIONS: Final = frozenset(
+    {sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_SAVEPOINT, sqlite3.SQLITE_ATTACH}
+)
+
+
+def connect_read_only(path: Path) -> sqlite3.Connection:
+    """Open a database file for reading, for use in any one thread at a time."""
+    uri = f"{path.absolute().as_uri()}?mode=ro"
+    return sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
+
+
+class Readers:
+    """A pool of threads and read-only connections for the database file at `path`."""
+
+    def __init__(self, path: Path) -> None:
+        self._threads = ThreadPoolExecutor(_THREAD_COUNT, thread_name_prefix="leto-query")
+        self._lock = threading.Lock()  # protects the other attributes
+        self._path = path
+        self._idle: list[sqlite3.Connection] = []
+        self._busy: list[sqlite3.Connection] = []
+
+    def submit(
+        self, sql: str, parameters: Parameters, row_factory: RowFactory | None
+    ) -> Future[list[Any]]:
+        """Start a query, and return a future for all of its rows."""
+        return self._threads.submit(self._query, sql, parameters, row_factory)
+
+    def switch_to(self, path: Path) -> None:
+        """Use another file from now on. Running queries finish on the old one, even if deleted."""
+        with self._lock:
+            self._path = path
+            while self._idle:
+                self._idle.pop().close()
+
+    def close(self) -> None:
+        """Interrupt the running queries, and close all connections."""
+        self._threads.shutdown(wait=False, cancel_futures=True)
+        with self._lock:
+            for connection in self._busy:
+                connection.interrupt()
+        self._threads.shutdown()
+        self.switch_to(self._path)
+
+    def _query(self, sql: str, parameters: Parameters, row_factory: RowFactory | None) -> list[Any]:
+        """Run a query on a connection from the pool, and return its rows."""
+        with self._lock:
+            path, connection = self._path, self._idle.pop() if self._idle else self._connect()
+            self._busy.append(connection)
+        cursor = connection.cursor()
+        try:
+            cursor.row_factory = row_factory
+            return cursor.execute(sql, parameters).fetchall()
+        finally:
+            cursor.close()
+            with self._lock:
+                self._busy.remove(connection)
+                if path == self._path:
+                    self._idle.append(connection)
+                else:
+                    connection.close()
+
+    def _connect(self) -> sqlite3.Connection:
+        """Open a new connection, which can change neither the database nor itself."""
+        connection = connect_read_only(self._path)
+        connection.execute("pragma query_only = on")
+        connection.execute("pragma schema_version").fetchall()  # opens the WAL while it exists
+        connection.set_authorizer(_authorize)
+        return connection
+
+
+def _authorize(action: int, subject: str | None, argument: str | None, *_: str | None) -> int:
+    """Deny the actions of a query that would change its connection."""
+    sets_pragma = (
+        action == sqlite3.SQLITE_PRAGMA
+        and argument is not None
+        and (subject or "").lower() not in SCHEMA_PRAGMAS
+    )
+    return sqlite3.SQLITE_DENY if sets_pragma or action in _DENIED_ACTIONS else sqlite3.SQLITE_OK

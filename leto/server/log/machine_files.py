@@ -1,0 +1,106 @@
+"""The interface between the replicated log and a state machine that keeps its own files.
+
+Such a machine commits the id of the last applied entry together with its data. So a start replays
+only the entries that it lacks, and the log can be compacted after a sync, without a copy of the
+data. The slow operations run in the background, one after the other, and call back during a turn of
+the node. If one of them fails, the node stops.
+
+Invariants:
+    1. The machine commits after every `Apply` action, even one without commands. It would otherwise
+       be behind its next checkpoint.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Final
+
+import attrs
+
+from leto.raft.boot import check_restored
+from leto.raft.entries import SnapshotMark
+from leto.raft.errors import InvalidRestored, LetoError
+from leto.raft.types import EntryId
+from leto.wal import Corrupt, Opened
+from leto.wire import NO_CLUSTER, ClusterId
+
+MACHINE_DIRECTORY: Final = "machine"
+"""The subdirectory of the data directory that holds the machine's files."""
+
+
+class CopyFailed(LetoError):
+    """An error from the chunks of a backup: the state machine could not write a copy."""
+
+
+class MachineFiles(ABC):
+    """The base class of state machines on disk. File names refer to the node's data directory."""
+
+    @property
+    @abstractmethod
+    def applied(self) -> EntryId:
+        """The last entry whose changes have been committed."""
+
+    @property
+    @abstractmethod
+    def cluster_id(self) -> ClusterId:
+        """The cluster whose entries these are, or `NO_CLUSTER` before the first commit."""
+
+    @abstractmethod
+    def commit(self, applied: EntryId, cluster_id: ClusterId, /) -> None:
+        """Commit the changes of the entries up to `applied` atomically, without a sync."""
+
+    @abstractmethod
+    def sync(self, on_synced: Callable[[], None], /) -> None:
+        """Make all commits durable."""
+
+    @abstractmethod
+    def write_copy(
+        self,
+        file: str,
+        on_written: Callable[[int, int], None],
+        on_failed: Callable[[str], None],
+        /,
+    ) -> None:
+        """Freeze the state now, and write it to `file` durably.
+
+        `on_written` receives the file's size and CRC-32. A failure, such as a full disk, leaves no
+        file and does not stop the node; `on_failed` receives its reason.
+        """
+
+    @abstractmethod
+    def install(
+        self,
+        file: str,
+        snapshot: SnapshotMark,
+        on_installed: Callable[[], None],
+        on_damaged: Callable[[], None],
+        /,
+    ) -> None:
+        """Verify `file` against the metadata of its snapshot, and replace the state by it."""
+
+
+def files_of(machine: object) -> MachineFiles | None:
+    """Return a state machine as `MachineFiles`, or None if its state is in memory."""
+    return machine if isinstance(machine, MachineFiles) else None
+
+
+def resume_after_applied(machine: object, opened: Opened) -> Opened | Corrupt | str:
+    """Return the opened log, with the entry after which a state machine on disk continues.
+
+    Return the damage if the machine's files do not fit the log, or an error message if they belong
+    to another cluster.
+    """
+    files = files_of(machine)
+    if files is None:
+        return opened
+    if files.cluster_id not in (NO_CLUSTER, opened.log.cluster_id):
+        return (
+            f"the files in the subdirectory {MACHINE_DIRECTORY!r} belong to another cluster"
+            f" ({files.cluster_id:016x}), or this node's log was deleted: put back the right files,"
+            " or move the whole data directory away"
+        )
+    restored = attrs.evolve(opened.restored, applied=files.applied)
+    try:
+        check_restored(restored)
+    except InvalidRestored as error:
+        return Corrupt(MACHINE_DIRECTORY, 0, str(error))
+    return attrs.evolve(opened, restored=restored)

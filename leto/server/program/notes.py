@@ -1,0 +1,163 @@
+"""The *notes*: Leto's own records, which a state machine on disk commits together with its data.
+
+Leto's files cannot hold them. A session stores the results of calls, and a replay could not compute
+these again without executing the calls twice. The notes are rows of a key and a value:
+
+    header            the format, and the fields of `NotesHeader`
+    session:<id>      ordinal, last activity, lowest unanswered sequence number, cached results
+    key:<key>         ordinal, time, whether the call was executed, its result
+
+The *ordinal* counts changes, and restores the order in which sessions and keys are evicted.
+
+Invariants:
+    1. After the rows from `take_changes` are committed, `load` restores exactly the same state.
+"""
+
+from collections.abc import Mapping
+from struct import Struct
+from typing import Final
+
+import attrs
+
+from leto.machine import SnapshotUnreadable
+from leto.raft.types import BEFORE_LOG, EntryId
+from leto.server.program.session_machine import TEXT_CODEC
+from leto.sessions import NamedAnswers, SessionTable
+from leto.sessions.table import LiveSession
+from leto.wire import NO_CLUSTER, ClusterId
+
+_FORMAT: Final = 1
+_HEADER_KEY: Final = b"header"
+_SESSION_PREFIX: Final = b"session:"
+_KEY_PREFIX: Final = b"key:"
+# Format, is imported, cluster id, term, index, log time, sessions ever opened, last ordinal.
+_HEADER: Final = Struct(">B?QQQQQQ")
+_SESSION: Final = Struct(">QQQ")
+_RESULT: Final = Struct(">QI")  # sequence number, size
+_KEY: Final = Struct(">QQ?")
+
+
+@attrs.frozen(kw_only=True)
+class NotesHeader:
+    """The place of a state machine's files in the log.
+
+    Attributes:
+        cluster_id: The cluster whose log they were built from, or `NO_CLUSTER` if they are new.
+        applied: The last entry that they contain.
+        is_imported: Whether the data began as a copy of an existing file.
+    """
+
+    cluster_id: ClusterId = NO_CLUSTER
+    applied: EntryId = BEFORE_LOG
+    is_imported: bool = False
+
+
+class Notes:
+    """The sessions and idempotency keys of a state machine on disk, and their unsaved changes."""
+
+    def __init__(self) -> None:
+        self.header = NotesHeader()
+        self.sessions = SessionTable()
+        self.idempotency_keys = NamedAnswers(self._on_key_changed)
+        self._last_ordinal = 0
+        self._stored_session_ids: dict[int, None] = {}
+        # The ordinals of the sessions and keys that have changed since the last commit.
+        self._changed_sessions: dict[int, int] = {}
+        self._changed_keys: dict[str, int] = {}
+
+    def on_session_used(self, session_id: int) -> None:
+        """Record that a call may have changed a session."""
+        self._last_ordinal += 1
+        self._changed_sessions[session_id] = self._last_ordinal
+
+    def _on_key_changed(self, idempotency_key: str) -> None:
+        self._last_ordinal += 1
+        self._changed_keys[idempotency_key] = self._last_ordinal
+
+    def take_changes(self, header: NotesHeader) -> dict[bytes, bytes | None]:
+        """Adopt a new header, and return the rows to commit. A value of None deletes its row."""
+        self.header = header
+        table = self.sessions.freeze()
+        rows: dict[bytes, bytes | None] = {}
+        live_sessions = {session.session_id: session for session in table.sessions}
+        for session_id in self._stored_session_ids:
+            if session_id not in live_sessions:
+                rows[b"%b%d" % (_SESSION_PREFIX, session_id)] = None
+        self._stored_session_ids = dict.fromkeys(live_sessions)
+        for session_id, ordinal in self._changed_sessions.items():
+            if session_id in live_sessions:
+                row = _encode_session(ordinal, live_sessions[session_id])
+                rows[b"%b%d" % (_SESSION_PREFIX, session_id)] = row
+        for key, ordinal in self._changed_keys.items():
+            entry = self.idempotency_keys.entry_of(key)
+            row_key = _KEY_PREFIX + key.encode(*TEXT_CODEC)
+            rows[row_key] = None if entry is None else _encode_key(ordinal, *entry)
+        self._changed_sessions.clear()
+        self._changed_keys.clear()
+        rows[_HEADER_KEY] = _HEADER.pack(
+            _FORMAT,
+            header.is_imported,
+            header.cluster_id,
+            header.applied.term,
+            header.applied.index,
+            table.stamp_ms,
+            table.registered,
+            self._last_ordinal,
+        )
+        return rows
+
+    def load(self, rows: Mapping[bytes, bytes]) -> None:
+        """Replace the state with the one in the stored rows.
+
+        Raises:
+            SnapshotUnreadable: There is no header, or its format is unknown.
+        """
+        header_row = rows.get(_HEADER_KEY, b"")
+        if not header_row:
+            raise SnapshotUnreadable("it has no notes, so Leto has not written it")
+        if header_row[0] != _FORMAT:
+            raise SnapshotUnreadable("it was written by a newer Leto")
+        _, is_imported, cluster_id, term, index, stamp_ms, session_count, self._last_ordinal = (
+            _HEADER.unpack(header_row)
+        )
+        self.header = NotesHeader(
+            cluster_id=cluster_id, applied=EntryId(term, index), is_imported=is_imported
+        )
+        self.sessions.restore(stamp_ms, session_count)
+        self.idempotency_keys.clear()
+        self._stored_session_ids = {}
+        for row, row_key in sorted((row, key) for key, row in rows.items()):  # by ordinal
+            if row_key.startswith(_SESSION_PREFIX):
+                self._load_session(int(row_key.removeprefix(_SESSION_PREFIX)), row)
+            elif row_key.startswith(_KEY_PREFIX):
+                _, called_at_ms, was_executed = _KEY.unpack_from(row)
+                self.idempotency_keys.restore(
+                    row_key.removeprefix(_KEY_PREFIX).decode(*TEXT_CODEC),
+                    called_at_ms,
+                    row[_KEY.size :] if was_executed else None,
+                )
+
+    def _load_session(self, session_id: int, row: bytes) -> None:
+        """Restore one session and its cached results from its row."""
+        _, active_ms, waiting_from = _SESSION.unpack_from(row)
+        self.sessions.restore_session(session_id, active_ms, waiting_from)
+        self._stored_session_ids[session_id] = None
+        offset = _SESSION.size
+        while offset < len(row):
+            sequence_number, size_bytes = _RESULT.unpack_from(row, offset)
+            offset += _RESULT.size + size_bytes
+            result = row[offset - size_bytes : offset]
+            self.sessions.restore_result(session_id, sequence_number, result)
+
+
+def _encode_session(ordinal: int, session: LiveSession) -> bytes:
+    """Encode a session and its cached results as a row."""
+    parts = [_SESSION.pack(ordinal, session.active_ms, session.waiting_from)]
+    for sequence_number, result in session.results.items():
+        parts += (_RESULT.pack(sequence_number, len(result)), result)
+    return b"".join(parts)
+
+
+def _encode_key(ordinal: int, called_at_ms: int, result: bytes | None) -> bytes:
+    """Encode the outcome of a call with an idempotency key as a row; None means cancelled."""
+    return _KEY.pack(ordinal, called_at_ms, result is not None) + (result or b"")

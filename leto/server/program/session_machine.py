@@ -1,0 +1,191 @@
+"""The base class of state machines that execute each of a program's calls exactly once.
+
+A call is deduplicated by a session or by an idempotency key; `leto.sessions` implements both. The
+requests in the log are:
+
+    OPEN                        opens a session, and returns a session reply
+    CALL header call            executes a call in a session, and returns a session reply
+    NAMED key call              executes a call by idempotency key; null if it was cancelled
+    SETTLE key                  returns that call's result, or cancels it if it has not run
+    COMPARE ..., DIFFER ...     see `consistency_check`
+
+A subclass executes the calls, stores the state, and may add requests of its own.
+
+Invariants:
+    1. Every node applies the log identically. A node that cannot do so stops; it never skips a
+       request.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from struct import Struct
+from typing import Any, Final, Protocol
+
+from leto.raft.errors import LetoError
+from leto.replicated import Call
+from leto.resp import Reply, Request
+from leto.server.program.base_machine import ProgramMachine
+from leto.sessions import NamedAnswers, SessionTable
+from leto.sessions import Reply as SessionReply
+from leto.sessions.client import SESSION, encode_reply
+from leto.sessions.table import Verdict
+from leto.steps import Incremental, Steps
+
+OPEN: Final = b"OPEN"
+CALL: Final = b"CALL"
+NAMED: Final = b"NAMED"
+SETTLE: Final = b"SETTLE"
+
+CALL_HEADER: Final = Struct(">QQQ")  # session id, sequence number, lowest one in flight
+TEXT_CODEC: Final = "utf-8", "surrogatepass"
+
+REQUESTS_PER_STEP: Final = 100  # a command typically takes about 50 µs, but may take longer
+
+
+class ProgramTooOld(LetoError):
+    """An error raised when the log or a snapshot needs a newer version of the program."""
+
+
+class MachineObserver(Protocol):
+    """A listener that mirrors the state machine's changes elsewhere."""
+
+    def on_applied(self, request: Request, stamp_ms: int) -> None:
+        """Handle a request that the state machine has just applied."""
+        ...
+
+    def on_restored(self) -> None:
+        """Handle a restore of the program's object from a snapshot."""
+        ...
+
+
+class CallCodec(Protocol):
+    """The encoding of calls to a machine's commands, and of their results."""
+
+    @property
+    def version(self) -> int:
+        """The version of the commands that this node's program has."""
+        ...
+
+    def build_call(
+        self, name: str, arguments: tuple[Any, ...], keywords: Mapping[str, object], /
+    ) -> Call:
+        """Validate and encode a call to the command `name`."""
+        ...
+
+    def decode_result(self, name: str, response: bytes, /) -> Any:  # noqa: ANN401 - any result
+        """Return the result in a response of the command `name`, or raise its exception."""
+        ...
+
+
+class SessionMachine(ProgramMachine, ABC):
+    """A state machine that deduplicates calls, and compares their results with other nodes."""
+
+    commands: CallCodec
+    needs_initial_request = False  # if true, an empty reply to a call means that it is missing
+
+    def __init__(self, command_level: int) -> None:
+        """Start at the given command level, without sessions and idempotency keys."""
+        super().__init__(command_level)
+        self.observers: list[MachineObserver] = []  # notified of each request and restore
+        self._sessions = SessionTable()
+        self._idempotency_keys = NamedAnswers()
+        self._requests_this_step = 0  # requests applied since the last yield
+
+    @property
+    def version(self) -> int:
+        """The program version that the log records for all nodes."""
+        return self.commands.version
+
+    @property
+    def is_executing(self) -> bool:
+        """True while a command runs that must not call another one."""
+        return False
+
+    def initial_request(self) -> Request | None:
+        """Build the request that must precede all calls, or return None if none is missing."""
+        return None
+
+    def call_when_committed(self, callback: Callable[[], None]) -> None:
+        """Call `callback` as soon as reads see the effects of all requests applied so far."""
+        callback()
+
+    def advance_time(self, stamp_ms: int) -> None:
+        """Advance the log time, which commands can read and which expires idle sessions."""
+        self.stamp_ms = max(self.stamp_ms, stamp_ms)
+        self._sessions.advance_time(self.stamp_ms)
+
+    def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
+        """Apply a request, notify the observers, and return the reply.
+
+        Every `REQUESTS_PER_STEP` requests, the reply is wrapped in an `Incremental` generator that
+        yields once, so that the event loop can do other work.
+        """
+        self.advance_time(stamp_ms)
+        reply = self._apply(request)
+        for observer in self.observers:
+            observer.on_applied(request, stamp_ms)
+        self._requests_this_step += 1
+        if self._requests_this_step < REQUESTS_PER_STEP:
+            return reply
+        self._requests_this_step = 0
+        return Incremental(_yield_then_return(reply))
+
+    def cached_reply(self, request: Request) -> Reply:
+        """Return the stored reply to a CALL, NAMED or SETTLE request that was already applied.
+
+        Raises:
+            KeyError: This node has no result for the request.
+        """
+        command_name, header_or_name, *_ = request
+        if command_name == CALL:
+            session_id, sequence_number, _lowest_in_flight = CALL_HEADER.unpack(header_or_name)
+            result = self._sessions.result_of(session_id, sequence_number)
+            return encode_reply(SessionReply(Verdict.DONE, result))
+        return self._idempotency_keys.answer_to(header_or_name.decode(*TEXT_CODEC))
+
+    def _apply(self, request: Request) -> Reply:
+        """Execute one request of the log by its command name, and return the reply."""
+        command_name, *args = request
+        match command_name:
+            case b"CALL":
+                session_id, sequence_number, lowest_in_flight = CALL_HEADER.unpack(args[0])
+                reply = self._sessions.perform(
+                    session_id,
+                    sequence_number,
+                    lowest_in_flight,
+                    lambda: self._execute_call(args[1]),
+                )
+                return encode_reply(reply)
+            case b"COMPARE" | b"DIFFER":
+                self.result_checksum.apply(request)
+                return b""
+            case b"OPEN":
+                return encode_reply(
+                    SessionReply(Verdict.DONE, SESSION.pack(self._sessions.register()))
+                )
+            case b"NAMED":
+                return self._idempotency_keys.perform(
+                    args[0].decode(*TEXT_CODEC), self.stamp_ms, lambda: self._execute_call(args[1])
+                )
+            case b"SETTLE":
+                return self._idempotency_keys.settle(args[0].decode(*TEXT_CODEC), self.stamp_ms)
+            case _:
+                raise ProgramTooOld(
+                    f"the log has {command_name[:100]!r}: it is of another kind of program, or of a newer Leto"
+                )
+
+    @abstractmethod
+    def _execute_call(self, body: bytes) -> bytes:
+        """Execute an encoded call, add its result to the checksum, and return the result."""
+
+    def _notify_restored(self) -> None:
+        """Forget the checksum of earlier results after a restore, and notify the observers."""
+        self.result_checksum.reset()
+        for observer in self.observers:
+            observer.on_restored()
+
+
+def _yield_then_return(reply: Reply) -> Steps[Reply]:
+    """Yield once, so that the node can do other work, and then return `reply`."""
+    yield
+    return reply

@@ -1,0 +1,275 @@
+"""The SQLite state machine alone: its commands, its files, and what it rejects."""
+
+import sqlite3
+from contextlib import closing
+from datetime import UTC, datetime
+from decimal import Decimal
+
+import pytest
+
+from leto_adapters.replicated.sqlite.calls import SqlCodec, plain_parameters
+from leto_adapters.replicated.sqlite.machine import SqliteMachine
+from leto_adapters.replicated.sqlite.sql_text import check_statement, split_script
+
+NOW_MS = int(datetime(2031, 4, 5, 6, 7, 8, 9000, UTC).timestamp() * 1000)
+ROWID_MAX = 2**63 - 1
+
+
+class Database:
+    """A machine with the checks and the encoding that `Sqlite` adds to it."""
+
+    def __init__(self, directory, *, foreign_keys=False):
+        directory.mkdir(exist_ok=True)
+        self.directory = directory
+        self.machine = SqliteMachine(foreign_keys=foreign_keys)
+        self.notes = self.machine.open(directory)
+
+    def run(self, *statements, row_factory=None):
+        pairs = [(each, ()) if isinstance(each, str) else each for each in statements]
+        for sql, _ in pairs:
+            check_statement(sql, enforces_foreign_keys=self.machine.enforces_foreign_keys)
+        codec = SqlCodec(row_factory)
+        plain = [(sql, plain_parameters(values)) for sql, values in pairs]
+        response = self.machine.apply(codec.build_call("transaction", (plain,), {}).body, NOW_MS)
+        return codec.decode_result("transaction", response)[-1]
+
+    def query(self, sql):
+        self.machine.commit({})
+        return self.machine.readers.submit(sql, (), None).result()
+
+    def reopen(self):
+        self.machine.close()
+        self.notes = self.machine.open(self.directory)
+
+
+@pytest.fixture
+def open_database(tmp_path):
+    opened = []
+
+    def open_database(name, **options):
+        opened.append(Database(tmp_path / name, **options))
+        return opened[-1]
+
+    yield open_database
+    for database in opened:
+        database.machine.close()
+
+
+@pytest.fixture
+def db(open_database):
+    db = open_database("a")
+    db.run("create table t (id integer primary key, v unique)", "insert into t values (1, 'one')")
+    return db
+
+
+def make_file(path, script):
+    with closing(sqlite3.connect(path)) as connection:
+        connection.executescript(script)
+    return path
+
+
+REJECTED = {
+    "insert into t (v) values (random())": "random",
+    "insert into t (v) values (RandomBlob(4))": "randomblob",
+    "create table d (v default (random())); insert into d default values": "random",
+    "create trigger r after insert on t begin select random(); end; insert into t values (2, 2)": "random",
+    "select changes()": "restart",
+    "select total_changes()": "restart",
+    "select sqlite_version()": "each node",
+    "select load_extension('x')": "load code",
+    "select datetime('now', 'LocalTime')": "time zone",
+    "select datetime(0, 'u' || 'tc')": "time zone",
+    "insert or /* */ rollback into t values (1, 1)": "ROLLBACK",
+    "create table c (v unique on conflict rollback)": "ROLLBACK",
+    "create trigger r before insert on t begin select raise(rollback, 'no'); end": "ROLLBACK",
+    "begin": "transaction",
+    "commit": "transaction",
+    "rollback": "transaction",
+    "release command": "transaction",
+    "/**/ vacuum": "VACUUM",
+    "explain select 1": "EXPLAIN",
+    "pragma foreign_keys = on": "pragma",
+    "pragma data_version": "pragma",
+    "select * from pragma_data_version": "differs between nodes",
+    "select * from pragma_database_list": "pragma",
+    "attach ':memory:' as other": "attached",
+    "create temp table x (v)": "temporary",
+    "create trigger temp.r after insert on t begin select 1; end": "temporary",
+    "delete from _leto_notes": "reserved",
+    f"insert into t values ({ROWID_MAX}, 2), (null, 3)": "at random",
+    f"update t set id = {ROWID_MAX} where id = 1": "at random",
+    f"create table n (v); insert into n (rowid) values ({ROWID_MAX})": "at random",
+    "create index i on t (date(v)); insert into t (v) values ('now')": "CURRENT_TIMESTAMP",
+    "create table g (v, d as (date())); insert into g values (1) returning d": "CURRENT_TIMESTAMP",
+}
+
+
+@pytest.mark.parametrize("script", REJECTED)
+def test_a_statement_that_would_make_replicas_differ_is_rejected_with_the_reason(db, script):
+    with pytest.raises(sqlite3.NotSupportedError, match=REJECTED[script]):
+        db.run("insert into t values (7, 'seven')", *split_script(script))
+
+    db.run("insert into t values (8, 'eight')")
+    assert [(1,), (8,)] == db.query("select id from t order by id")
+    assert [("t",)] == db.query(
+        "select name from sqlite_master where name not like '%\\_%' escape '\\'"
+    )
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "insert into t (v) values ('or rollback; -- vacuum')",
+        "alter table t add column n not null default 1 check (n > 0)",
+        "alter table t rename to u; alter table u rename column v to w; drop table u",
+        "create table w (k primary key, v) without rowid; insert into w values (1, 2)",
+        "create table a (id integer primary key autoincrement); insert into a default values",
+        "create view w as select * from t; create index i on t (date(v)); analyze; reindex",
+        "create virtual table f using fts5 (v); insert into f values ('a b'); select * from f('a')",
+        "with recursive n (i) as (select 2 union select i + 1 from n limit 3) select * from n",
+        "pragma user_version = 3; -- the end",
+    ],
+)
+def test_ordinary_statements_are_accepted(db, script):
+    db.run(*split_script(script))
+
+    assert [("ok",)] == db.query("pragma integrity_check")
+
+
+def test_now_is_the_time_of_the_log_even_in_a_default(db):
+    result = db.run(
+        "create table d (a default current_timestamp, b default (strftime('%f', 'now')))",
+        "insert into d default values returning a, b, date(), date('NOW', '+1 day'), time(null)",
+    )
+
+    assert [("2031-04-05 06:07:08", "08.009", "2031-04-05", "2031-04-06", None)] == result.rows
+
+
+def test_an_error_is_that_of_sqlite3_and_undoes_only_its_own_call(db):
+    with pytest.raises(sqlite3.IntegrityError, match=r"UNIQUE constraint failed: t\.v") as raised:
+        db.run("insert into t values (2, 'two')", "insert or fail into t values (3, 3), (4, 'one')")
+
+    assert "SQLITE_CONSTRAINT_UNIQUE" == raised.value.sqlite_errorname
+    assert [(1, "one")] == db.query("select * from t")
+
+
+@pytest.mark.parametrize(
+    "statement, error",
+    [
+        ("selec", sqlite3.OperationalError),
+        ("select 1; select 2", sqlite3.ProgrammingError),
+        ("select '\0'", sqlite3.ProgrammingError),
+        ("select cast(x'ff' as text)", sqlite3.OperationalError),
+        ("select zeroblob(2e9)", sqlite3.DataError),
+        (("select ?", ()), sqlite3.ProgrammingError),
+        (("select :a", {"\0": b"b"}), sqlite3.ProgrammingError),
+        (("select ?", [Decimal(1)]), sqlite3.ProgrammingError),
+        (("select ?", [2**63]), OverflowError),
+        (("select ?", ["\ud800"]), UnicodeEncodeError),
+    ],
+)
+def test_bad_input_fails_only_its_call(db, statement, error):
+    with pytest.raises(error):
+        db.run(statement)
+
+    assert [(1,)] == db.query("select count(*) from t")
+
+
+def test_values_arrive_unchanged(db):
+    values = (None, -(2**63), 0.1, float("inf"), "é\0'", b"\0\xff", b"")
+
+    assert [values] == db.run(("select ?, ?, ?, ?, ?, ?, ?", values)).rows
+    row = db.run(('select :a as "x""y"', {"a": bytearray(b"a")}), row_factory=sqlite3.Row).rows[0]
+    assert {'x"y': b"a"} == dict(row)
+
+
+def test_the_last_rowid_is_that_of_the_call_whatever_the_connection_did_before(db):
+    assert db.run("update t set v = 2").lastrowid is None
+    assert [(0,)] == db.run("select last_insert_rowid()").rows
+    inserted = db.run(
+        "insert into t values (5, 'five')",
+        "insert into t (v) values (last_insert_rowid()) returning v",
+    )
+    assert (1, 6, [(5,)]) == (inserted.rowcount, inserted.lastrowid, inserted.rows)
+
+
+def test_a_fault_of_the_host_is_raised_and_is_no_result(db):
+    db.machine.commit({})
+    db.machine._writer._run("pragma max_page_count = 1")
+    command = SqlCodec(None).build_call(
+        "execute", ("insert into t values (2, zeroblob(1e5))", []), {}
+    )
+
+    with pytest.raises(sqlite3.OperationalError, match="full"):
+        db.machine.apply(command.body, NOW_MS)
+
+
+@pytest.mark.parametrize(
+    "sql", ["delete from t", "begin", "pragma query_only = off", "create temp table x (v)"]
+)
+def test_a_query_changes_nothing(db, sql):
+    with pytest.raises(sqlite3.DatabaseError, match=r"readonly|not authorized"):
+        db.query(sql)
+
+
+def test_data_and_notes_are_committed_together(db):
+    db.machine.commit({b"kept": b"1", b"deleted": b"2"})
+    db.machine.commit({b"deleted": None})
+    db.run("delete from t")
+
+    db.reopen()
+
+    assert ({b"kept": b"1"}, [(1,)]) == (db.notes, db.query("select count(*) from t"))
+
+
+def test_a_copy_has_the_state_at_the_freeze(db, open_database, tmp_path):
+    db.machine.commit({b"note": b"before"})
+    write_frozen = db.machine.freeze()
+    db.run("delete from t")
+    db.machine.commit({b"note": b"after"})
+    write_frozen(tmp_path / "copy")
+    content, other = (tmp_path / "copy").read_bytes(), open_database("b")
+    other.query("select 1")
+
+    assert {b"note": b"before"} == other.machine.install(tmp_path / "copy")
+    assert [(1, "one")] == other.query("select * from t")
+    assert content == (tmp_path / "copy").read_bytes()
+    assert ["a", "b", "copy"] == sorted(file.name for file in tmp_path.iterdir())
+    assert {"database-2"} == {file.name.partition(".")[0] for file in other.directory.iterdir()}
+
+
+def test_the_first_nodes_choice_of_foreign_keys_holds_on_all(open_database, tmp_path):
+    first, second = open_database("a", foreign_keys=True), open_database("b")
+    first.run("create table p (id integer primary key)", "create table c (p references p)")
+    first.machine.commit({})
+    first.machine.freeze()(tmp_path / "copy")
+    second.machine.install(tmp_path / "copy")
+
+    with pytest.raises(sqlite3.IntegrityError):
+        second.run("insert into c values (1)")
+    with pytest.raises(sqlite3.NotSupportedError, match="deferred"):
+        second.run("create table d (p references p deferrable initially deferred)")
+
+
+def test_an_existing_file_is_imported_with_its_wal_and_its_page_size(db, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "app #1.db")) as running:
+        running.executescript(
+            "pragma page_size = 512; pragma journal_mode = wal;"
+            "create table old (v); insert into old values ('kept')"
+        )
+
+        assert {} == db.machine.install(tmp_path / "app #1.db")
+
+    assert [("kept",)] == db.query("select * from old")
+
+
+@pytest.mark.parametrize(
+    "script, reason",
+    [
+        ("create table c (v unique on conflict rollback)", "the table c cannot be replicated"),
+        (f"create table n (v); insert into n (rowid) values ({ROWID_MAX})", "at random"),
+    ],
+)
+def test_a_file_that_cannot_be_replicated_is_not_imported(db, tmp_path, script, reason):
+    with pytest.raises(sqlite3.NotSupportedError, match=reason):
+        db.machine.install(make_file(tmp_path / "app.db", script))

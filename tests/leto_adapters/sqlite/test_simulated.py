@@ -1,0 +1,278 @@
+"""The replicated database on simulated hosts, whose disks lose what was not synced."""
+
+import ast
+import asyncio
+import contextlib
+import random
+import shutil
+import socket
+import sqlite3
+import time
+
+import pytest
+
+from leto.raft import Config
+from leto_adapters.replicated import NodeStopped, NotDone, ReadPolicy, replicate
+from leto_adapters.replicated.sqlite import Sqlite
+from leto_adapters.replicated.sqlite.machine import SqliteMachine
+from leto_sim.hosts import HostWorld
+from leto_sim.programs import world
+
+PORT = 8000
+ADDRESSES = ["n1:7000", "n2:7000", "n3:7000"]
+CONFIG = Config(snapshot_after_entries=10, trailing_entries=2, snapshot_chunk_bytes=8192)
+ALL_ROWS = "select id, token, at from orders order by id"
+FAULTS = ("kill", "power", "power_in_sync", "power_everywhere", "pause", "partition")
+
+
+async def serve(join=ADDRESSES, initial=None):
+    """Run a node, and call the methods of its database for clients."""
+
+    async def handle(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError, NotDone, SyntaxError):
+            method, arguments, options = ast.literal_eval((await reader.read()).decode())
+            if method == "local":
+                result = await db.query(*arguments, policy=ReadPolicy.STALE)
+            elif method == "execute":
+                result = (await db.execute(*arguments, **options)).lastrowid
+            else:
+                result = await db.query(*arguments)
+            writer.write(repr([result]).encode())
+
+    name = socket.gethostname()
+    async with replicate(
+        Sqlite(),
+        name=name,
+        directory="data",
+        address=f"{name}:7000",
+        join=join,
+        initial=initial,
+        config=CONFIG,
+        patience_s=None,
+        timeout_s=2,
+    ) as db:
+        await (await asyncio.start_server(handle, port=PORT)).serve_forever()
+
+
+async def call(hosts, method, *arguments, **options):
+    """Repeat a call on random ones of the hosts until one answers."""
+    while True:
+        with contextlib.suppress(OSError, SyntaxError):
+            async with asyncio.timeout(1):
+                reader, writer = await asyncio.open_connection(random.choice(hosts).name, PORT)
+                with contextlib.closing(writer):
+                    writer.write(repr((method, arguments, options)).encode())
+                    writer.write_eof()
+                    return ast.literal_eval((await reader.read()).decode())[0]
+        await asyncio.sleep(0.2)
+
+
+class Shop:
+    """A cluster that starts from a file with one order, and the orders that it has acknowledged."""
+
+    def __init__(self, w, join=ADDRESSES):
+        self.hosts = w.hosts
+        self.ids = {"existing": 1}
+        with contextlib.closing(sqlite3.connect(w.hosts[1].directory / "app.db")) as existing:
+            existing.executescript(
+                "create table orders (id integer primary key, token, at default current_timestamp);"
+                "insert into orders (token) values ('existing')"
+            )
+        for host in w.hosts:
+            host.start(serve, join, "app.db" if host.name == "n2" else None)
+
+    async def order(self, count=1, hosts=None):
+        for _ in range(count):
+            token = f"order {len(self.ids)}"
+            self.ids[token] = await self.insert(token, hosts or self.hosts)
+
+    async def insert(self, token, hosts):
+        sql = "insert into orders (token) values (?)"
+        return await call(hosts, "execute", sql, [token], once=token)
+
+    async def check(self):
+        """Check that all nodes have each acknowledged order exactly once."""
+        copies = [await call([host], "query", ALL_ROWS) for host in self.hosts]
+        assert list(self.ids.items()) == [(token, row_id) for row_id, token, _ in copies[0]]
+        assert [copies[0]] * len(copies) == copies
+
+
+async def order_in_a_storm(w, storm_s, **storm_options):
+    shop = Shop(w)
+    await shop.check()
+    w.storm(storm_s, **storm_options)
+    while w.is_stormy:
+        await shop.order()
+        await asyncio.sleep(0.05)
+    await shop.check()
+
+
+def record_calls(monkeypatch, method, on_called):
+    """Call `on_called` with the host's name whenever a method of the machine has returned."""
+    original = getattr(SqliteMachine, method)
+
+    def recording(*arguments):
+        result = original(*arguments)
+        on_called(socket.gethostname())
+        return result
+
+    monkeypatch.setattr(SqliteMachine, method, recording)
+
+
+@world.test(hosts=3, seeds=1)
+async def test_each_write_takes_effect_once_in_a_storm(w):
+    await order_in_a_storm(w, 4, faults=FAULTS)
+
+
+@pytest.mark.thorough
+@world.test(hosts=3, seeds=40)
+async def test_each_write_takes_effect_once_in_many_storms(w):
+    await order_in_a_storm(w, 30)
+
+
+@pytest.mark.thorough
+def test_a_missing_sync_in_the_machine_is_found(monkeypatch):
+    monkeypatch.setattr(SqliteMachine, "sync", lambda _machine: None)
+
+    with pytest.raises(Exception, match=r"but was synced at entry|has no notes"):  # noqa: PT012
+        for seed in range(20):
+            HostWorld(seed=seed).run(lambda w: order_in_a_storm(w, 10, faults=FAULTS))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(5))
+def test_a_power_loss_after_each_step_loses_nothing(seed, monkeypatch):
+    armed = {}
+
+    def cut_power_if_armed(step, host_name):
+        if host_name == "n3" and step in armed:
+            armed.pop(step).cut_power()
+
+    for method in ("commit", "sync", "install"):
+        record_calls(monkeypatch, method, lambda name, step=method: cut_power_if_armed(step, name))
+
+    async def cut_power_after_change(step, w, host):
+        [status] = [node.status for node in w.raft.nodes if node.name == host.name]
+        mark, oldest_segment = status.snapshot, min(host.directory.glob("data/wal-*"))
+        while status.snapshot == mark if step == "mark" else oldest_segment.exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        host.cut_power()
+
+    async def test(w):
+        shop, (*others, victim) = Shop(w), w.hosts
+        await shop.check()
+        for step in ("commit", "sync", "mark", "compaction", "install"):
+            if step in {"mark", "compaction"}:
+                task = asyncio.create_task(cut_power_after_change(step, w, victim))
+            else:
+                armed[step] = victim
+            if step == "install":
+                victim.kill()
+                await asyncio.sleep(1.5)
+                await shop.order(15, others)
+                victim.start()
+            while victim.is_running:
+                await shop.order(1, others)
+            victim.start()
+            await shop.check()
+        await task
+
+    HostWorld(seed=seed, time_limit_s=60).run(test)
+
+
+def test_a_start_replays_only_what_the_database_lacks_and_remembers_calls(monkeypatch):
+    applied_on = []
+    record_calls(monkeypatch, "apply", applied_on.append)
+
+    async def test(w):
+        shop = Shop(w)
+        await shop.order(12)
+        await shop.check()
+        applied_on.clear()
+        w.hosts[2].kill()
+        await shop.order(1, w.hosts[:2])
+        await asyncio.sleep(0.5)
+        for host in w.hosts:
+            host.kill()
+        await asyncio.sleep(100)
+        for host in w.hosts:
+            host.start()
+
+        assert shop.ids["order 3"] == await shop.insert("order 3", w.hosts)
+        await shop.check()
+        assert ["n1", "n2", "n3"] == sorted(applied_on)
+        await shop.order()
+        [(age_s,)] = await call(
+            w.hosts, "query", "select unixepoch() - unixepoch(max(at)) from orders"
+        )
+        assert abs(age_s) <= 2
+
+    HostWorld().run(test)
+
+
+@pytest.mark.thorough
+def test_a_slow_copy_is_made_once_and_causes_no_election(monkeypatch):
+    installed_on, write_frozen = [], SqliteMachine._write_frozen
+
+    def write_slowly(*arguments):
+        time.sleep(3)
+        write_frozen(*arguments)
+
+    async def test(w):
+        shop = Shop(w)
+        await shop.check()
+        w.hosts[2].kill()
+        await asyncio.sleep(1.5)  # the leader keeps its log for a follower that may be alive
+        await shop.order(15, w.hosts[:2])
+        monkeypatch.setattr(SqliteMachine, "_write_frozen", write_slowly)
+        record_calls(monkeypatch, "install", installed_on.append)
+        elections = w.raft.elections
+        w.hosts[2].start()
+        while not installed_on:
+            await shop.order(1, w.hosts[:2])
+            await asyncio.sleep(0.05)
+        await shop.check()
+
+        assert (["n3"], elections) == (installed_on, w.raft.elections)
+
+    HostWorld(time_limit_s=60).run(test)
+
+
+@pytest.mark.thorough
+def test_a_copy_that_fails_stops_no_node(monkeypatch):
+    write_frozen, failures = SqliteMachine._write_frozen, [OSError("no space")]
+
+    def fail_once(*arguments):
+        write_frozen(*arguments)
+        if failures:
+            raise failures.pop()
+
+    monkeypatch.setattr(SqliteMachine, "_write_frozen", fail_once)
+
+    HostWorld().run(lambda w: Shop(w).check())
+
+    assert [] == failures
+
+
+def test_the_database_of_another_cluster_is_rejected():
+    async def start_alone():
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(serve(None), 1)
+
+    async def explain_start():
+        with pytest.raises(NodeStopped) as raised:
+            await serve(None)
+        return str(raised.value)
+
+    def test(w):
+        first, second = (host.directory / "data" / "machine" for host in w.hosts)
+        for host in w.hosts:
+            host.start(start_alone)
+        time.sleep(2)
+        shutil.rmtree(first)
+        shutil.copytree(second, first)
+        w.hosts[0].start(explain_start)
+        time.sleep(1)
+        return w.hosts[0].result
+
+    assert "another cluster" in HostWorld(2, check_raft=False).run(test)
