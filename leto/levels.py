@@ -90,6 +90,12 @@ PARTIAL_BATCHES_LEVEL: Final = 6
 EVICTION_LEVEL: Final = 7
 """The control command `EVICT`, and the settings that govern it; see `leto.kv.eviction`."""
 
+WHOLE_ELEMENT_CHUNKS_LEVEL: Final = 7
+"""RESTORE accepts a hash in Leto's own format that has expiring fields and more than 333 fields."""
+
+PORTABLE_PRODUCERS_LEVEL: Final = 7
+"""DUMP and RESTORE keep the state of XADD IDMP and XNACK, and IDMPAUTO derives Redis's ids."""
+
 
 def level_of_version(version: str) -> int:
     """Return the command level that is needed for the commands that `version` introduced.

@@ -83,7 +83,15 @@ _DESTINATION_FIRST_COMMANDS: Final = [
     "rpoplpush",
 ]
 # These commands do not change a stream's entries, but may create a consumer.
-_CONSUMER_ONLY_COMMANDS: Final = ["xack", "xautoclaim", "xcfgset", "xclaim", "xnack", "xreadgroup"]
+_CONSUMER_ONLY_COMMANDS: Final = [
+    "xack",
+    "xautoclaim",
+    "xcfgset",
+    "xclaim",
+    "xidmprecord",
+    "xnack",
+    "xreadgroup",
+]
 _COLLECTION_EVENT_CLASSES: Final = "lshz"
 _FIELD_EXPIRY_COMMANDS: Final = [
     "hexpire",

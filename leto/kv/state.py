@@ -15,7 +15,7 @@ from zlib import crc32
 from leto.kv.acl import Users
 from leto.kv.eviction import EvictionRules, parse_eviction_rules
 from leto.kv.generic import commands as keys
-from leto.kv.rdb import write_dump
+from leto.kv.rdb import RdbDialect, write_dump
 from leto.kv.requests.transactions import watch_token_of
 from leto.kv.sharding.changes import BEGIN, StoredShardMap
 from leto.kv.sharding.slots import first_session_id
@@ -339,14 +339,16 @@ class KeyValueState:
         frozen = self.freeze()
         return _iter_then_call(frozen.snapshot(chunk_bytes), frozen.release)
 
-    def dump_rdb(self, chunk_bytes: int = SNAPSHOT_CHUNK_BYTES) -> Iterator[bytes]:
+    def dump_rdb(
+        self, chunk_bytes: int = SNAPSHOT_CHUNK_BYTES, dialect: RdbDialect = RdbDialect.REDIS
+    ) -> Iterator[bytes]:
         """Freeze the state now, and return an iterator over the chunks of an RDB file for Redis.
 
         The file contains keys and function libraries, but no sessions or users.
         """
         databases = self._databases.freeze()
         return _iter_then_call(
-            write_dump(databases, chunk_bytes), lambda: release_databases(databases)
+            write_dump(databases, chunk_bytes, dialect), lambda: release_databases(databases)
         )
 
     def begin_restore(self) -> None:

@@ -176,7 +176,7 @@ def test_what_leto_does_not_know_is_named_before_anything_is_written(
     assert 0 == redis.Redis(port=node.port).dbsize()
     assert 1 == leto_import(monkeypatch, node, path, "--skip-unknown")
 
-    assert "cannot import array in database 0: Leto has no arrays" in told
+    assert "cannot import array in database 0: Leto does not support arrays" in told
     assert "nothing was imported: use --skip-unknown" in told
     assert "2 keys read, 1 missing or incomplete" in capsys.readouterr().out
     assert {b"k", b"l"} == set(redis.Redis(port=node.port).keys())
@@ -189,6 +189,8 @@ def test_an_export_names_what_older_servers_cannot_load(new_node, monkeypatch, c
     client.set("text", "x")
     client.hset("a hash", "field", "value")
     client.hexpire("a hash", 1_000, "field")
+    client.execute_command("XADD", "orders", "IDMP", "shop", 1, "*", "field", "value")
+    client.xadd("odd", {"field": bytes(16_378)})
     arguments = ["leto", "export", str(tmp_path / "dump.rdb"), "-a", str(node.port)]
     monkeypatch.setattr("sys.argv", arguments)
 
@@ -199,6 +201,8 @@ def test_an_export_names_what_older_servers_cannot_load(new_node, monkeypatch, c
     )
     messages = capsys.readouterr().err
     assert expected in messages
+    assert "since these streams use XADD IDMP: orders. " in messages
+    assert ": odd. For these servers, use --format redis-8.8" in messages
 
 
 @pytest.mark.thorough

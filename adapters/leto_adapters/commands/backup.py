@@ -87,7 +87,7 @@ def describe_backup(description: Description) -> str:
 
 
 def fetch_backup(
-    options: Namespace, consume: BackupConsumer, *, is_local: bool = False, is_dump: bool = False
+    options: Namespace, consume: BackupConsumer, *, is_local: bool = False, rdb_option: str = ""
 ) -> int:
     """Stream a snapshot of every shard to `consume`, and return its exit code.
 
@@ -98,14 +98,15 @@ def fetch_backup(
         options: The parsed command line, with the nodes' addresses and credentials.
         consume: Stores the data. It gets each shard's metadata, and (shard index, chunk) pairs.
         is_local: Whether to fetch only the addressed node's data, without a read barrier.
-        is_dump: Whether to request Redis's RDB format instead of Leto's snapshot format.
+        rdb_option: The option of RAFT BACKUP BEGIN that requests a variant of Redis's RDB format.
+            If it is empty, the data is in Leto's snapshot format.
 
     Raises:
         Failed: No node could provide the data, or `consume` has got only some of the shards.
     """
     credentials = subcommand.load_credentials(options)
     subcommand.connect(options.address, credentials).close()  # fail at once on a wrong address
-    flags = [flag for flag, is_set in (("LOCAL", is_local), ("RDB", is_dump)) if is_set]
+    flags = [flag for flag in ("LOCAL" if is_local else "", rdb_option) if flag]
 
     def fetch_once(*, may_skip_shards: bool) -> int:
         """Connect to a node of each shard, begin the backups, and pass them to `consume`."""

@@ -1,18 +1,21 @@
 """`leto export`: write all keys of a running cluster to an RDB file that redis-server can load.
 
 The data is fetched like a backup (see `leto_adapters.commands.backup`), but the nodes encode it
-with `leto.kv.rdb`. Use it to migrate back to Redis, or with tools that analyze RDB files.
+with `leto.kv.rdb`. Use it to migrate back to Redis or Valkey, or with tools that analyze RDB files.
 """
 
 import sys
-from argparse import Namespace
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from leto.kv.rdb import ChunkedCollection, Key, RdbInput, read_dump
-from leto.kv.types.expiring_hashes import ExpiringHash
+from leto.kv.rdb import ChunkedCollection, Key, RdbDialect, RdbInput, read_dump
+from leto.kv.rdb.packed import AMBIGUOUS_STRING_SIZES
+from leto.kv.rdb.values import EXPIRING_HASH, STREAM, STREAM_WITH_PRODUCERS, STREAM_WITH_RELEASED
+from leto.kv.types.streams.value import decode_entry_fields, encode_entry_part
 from leto.resp.quoting import quote_arg
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup, fetch_backup
@@ -21,8 +24,37 @@ from leto_adapters.commands.backup_file import Description, atomic_write
 LISTED_KEYS_MAX: Final = 20
 
 _CHUNK_BYTES: Final = 1 << 20
-# In INFO keyspace: the number of hashes with expiring fields.
-_SUBEXPIRY_FIELD: Final = ",subexpiry="
+_BACKUP_OPTIONS: Final = {
+    RdbDialect.REDIS: "RDB",
+    RdbDialect.REDIS_7: "RDB-REDIS-7",
+    RdbDialect.REDIS_8_8: "RDB-REDIS-8.8",
+    RdbDialect.VALKEY: "RDB-VALKEY",
+}
+_STREAM_REMEDY: Final = "For other servers, use --format redis-7 or --format valkey"
+_WARNINGS_BY_TYPE: Final = {
+    EXPIRING_HASH: (
+        "only Redis 7.4 and newer can load this file, since fields of these hashes expire",
+        "For Valkey 9, use --format valkey",
+    ),
+    STREAM_WITH_PRODUCERS: (
+        "only Redis 8.6 and newer can load this file, since these streams use XADD IDMP",
+        _STREAM_REMEDY,
+    ),
+    STREAM_WITH_RELEASED: (
+        "only Redis 8.8 and newer can load this file, since these streams use XNACK",
+        _STREAM_REMEDY,
+    ),
+}
+_AMBIGUOUS_SIZE_WARNING: Final = (
+    "Redis 8.8 and Valkey 9.1 would crash on values of an unusual size in these streams",
+    "For these servers, use --format redis-8.8 or --format valkey",
+)
+_AMBIGUOUS_BYTES_MIN: Final = min(AMBIGUOUS_STRING_SIZES)
+_STREAM_ENTRY_PREFIX: Final = encode_entry_part(b"")
+_STREAM_STATE_NOTE: Final = (
+    "in this format, streams lose the ids of XADD IDMP, and entries released by XNACK belong to a"
+    " consumer with an empty name"
+)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -33,8 +65,16 @@ def main(arguments: Sequence[str]) -> int:
         "file to write; an old file is replaced only when the new one is complete. With several shards, each"
         " shard gets a file with its slots in the name",
     )
+    parser.add_argument(
+        "--format",
+        choices=[dialect.value for dialect in RdbDialect],
+        default=RdbDialect.REDIS.value,
+        help="the server that will load the file: redis (the default, which keeps everything),"
+        " redis-8.8 (or newer), redis-7 (also for Valkey 8), or valkey (Valkey 9)",
+    )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
+    dialect = RdbDialect(options.format)
 
     def write_files(
         descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]
@@ -50,52 +90,51 @@ def main(arguments: Sequence[str]) -> int:
             files = [stack.enter_context(atomic_write(path)) for path in paths]
             for shard_index, chunk in chunks:
                 files[shard_index][0].write(chunk)
-            if len(files) > 1 or _has_expiring_fields(options):
+            if dialect in {RdbDialect.REDIS, RdbDialect.REDIS_7}:
                 for file, temporary_path in files:
                     file.flush()
-                    _warn_about_expiring_fields(temporary_path)
+                    _warn_about_incompatible_keys(temporary_path)
+        if dialect in {RdbDialect.REDIS_7, RdbDialect.VALKEY}:
+            print(_STREAM_STATE_NOTE, file=sys.stderr)
         for path, description in zip(paths, descriptions, strict=True):
             print(
-                f"{path}: {describe_backup(description)}; {path.stat().st_size} bytes. Users are not in it"
+                f"{path}: {describe_backup(description)}; {path.stat().st_size} bytes. The file contains no users"
             )
         return 0
 
-    return subcommand.run("export", lambda: fetch_backup(options, write_files, is_dump=True))
+    return subcommand.run(
+        "export", lambda: fetch_backup(options, write_files, rdb_option=_BACKUP_OPTIONS[dialect])
+    )
 
 
-def _has_expiring_fields(options: Namespace) -> bool:
-    """Return whether the addressed node's INFO reports any hash with expiring fields.
-
-    INFO has a line for each database, such as `db0:keys=5,...,subexpiry=2`, where `subexpiry`
-    counts these hashes.
-    """
-    with closing(
-        subcommand.connect(options.address, subcommand.load_credentials(options))
-    ) as client:
-        info = subcommand.fetch_info(client)
-    counts = [
-        value.partition(_SUBEXPIRY_FIELD)[2] for name, value in info.items() if name[:2] == "db"
-    ]
-    return any(count not in {"", "0"} for count in counts)
-
-
-def _warn_about_expiring_fields(path: Path) -> None:
-    """Warn about hashes with expiring fields in an RDB file: Redis before 7.4 cannot load them."""
-    names: list[str] = []
-    count = 0
+def _warn_about_incompatible_keys(path: Path) -> None:
+    """Print which keys of an RDB file some releases of Redis cannot load, and what to do."""
+    counts: Counter[tuple[str, str]] = Counter()
+    names_by_warning: dict[tuple[str, str], list[str]] = {}
     with path.open("rb") as file:
         chunks = iter(lambda: file.read(_CHUNK_BYTES), b"")
         for item in read_dump(RdbInput(chunks, is_checksum_verified=True)):
             if not isinstance(item, Key) or not isinstance(item.value, ChunkedCollection):
                 continue
-            if item.value.collection_type is ExpiringHash:
-                count += 1
-                if count <= LISTED_KEYS_MAX:
-                    names.append(quote_arg(item.name))
-    if count:
-        more = f" and {count - LISTED_KEYS_MAX} more" if count > LISTED_KEYS_MAX else ""
-        print(
-            "only Redis 7.4 and newer can load this file, since fields of these hashes expire:"
-            f" {', '.join(names)}{more}",
-            file=sys.stderr,
-        )
+            for warning in _warnings_for(item.value):
+                counts[warning] += 1
+                if counts[warning] <= LISTED_KEYS_MAX:
+                    names_by_warning.setdefault(warning, []).append(quote_arg(item.name))
+    for (problem, remedy), names in names_by_warning.items():
+        unlisted_count = counts[problem, remedy] - len(names)
+        more = f" and {unlisted_count} more" if unlisted_count else ""
+        print(f"{problem}: {', '.join(names)}{more}. {remedy}", file=sys.stderr)
+
+
+def _warnings_for(collection: ChunkedCollection) -> Iterator[tuple[str, str]]:
+    """Yield a problem and its remedy for each reason why some server cannot load a value."""
+    rdb_type = collection.rdb_type
+    if rdb_type is not None and rdb_type in _WARNINGS_BY_TYPE:
+        yield _WARNINGS_BY_TYPE[rdb_type]
+    if rdb_type in {STREAM, STREAM_WITH_PRODUCERS} and any(
+        len(string) in AMBIGUOUS_STRING_SIZES
+        for part in chain.from_iterable(collection.chunks)
+        if len(part) > _AMBIGUOUS_BYTES_MIN and part.startswith(_STREAM_ENTRY_PREFIX)
+        for string in decode_entry_fields(part.removeprefix(_STREAM_ENTRY_PREFIX))
+    ):
+        yield _AMBIGUOUS_SIZE_WARNING

@@ -1,7 +1,8 @@
 """Translation of the commands in a Redis replication stream or AOF into writes for the cluster.
 
 Commands that change no data are dropped. Redis before 7.0 propagates relative TTLs, which are
-converted to absolute times, counted from when the command was sent.
+converted to absolute times, counted from when the command was sent. XADD IDMP is replicated in a
+form that clients may not send, and becomes two commands.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from leto.kv import DATABASE_COUNT, command_for
+from leto.kv.types.streams.commands import split_off_producer
 from leto.resp import ErrorReply, Request, parse_integer
 from leto.resp.quoting import quote_arg
 from leto_adapters.commands.subcommand import Failed
@@ -59,6 +61,8 @@ class WriteStream:
             return []
         if name in _IGNORED_COMMANDS or name.startswith(_ANNOTATION):
             return []
+        if name == b"XADD":
+            return [write for write in split_off_producer(request) if write]
         if name == b"RESTORE-ASKING":  # a key that has migrated within a Redis Cluster
             return self.translate((b"RESTORE", *request[1:]), sent_ms)
         rewrite = _EXPIRY_REWRITERS.get(name)

@@ -26,7 +26,7 @@ from leto.kv.commands.options import at_least_parser, read_at_least, read_intege
 from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
-from leto.kv.rdb import ChunkedCollection, MalformedRdb, RdbInput
+from leto.kv.rdb import ChunkedCollection, MalformedRdb, RdbDialect, RdbInput
 from leto.kv.rdb.checksum import crc64, crc64_in_steps
 from leto.kv.rdb.input import STRING_BYTES_MAX, StringTooBig
 from leto.kv.rdb.output import encode_string
@@ -35,6 +35,8 @@ from leto.kv.rdb.values import (
     CHUNK_ELEMENTS,
     EXPIRING_HASH,
     STREAM,
+    STREAM_WITH_PRODUCERS,
+    STREAM_WITH_RELEASED,
     STRING,
     Chunk,
     rdb_type_of,
@@ -51,7 +53,13 @@ from leto.kv.storage.paged_string import (
 )
 from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.kv.types.registry import COLLECTION_TYPES
-from leto.levels import COMMAND_LEVEL, NEWER_RDB_TYPES_LEVEL, REDIS_DUMP_FORMAT_LEVEL
+from leto.levels import (
+    COMMAND_LEVEL,
+    NEWER_RDB_TYPES_LEVEL,
+    PORTABLE_PRODUCERS_LEVEL,
+    REDIS_DUMP_FORMAT_LEVEL,
+    WHOLE_ELEMENT_CHUNKS_LEVEL,
+)
 from leto.resp import INTEGER_MAX, OK, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_steps, start_steps
 
@@ -68,7 +76,12 @@ _REDIS_VERSION: Final = struct.Struct("<H")
 _REDIS_FOOTER_BYTES: Final = _REDIS_VERSION.size + CHECKSUM_BYTES
 _RDB_VERSION_REDIS_5: Final = 9  # the newest version that Redis 5 to 6.2 accept
 _RDB_VERSION_REDIS_7: Final = 10  # Redis 7.0, the first with our stream encoding and with functions
-_RDB_VERSION_BY_TYPE: Final = {STREAM: _RDB_VERSION_REDIS_7, EXPIRING_HASH: 12}  # 12 is Redis 7.4
+_RDB_VERSION_BY_TYPE: Final = {
+    STREAM: _RDB_VERSION_REDIS_7,
+    EXPIRING_HASH: 12,  # Redis 7.4
+    STREAM_WITH_PRODUCERS: 13,  # Redis 8.6
+    STREAM_WITH_RELEASED: 14,  # Redis 8.8
+}
 
 _STRING_BYTES_PER_ELEMENT: Final = 64  # checksumming this many bytes takes as long as one element
 _ELEMENT_BYTES: Final = 50  # the minimum memory overhead of an element
@@ -99,7 +112,9 @@ def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
             element_count = max(
                 element_count, ELEMENTS_AT_ONCE + 1
             )  # a few large elements need steps, too
-        return run_stepwise(keyspace, _dump_for_redis(value), element_count)
+        keeps_producers = keyspace.command_level >= PORTABLE_PRODUCERS_LEVEL
+        dialect = RdbDialect.REDIS if keeps_producers else RdbDialect.REDIS_7
+        return run_stepwise(keyspace, _dump_for_redis(value, dialect), element_count)
     keyspace.charge_work(
         len(value) // BYTES_PER_WORK_UNIT if isinstance(value, STRING_TYPES) else 10 * len(value)
     )
@@ -125,11 +140,11 @@ def dump_bytes_min(value: Value | None) -> int:
     return value.size_bytes - len(value) * _OVERHEAD_BYTES_MAX
 
 
-def _dump_for_redis(value: Value) -> Steps[Reply]:
+def _dump_for_redis(value: Value, dialect: RdbDialect) -> Steps[Reply]:
     """Serialize a value in Redis's DUMP format, in steps."""
-    rdb_type = rdb_type_of(value)
+    rdb_type = rdb_type_of(value, dialect)
     parts = [bytes([rdb_type])]
-    for chunk in iter_chunks(write_value(value)):
+    for chunk in iter_chunks(write_value(value, dialect)):
         parts.append(b"".join(chunk))
         yield
     parts.append(_REDIS_VERSION.pack(_RDB_VERSION_BY_TYPE.get(rdb_type, _RDB_VERSION_REDIS_5)))
@@ -293,7 +308,7 @@ def unpacked_size(payload: bytes, bytes_max: int) -> Steps[int]:
     if is_redis_format:
         _, chunks = _open_redis_dump(payload, COMMAND_LEVEL, max(bytes_max, 0))
     else:
-        _, chunks = _open_leto_dump(content)
+        _, chunks = _open_leto_dump(content, COMMAND_LEVEL)
     size_bytes = 0
     try:
         for chunk in chunks:
@@ -334,13 +349,13 @@ def _open_dump(payload: bytes, command_level: int) -> Steps[_OpenedDump | None]:
     if content is not None:
         if content[0] == ExpiringHash.code and command_level < NEWER_RDB_TYPES_LEVEL:
             return None, _unknown_type_chunks()
-        return _open_leto_dump(content)
+        return _open_leto_dump(content, command_level)
     if command_level < REDIS_DUMP_FORMAT_LEVEL or (yield from _strip_redis_footer(payload)) is None:
         return None
     return _open_redis_dump(payload, command_level)
 
 
-def _open_leto_dump(content: bytes | None) -> _OpenedDump:
+def _open_leto_dump(content: bytes | None, command_level: int) -> _OpenedDump:
     """Return the type and chunks of a dump in Leto's format, given without its footer.
 
     If the content is missing or its type is unknown, iterating over the chunks raises
@@ -349,12 +364,12 @@ def _open_leto_dump(content: bytes | None) -> _OpenedDump:
     if content and content[0] == _STRING_CODE:
         return None, iter([[content[1:]]])
     collection_type = COLLECTION_TYPES.get(content[0]) if content else None
-    return (
-        collection_type,
-        _unknown_type_chunks()
-        if collection_type is None or content is None
-        else _iter_string_chunks(content),
-    )
+    if collection_type is None or content is None:
+        return None, _unknown_type_chunks()
+    strings_per_chunk = CHUNK_ELEMENTS
+    if command_level >= WHOLE_ELEMENT_CHUNKS_LEVEL:
+        strings_per_chunk -= CHUNK_ELEMENTS % collection_type.strings_per_element
+    return collection_type, _iter_string_chunks(content, strings_per_chunk)
 
 
 def _open_redis_dump(
@@ -382,7 +397,7 @@ def _open_redis_dump(
 def _unknown_type_chunks() -> Iterator[Chunk]:
     """Yield one empty chunk and then raise `MalformedRdb`, for a value of an unknown type."""
     yield []
-    raise MalformedRdb("this Leto does not know the type")
+    raise MalformedRdb("the value has an unknown type")
 
 
 def _iter_and_check_end(source: RdbInput, size: int, chunks: Iterator[Chunk]) -> Iterator[Chunk]:
@@ -409,6 +424,7 @@ def _make_rdb_input(payload: bytes, command_level: int) -> RdbInput:
         is_below_level_4=command_level < NEWER_RDB_TYPES_LEVEL,
     )
     (version,) = _REDIS_VERSION.unpack_from(payload, len(payload) - _REDIS_FOOTER_BYTES)
+    rdb_input.skips_producers = command_level < PORTABLE_PRODUCERS_LEVEL
     rdb_input.is_valkey = version >= FIRST_VALKEY_VERSION
     return rdb_input
 
@@ -417,7 +433,7 @@ def decode_library_dump(payload: bytes, command_level: int) -> list[bytes] | Non
     """Return the library sources in a FUNCTION DUMP payload, or None if invalid or too large."""
     content = _strip_leto_footer(payload)
     if content is not None and content[0] == _LIBRARIES_CODE:
-        sources: Iterator[bytes] = chain.from_iterable(_iter_string_chunks(content))
+        sources: Iterator[bytes] = chain.from_iterable(_iter_string_chunks(content, CHUNK_ELEMENTS))
     elif command_level >= REDIS_DUMP_FORMAT_LEVEL:
         sources = _iter_redis_libraries(run_steps(_strip_redis_footer(payload)))
     else:
@@ -442,15 +458,15 @@ def _iter_redis_libraries(content: bytes | None) -> Iterator[bytes]:
         MalformedRdb: The content is None, or contains something other than libraries.
     """
     if content is None:
-        raise MalformedRdb("this is not a dump of Redis's")
+        raise MalformedRdb("the payload is not a Redis dump")
     reader = RdbInput([content])
     while reader.offset < len(content):
         if reader.read_byte() != Opcode.LIBRARY:
-            raise reader.malformed_error("something that is not a library stands")
+            raise reader.malformed_error("a record that is not a library")
         yield reader.read_string()
 
 
-def _iter_string_chunks(content: bytes) -> Iterator[Chunk]:
+def _iter_string_chunks(content: bytes, strings_per_chunk: int) -> Iterator[Chunk]:
     """Yield the length-prefixed strings after the type code of a Leto dump, in chunks.
 
     Raises:
@@ -465,7 +481,7 @@ def _iter_string_chunks(content: bytes) -> Iterator[Chunk]:
         offset += _LENGTH.size
         strings.append(content[offset : offset + size])
         offset += size
-        if len(strings) == CHUNK_ELEMENTS:
+        if len(strings) == strings_per_chunk:
             yield strings
             strings = []
     if offset > len(content):

@@ -8,12 +8,14 @@ Modules, in reading order:
 - `packed`: listpacks, ziplists, zipmaps and intsets.
 - `input`: reads lengths and strings, and decompresses LZF.
 - `writer`: writes a complete RDB file.
+- `dialects`: the variants of the format for Redis and Valkey.
 - `output`: encodes lengths and strings.
 - `checksum`: CRC-64.
 
 Both directions work in chunks, so a file never has to fit in memory.
 """
 
+from leto.kv.rdb.dialects import RdbDialect
 from leto.kv.rdb.input import MalformedRdb, RdbInput
 from leto.kv.rdb.reader import (
     ChunkedCollection,
@@ -35,6 +37,7 @@ __all__ = [
     "Malformed",
     "MalformedRdb",
     "Parts",
+    "RdbDialect",
     "RdbInput",
     "StringBatch",
     "Strings",

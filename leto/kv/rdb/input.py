@@ -65,6 +65,8 @@ class RdbInput:
         self.is_below_level_4 = is_below_level_4
         # Limit for decompressed strings; the caller may change it.
         self.string_bytes_max = STRING_BYTES_MAX
+        # Whether to drop the XADD IDMP state of streams; the caller may change it.
+        self.skips_producers = False
         self.is_valkey = False  # Valkey's format numbers some types differently; set by `read_dump`
         self.aux_fields: dict[
             bytes, bytes

@@ -41,8 +41,11 @@ _BACKLEN_LIMITS: Final = (128, (1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1)
 """The element sizes at which a listpack's back length needs one more byte.
 
 The back length follows each element and repeats its size, for traversal in reverse. Except for the
-first, Redis's limits are one less than seven bits per byte would allow.
+first, Redis's limits are one less than seven bits per byte would allow. Redis 8.8 and Valkey 9.1
+have corrected that, so they write and expect a shorter back length at exactly these sizes.
 """
+AMBIGUOUS_STRING_SIZES: Final = frozenset([limit - 5 for limit in _BACKLEN_LIMITS[1:]])
+"""The sizes of the strings that have such a back length. Their header takes five bytes."""
 _BIG_LENGTH_MARKER: Final = 0xFE  # precedes a four-byte length in ziplists and zipmaps
 
 
@@ -106,7 +109,7 @@ def decode_listpack(data: bytes, *, is_below_level_4: bool = False) -> Iterator[
         elements.append(data[offset : offset + length])
         offset += length
         size = offset - element_start
-        # Before level 4, Leto wrote a back length one byte shorter for exactly these sizes.
+        # Newer servers, and Leto before level 4, write a shorter back length for these sizes.
         has_short_backlen = size in _BACKLEN_LIMITS[1:] and (
             is_below_level_4 or data[offset : offset + 1] == b"\x7f"
         )
@@ -134,8 +137,8 @@ def _backlen_bytes(size: int) -> int:
     return 1 + bisect_right(_BACKLEN_LIMITS, size)
 
 
-def encode_listpack(elements: Sequence[bytes | int]) -> bytes:
-    """Encode strings and integers as a listpack."""
+def encode_listpack(elements: Sequence[bytes | int], *, has_short_backlens: bool = False) -> bytes:
+    """Encode strings and integers as a listpack, with older or newer (short) back lengths."""
     parts: list[bytes] = []
     for element in elements:
         encoded = (
@@ -146,7 +149,7 @@ def encode_listpack(elements: Sequence[bytes | int]) -> bytes:
         size = len(encoded)
         # Append the back length: seven bits per byte, most significant first, with the top bit set
         # in all bytes but the first.
-        backlen_size = _backlen_bytes(size)
+        backlen_size = _backlen_bytes(size) - (has_short_backlens and size in _BACKLEN_LIMITS[1:])
         backlen = [size >> 7 * index & 0x7F | 0x80 for index in reversed(range(backlen_size))]
         parts += (encoded, bytes([backlen[0] & 0x7F, *backlen[1:]]))
     content = b"".join(parts)

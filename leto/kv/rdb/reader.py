@@ -80,6 +80,7 @@ class ChunkedCollection:
 
     collection_type: type[Collection]
     chunks: Iterator[Chunk]
+    rdb_type: int | None = None  # the number of its encoding, if it comes from RDB data
 
 
 @attrs.define  # not frozen, for speed: one is created for every key
@@ -133,9 +134,7 @@ def read_dump(source: RdbInput) -> Iterator[Item]:
     source.is_valkey = header.startswith(_VALKEY_MAGIC)
     version_digits = header.removeprefix(_VALKEY_MAGIC if source.is_valkey else _MAGIC)
     if not version_digits.isdigit():
-        raise MalformedRdb(
-            "this is not a dump of Redis: it does not begin with REDIS and a version"
-        )
+        raise MalformedRdb("not an RDB file: it does not start with REDIS and a version")
     database, expires_at_ms = 0, None
     while True:
         if expires_at_ms is None and (strings := source.read_string_pairs()):
@@ -165,7 +164,7 @@ def read_dump(source: RdbInput) -> Iterator[Item]:
             case Opcode.MODULE_DATA:
                 name = _module_name(source.read_length())
                 _skip_module_parts(source)
-                yield Unsupported(name, "Leto has no modules", None)
+                yield Unsupported(name, "Leto does not support modules", None)
             case _:
                 _read_metadata(source, opcode)
     _verify_checksum(source, int(version_digits))
@@ -180,10 +179,10 @@ def _read_key(source: RdbInput, rdb_type: int, key: Key) -> Key | Unsupported | 
     if rdb_type == Opcode.MODULE_VALUE:
         name = _module_name(source.read_length()).decode()
         _skip_module_parts(source)
-        return Unsupported(key.name, f"it is of the module type {name}", key.database)
+        return Unsupported(key.name, f"Leto does not support the module type {name}", key.database)
     if rdb_type == Opcode.ARRAY:
         _skip_array(source)
-        return Unsupported(key.name, "Leto has no arrays", key.database)
+        return Unsupported(key.name, "Leto does not support arrays", key.database)
     try:
         value = read_value(source, rdb_type)
     except MalformedRdb as error:
@@ -205,13 +204,11 @@ def read_value(source: RdbInput, rdb_type: int) -> bytes | ChunkedCollection | N
         return source.read_string()
     type_and_chunks = read_collection(rdb_type, source)
     if type_and_chunks is None:
-        raise source.malformed_error(
-            f"this Leto does not know values of type {rdb_type}: one begins"
-        )
+        raise source.malformed_error(f"a value of the unknown type {rdb_type}")
     collection_type, chunks = type_and_chunks[0], filter(None, type_and_chunks[1])
     first_chunk = next(chunks, [])
     return (
-        ChunkedCollection(collection_type, chain([first_chunk], chunks))
+        ChunkedCollection(collection_type, chain([first_chunk], chunks), rdb_type)
         if first_chunk or collection_type.persists_when_empty
         else None
     )
@@ -229,7 +226,7 @@ def _read_metadata(source: RdbInput, opcode: int) -> None:
         case Opcode.FREQUENCY:
             source.read_byte()
         case _:
-            raise source.malformed_error(f"something of the unknown kind {opcode} stands")
+            raise source.malformed_error(f"a record with the unknown opcode {opcode}")
 
 
 def _module_name(module_id: int) -> bytes:
@@ -266,7 +263,7 @@ def _skip_module_parts(source: RdbInput) -> None:
             case _ModulePart.STRING:
                 source.read_string()
             case _:
-                raise source.malformed_error("data of a module that no module writes stands")
+                raise source.malformed_error("invalid module data")
 
 
 def _verify_checksum(source: RdbInput, version: int) -> None:
@@ -282,6 +279,4 @@ def _verify_checksum(source: RdbInput, version: int) -> None:
     computed = source.checksum()
     stored = int.from_bytes(source.read_bytes(CHECKSUM_BYTES), "little")
     if stored not in {0, computed}:
-        raise source.malformed_error(
-            "a checksum that does not match: the dump is damaged somewhere"
-        )
+        raise source.malformed_error("the checksum does not match, so there is an error somewhere")

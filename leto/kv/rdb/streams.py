@@ -15,10 +15,17 @@ from typing import Final
 from leto.kv.rdb.input import RdbInput
 from leto.kv.rdb.output import encode_length, encode_string
 from leto.kv.rdb.packed import CorruptEncoding, encode_listpack
+from leto.kv.types.streams.producers import (
+    COUNT_MAX,
+    DURATION_S_MAX,
+    Producers,
+    encode_idempotent_id_part,
+)
 from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, StreamId, make_id
 from leto.kv.types.streams.value import (
     UNKNOWN,
     Consumer,
+    ConsumerGroup,
     Delivery,
     Stream,
     decode_entry_fields,
@@ -83,22 +90,36 @@ def read_stream(source: RdbInput, version: int) -> Iterator[list[bytes]]:
         yield [encode_group_part(name, last_delivered_id, entries_read)]
         yield from _read_consumers(source, version)
     if version >= _VERSION_WITH_PRODUCERS:
-        yield from _skip_producers(source)
+        for parts in _read_producers(source):
+            yield [] if source.skips_producers else parts
 
 
-def _skip_producers(source: RdbInput) -> Iterator[list[bytes]]:
-    """Skip the state of XADD IDMP, which is not imported; yield empty chunks to pause."""
-    source.read_length()  # IDMP-DURATION
-    source.read_length()  # IDMP-MAXSIZE
-    for _ in range(source.read_length()):
-        source.read_string()  # the producer id
-        for count in range(1, source.read_length() + 1):
-            source.read_string()
-            _read_id(source)
-            if count % _CHUNK_RECORDS == 0:
-                yield []
-    source.read_length()  # the number of entries added with an idempotent id
-    source.read_length()  # the number of duplicates
+def _read_producers(source: RdbInput) -> Iterator[list[bytes]]:
+    """Read the state of XADD IDMP, and yield it in chunks of parts. The default state has none.
+
+    The settings part is yielded twice: the limits must precede the ids, but the counters follow
+    them in the input.
+    """
+    producers = Producers(duration_s=source.read_length(), count_max=source.read_length())
+    is_in_range = (
+        0 < producers.duration_s <= DURATION_S_MAX and 0 < producers.count_max <= COUNT_MAX
+    )
+    if not is_in_range and not source.skips_producers:
+        raise CorruptEncoding("invalid limits for idempotent ids")
+    producer_count = source.read_length()
+    parts = [producers.encode_settings_part()] if producer_count else []
+    for _ in range(producer_count):
+        producer = source.read_string()
+        for _ in range(source.read_length()):
+            idempotent_id = source.read_string()
+            parts.append(encode_idempotent_id_part(producer, idempotent_id, _read_id(source)))
+            if len(parts) >= _CHUNK_RECORDS:
+                yield parts
+                parts = []
+    producers.added_count, producers.duplicate_count = source.read_length(), source.read_length()
+    if not producers.is_default:
+        parts.append(producers.encode_settings_part())
+    yield parts
 
 
 def _estimate_entries_read(
@@ -193,17 +214,22 @@ def _read_consumers(source: RdbInput, version: int) -> Iterator[list[bytes]]:
         yield parts
 
 
-def write_stream(stream: Stream) -> Iterator[bytes]:
-    """Yield the RDB encoding of a stream in the format of Redis 7.0.
+def lossless_version_of(stream: Stream) -> int:
+    """Return the oldest version of the encoding that keeps the state of XADD IDMP and XNACK."""
+    if any(group.released_count for group in stream.groups.values()):
+        return _VERSION_WITH_RELEASED
+    if stream.producers is not None and not stream.producers.is_default:
+        return _VERSION_WITH_PRODUCERS
+    return _VERSION_WITH_COUNTS
 
-    That format cannot represent entries that XNACK has released, so they are assigned to a consumer
-    with an empty name.
-    """
+
+def write_stream(stream: Stream, version: int, *, has_short_backlens: bool) -> Iterator[bytes]:
+    """Yield a stream in a version (2 to 5) of the RDB encoding."""
     nodes = list(_split_into_listpack_nodes(stream.entries))
     yield encode_length(len(nodes))
     for records in nodes:
         yield encode_string(records[0][:ID_BYTES]) + encode_string(
-            _encode_entries_as_listpack(records)
+            encode_listpack(_listpack_elements_of(records), has_short_backlens=has_short_backlens)
         )
     yield encode_length(len(stream))
     for stream_id in (stream.last_id, stream.entries.first_id, stream.max_deleted_id):
@@ -216,20 +242,57 @@ def write_stream(stream: Stream) -> Iterator[bytes]:
             delivery = Delivery.decode(record)
             time = _TIME.pack(delivery.reported_time_ms)
             yield b"%b%b%b" % (delivery.stream_id, time, encode_length(delivery.delivery_count))
-        consumers = group.consumers
-        released: list[StreamId] = []
-        if group.released_count:
-            consumers = {_NO_CONSUMER: Consumer(0), **consumers}
-            deliveries = map(Delivery.decode, group.pending)
-            released = [delivery.stream_id for delivery in deliveries if delivery.is_released]
-        yield encode_length(len(consumers))
-        for consumer_name, consumer in consumers.items():
-            pending = list(consumer.pending)
-            if consumer_name == _NO_CONSUMER:
-                pending = sorted(pending + released)
-            yield encode_string(consumer_name) + _TIME.pack(consumer.seen_ms)
-            yield encode_length(len(pending))
-            yield from pending
+        yield from _write_consumers(group, version)
+    if version >= _VERSION_WITH_PRODUCERS:
+        yield from _write_producers(stream.producers or Producers())
+
+
+def _write_consumers(group: ConsumerGroup, version: int) -> Iterator[bytes]:
+    """Yield a group's consumers with their pending ids, and the ids that XNACK has released.
+
+    Older versions cannot represent released entries, so these are assigned to a consumer with an
+    empty name.
+    """
+    consumers, released_ids = group.consumers, _released_ids(group)
+    needs_placeholder = bool(released_ids) and version < _VERSION_WITH_RELEASED
+    if needs_placeholder:
+        consumers = {_NO_CONSUMER: Consumer(0), **consumers}
+    yield encode_length(len(consumers))
+    for consumer_name, consumer in consumers.items():
+        pending = list(consumer.pending)
+        if needs_placeholder and consumer_name == _NO_CONSUMER:
+            pending = sorted(pending + released_ids)
+        yield encode_string(consumer_name) + _TIME.pack(consumer.seen_ms)
+        if version >= _VERSION_WITH_ACTIVE_TIMES:
+            yield _TIME.pack(consumer.active_ms)
+        yield encode_length(len(pending))
+        yield from pending
+    if version >= _VERSION_WITH_RELEASED:
+        yield encode_length(len(released_ids))
+        yield from released_ids
+
+
+def _released_ids(group: ConsumerGroup) -> list[StreamId]:
+    """Return the ids of the entries that XNACK has released, in the order of their release."""
+    if not group.released_count:
+        return []
+    released = [
+        (delivery.time_ms, delivery.stream_id)
+        for delivery in map(Delivery.decode, group.pending)
+        if delivery.is_released
+    ]
+    return [stream_id for _, stream_id in sorted(released)]
+
+
+def _write_producers(producers: Producers) -> Iterator[bytes]:
+    """Yield the state of XADD IDMP: the limits, each producer's ids, and the counters."""
+    yield encode_length(producers.duration_s) + encode_length(producers.count_max)
+    yield encode_length(len(producers.ids_by_producer))
+    for producer, producer_ids in producers.ids_by_producer.items():
+        yield encode_string(producer) + encode_length(len(producer_ids))
+        for idempotent_id, stream_id in producer_ids.items():
+            yield encode_string(idempotent_id) + _encode_id(stream_id)
+    yield encode_length(producers.added_count) + encode_length(producers.duplicate_count)
 
 
 def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]]:
@@ -246,8 +309,8 @@ def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]
         yield node
 
 
-def _encode_entries_as_listpack(records: list[bytes]) -> bytes:
-    """Encode entry records as one listpack, with the first record's id and fields as the master.
+def _listpack_elements_of(records: list[bytes]) -> list[bytes | int]:
+    """Return the listpack elements for entry records, with the first record as the master.
 
     The master entry holds the counts of live and deleted (0) entries, the field count, the field
     names and a terminating 0. Each entry then has 3 header elements (flags and two id differences),
@@ -271,7 +334,7 @@ def _encode_entries_as_listpack(records: list[bytes]) -> bytes:
             *payload,
         )
         elements.append(3 + len(payload))
-    return encode_listpack(elements)
+    return elements
 
 
 def _encode_id(stream_id: StreamId) -> bytes:

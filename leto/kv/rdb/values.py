@@ -12,6 +12,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
+from leto.kv.rdb.dialects import RdbDialect
 from leto.kv.rdb.input import RdbInput
 from leto.kv.rdb.output import encode_length, encode_string
 from leto.kv.rdb.packed import (
@@ -22,7 +23,7 @@ from leto.kv.rdb.packed import (
     decode_ziplist,
     decode_zipmap,
 )
-from leto.kv.rdb.streams import read_stream, write_stream
+from leto.kv.rdb.streams import lossless_version_of, read_stream, write_stream
 from leto.kv.storage.collection import Collection, Value
 from leto.kv.storage.paged_string import (
     STRING_TYPES,
@@ -41,7 +42,11 @@ Chunk: TypeAlias = list[bytes]
 """A batch of strings in the format of `Collection.dump`. An element never spans two chunks."""
 
 STRING: Final = 0
+STREAM: Final = 19  # since Redis 7.0; older stream types lack some of the counters
 EXPIRING_HASH: Final = 24  # since Redis 7.4
+STREAM_WITH_PRODUCERS: Final = 26  # since Redis 8.6
+STREAM_WITH_RELEASED: Final = 27  # since Redis 8.8
+_VALKEY_EXPIRING_HASH: Final = 22  # since Valkey 9
 CHUNK_ELEMENTS: Final = 1_000
 CHUNK_BYTES: Final = 1 << 20  # a soft limit, because elements are never split
 
@@ -275,22 +280,26 @@ _READERS: Final[Mapping[int, tuple[type[Collection], _ValueReader]]] = {
 _READERS_SINCE_LEVEL_4: Final[Mapping[int, tuple[type[Collection], _ValueReader]]] = {
     EXPIRING_HASH: (ExpiringHash, _read_expiring_fields),
     25: (ExpiringHash, _read_packed_expiring_fields),
-    26: (Stream, lambda source: read_stream(source, 4)),  # since Redis 8.6
-    27: (Stream, lambda source: read_stream(source, 5)),  # since Redis 8.8
+    STREAM_WITH_PRODUCERS: (Stream, lambda source: read_stream(source, 4)),
+    STREAM_WITH_RELEASED: (Stream, lambda source: read_stream(source, 5)),
 }
 _VALKEY_READERS: Final[Mapping[int, tuple[type[Collection], _ValueReader]]] = {
-    22: (ExpiringHash, _read_valkey_expiring_fields),  # since Valkey 9
+    _VALKEY_EXPIRING_HASH: (ExpiringHash, _read_valkey_expiring_fields),
 }
 
 _LIST: Final = 1  # Leto writes these unpacked types, which Redis has read since 4.0
 _SET: Final = 2
 _HASH: Final = 4
 _SORTED_SET: Final = 5
-STREAM: Final = 19  # since Redis 7.0; older stream types lack some of the counters
+_STREAM_VERSION_BY_TYPE: Final = {STREAM: 2, STREAM_WITH_PRODUCERS: 4, STREAM_WITH_RELEASED: 5}
+_STREAM_TYPE_BY_VERSION: Final = {
+    version: rdb_type for rdb_type, version in _STREAM_VERSION_BY_TYPE.items()
+}
+_VALKEY_NO_EXPIRY: Final = -1
 
 
-def rdb_type_of(value: Value) -> int:
-    """Return the RDB type number of the encoding that `write_value` uses for this value."""
+def rdb_type_of(value: Value, dialect: RdbDialect) -> int:
+    """Return the RDB type number of the encoding in which `dialect` stores this value."""
     match value:
         case bytes() | PagedString():
             return STRING
@@ -299,31 +308,39 @@ def rdb_type_of(value: Value) -> int:
         case Set():
             return _SET
         case ExpiringHash() if value.next_expiry_ms is not None:
-            return EXPIRING_HASH
+            return _VALKEY_EXPIRING_HASH if dialect is RdbDialect.VALKEY else EXPIRING_HASH
         case Hash():
             return _HASH
         case SortedSet():
             return _SORTED_SET
+        case Stream() if dialect in (RdbDialect.REDIS, RdbDialect.REDIS_8_8):
+            return _STREAM_TYPE_BY_VERSION[lossless_version_of(value)]
         case Stream():
             return STREAM
         case _:
             raise AssertionError(f"Redis has no type {value.type_name.text}")
 
 
-def write_value(value: Value) -> Iterator[bytes]:
-    """Yield the RDB encoding of a value in small parts, without its type byte."""
+def write_value(value: Value, dialect: RdbDialect) -> Iterator[bytes]:
+    """Yield a value in small parts, in the encoding from `rdb_type_of`, without its type byte."""
     if isinstance(value, STRING_TYPES):
         yield encode_length(len(value))
         yield from iter_parts(value)
     elif isinstance(value, Stream):
-        yield from write_stream(value)
+        rdb_type = rdb_type_of(value, dialect)
+        has_short_backlens = (
+            dialect in (RdbDialect.REDIS_8_8, RdbDialect.VALKEY) or rdb_type == STREAM_WITH_RELEASED
+        )
+        version = _STREAM_VERSION_BY_TYPE[rdb_type]
+        yield from write_stream(value, version, has_short_backlens=has_short_backlens)
     elif isinstance(value, SortedSet):
         yield encode_length(len(value))
         strings = value.dump()
         for member, score in zip(strings, strings, strict=True):
             yield (encode_string(member) + score[::-1])  # RDB scores are little-endian
     elif isinstance(value, ExpiringHash):
-        yield from _write_expiring_hash(value)
+        is_for_valkey = rdb_type_of(value, dialect) == _VALKEY_EXPIRING_HASH
+        yield from _write_valkey_hash(value) if is_for_valkey else _write_expiring_hash(value)
     else:
         yield encode_length(len(value))
         yield from map(encode_string, value.dump())
@@ -343,3 +360,12 @@ def _write_expiring_hash(value: ExpiringHash) -> Iterator[bytes]:
             expires_at_ms = value.expires_at_ms(field)
             yield encode_length(0 if expires_at_ms is None else expires_at_ms - min_expiry_ms + 1)
         yield encode_string(field) + encode_string(field_value)
+
+
+def _write_valkey_hash(value: ExpiringHash) -> Iterator[bytes]:
+    """Yield Valkey's encoding of a hash with field expiry: each field, its value and its expiry."""
+    yield encode_length(len(value))
+    for field, field_value in value.fields.items():
+        expires_at_ms = value.expires_at_ms(field)
+        expiry = _TIME.pack(_VALKEY_NO_EXPIRY if expires_at_ms is None else expires_at_ms)
+        yield encode_string(field) + encode_string(field_value) + expiry

@@ -19,6 +19,7 @@ from hashlib import sha1
 from typing import Final
 
 from leto.kv.errors import wrong_arity
+from leto.kv.rdb import RdbDialect
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.actions import Readable
 from leto.resp import ErrorReply, MapReply, Reply, Request
@@ -35,6 +36,13 @@ BACKUP_TIMED_OUT: Final = ErrorReply(
     "ERR this node is too busy for a backup: try again, or ask another one"
 )
 
+_DIALECT_BY_LAST_ARG: Final = {
+    b"SYNC": RdbDialect.REDIS,
+    b"RDB": RdbDialect.REDIS,
+    b"RDB-REDIS-7": RdbDialect.REDIS_7,
+    b"RDB-REDIS-8.8": RdbDialect.REDIS_8_8,
+    b"RDB-VALKEY": RdbDialect.VALKEY,
+}
 _RETRY_US: Final = 1_000
 _NO_LEADER: Final = ErrorReply(
     "CLUSTERDOWN no leader has confirmed that this node is up to date: RAFT BACKUP BEGIN LOCAL"
@@ -60,7 +68,7 @@ class BackupCommands:
         request: Request,
         pending: PendingAdminReply,
     ) -> None:
-        """Serve RAFT BACKUP BEGIN [LOCAL | RDB], RAFT BACKUP NEXT, or SYNC.
+        """Serve RAFT BACKUP BEGIN, RAFT BACKUP NEXT, or SYNC.
 
         Except with LOCAL, a backup starts after a read barrier, so that it is up to date. `member`
         is this node's Raft side. `pending` is the placeholder for the reply; its `transform`
@@ -75,7 +83,7 @@ class BackupCommands:
                 # The state machine is not at an entry boundary, so retry shortly.
                 self._timers.call_in(_RETRY_US, start_backup)
                 return
-            chunks = self._freeze_into_chunks(is_dump=args[0] == b"SYNC" or args[-1] == b"RDB")
+            chunks = self._freeze_into_chunks(_DIALECT_BY_LAST_ARG.get(args[-1]))
             if chunks is None:
                 pending.reply(errors.NO_KEYSPACE)
                 return
@@ -95,7 +103,11 @@ class BackupCommands:
             # Only errors reach this: the dump is sent as raw bytes.
             pending.transform = resume_after_error
         match args:
-            case [b"SYNC"] | [_, _, b"BEGIN"] | [_, _, b"BEGIN", b"RDB"]:
+            case (
+                [b"SYNC"]
+                | [_, _, b"BEGIN"]
+                | [_, _, b"BEGIN", b"RDB" | b"RDB-REDIS-7" | b"RDB-REDIS-8.8" | b"RDB-VALKEY"]
+            ):
                 member.raft_driver.request_read(
                     lambda outcome: (
                         start_backup()
@@ -110,16 +122,17 @@ class BackupCommands:
             case _:
                 pending.reply(wrong_arity("raft|backup"))
 
-    def _freeze_into_chunks(self, *, is_dump: bool) -> Iterator[bytes] | None:
-        """Freeze the state machine, and return the chunks of a snapshot or of an RDB dump.
+    def _freeze_into_chunks(self, dialect: RdbDialect | None) -> Iterator[bytes] | None:
+        """Freeze the state machine, and return the chunks of an RDB dump in `dialect`.
 
-        Return None for a dump of a state machine that is not a key-value store.
+        Without a dialect, return those of a snapshot. Return None for a dump of a state machine
+        that is not a key-value store.
         """
         status = self._status
         chunk_bytes = status.settings.limits.snapshot_chunk_bytes
-        if not is_dump:
+        if dialect is None:
             return status.machine.snapshot(chunk_bytes)
-        return None if status.store is None else status.store.dump_rdb(chunk_bytes)
+        return None if status.store is None else status.store.dump_rdb(chunk_bytes, dialect)
 
     def _reply_with_metadata(self, member: LocalMember, pending: PendingAdminReply) -> None:
         """Reply to RAFT BACKUP BEGIN with the backup's origin, log index, time and key count."""

@@ -46,7 +46,7 @@ command(
     "Use all features of this release, once all nodes run it; after that no node can go back",
 )
 command(
-    "RAFT BACKUP (BEGIN [LOCAL | RDB] | NEXT)",
+    "RAFT BACKUP (BEGIN [LOCAL | RDB | RDB-REDIS-7 | RDB-REDIS-8.8 | RDB-VALKEY] | NEXT)",
     "0.2.0",
     "Freeze all data, then return it in parts; `leto backup` uses this command",
 )

@@ -1,4 +1,5 @@
-"""Commands on the entries of a stream: XADD, XLEN, XRANGE, XDEL, XTRIM, XSETID and XCFGSET.
+"""Commands on the entries of a stream: XADD, XLEN, XRANGE, XDEL, XTRIM, XSETID and others.
+
 Generated ids are based on `stamp_ms`, the log entry's timestamp, so they are the same on all nodes.
 The *command level* is the cluster-wide feature version, on which newer options depend.
 """
@@ -17,7 +18,12 @@ from leto.kv.commands.table import CommandGroup
 from leto.kv.digests import HAS_XXHASH, XXHASH_MISSING
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.producers import COUNT_MAX, DURATION_S_MAX, auto_idempotent_id
+from leto.kv.types.streams.producers import (
+    COUNT_MAX,
+    DURATION_S_MAX,
+    auto_idempotent_id,
+    legacy_auto_idempotent_id,
+)
 from leto.kv.types.streams.records import (
     AFTER_LAST_ID,
     FIRST_ID,
@@ -32,8 +38,8 @@ from leto.kv.types.streams.records import (
 )
 from leto.kv.types.streams.references import ACKED, DELREF, POLICIES, trim_by_policy
 from leto.kv.types.streams.value import Stream, decode_entry_fields
-from leto.levels import COMMAND_LEVEL, REDIS_8_LEVEL
-from leto.resp import NULL_ARRAY, OK, Reply, Request
+from leto.levels import COMMAND_LEVEL, PORTABLE_PRODUCERS_LEVEL, REDIS_8_LEVEL
+from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or_defer
 
 command = CommandGroup("stream")
@@ -93,10 +99,12 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     if not options.creates_stream and keyspace.get(key) is None:
         return None
     if options.producer:
-        options.idempotent_id = options.idempotent_id or auto_idempotent_id(fields_and_values)
-        duplicate_id = stream.find_duplicate(options.producer, options.idempotent_id, stamp_ms)
-        if duplicate_id is not None:
-            return format_id(duplicate_id)
+        idempotent_ids = options.idempotent_ids_of(fields_and_values)
+        options.idempotent_id = idempotent_ids[0]
+        for idempotent_id in idempotent_ids:
+            duplicate_id = stream.find_duplicate(options.producer, idempotent_id, stamp_ms)
+            if duplicate_id is not None:
+                return format_id(duplicate_id)
     if stream.last_id == LAST_ID:
         return errors.STREAM_EXHAUSTED
     new_id = max(options.lowest_new_id, next_id(stream.last_id))
@@ -109,6 +117,58 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     options.trim(keyspace, stream)
     keyspace.save_collection(key, stream)
     return format_id(new_id)
+
+
+def split_off_producer(request: Request) -> tuple[Request, Request]:
+    """Split an XADD from Redis's replication stream into requests that clients may send.
+
+    Redis replicates IDMP and IDMPAUTO together with the id that it has generated, a combination
+    that XADD rejects.
+
+    Returns:
+        The XADD without these options, and the XIDMPRECORD that replaces them. The second is empty
+        if the request has neither option or is invalid. Both are empty for a retry that Redis has
+        recognized, which it replicates with the id `*`.
+    """
+    options = _Options(COMMAND_LEVEL)
+    try:
+        options.parse(request, is_adding=True)
+    except CommandError:
+        return request, ()
+    fields_and_values = request[options.next_arg_index + 1 :]
+    if not options.producer or not fields_and_values or len(fields_and_values) % 2:
+        return request, ()
+    if not options.has_explicit_id:
+        return (), ()
+    start = options.producer_arg_index
+    end = start + 1 + _PRODUCER_OPTION_ARG_COUNTS[request[start].upper()]
+    idempotent_id = options.idempotent_id or auto_idempotent_id(fields_and_values)
+    entry_id = request[options.next_arg_index]
+    record_request = (b"XIDMPRECORD", request[1], options.producer, idempotent_id, entry_id)
+    return request[:start] + request[end:], record_request
+
+
+@command(
+    "XIDMPRECORD key producer-id idempotent-id id",
+    "write denyoom fast; update; 8.6.2",
+    "Record the idempotent id of an entry; `leto import` uses this command",
+    differs="The entry may have been deleted, and an earlier record of the idempotent id is replaced.",
+    level=PORTABLE_PRODUCERS_LEVEL,
+)
+def xidmprecord(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    _, key, producer, idempotent_id, id_text = arguments
+    stream_id = read_id(id_text)
+    if not producer:
+        return ErrorReply("ERR producer ID must be non-empty")
+    if not idempotent_id:
+        return ErrorReply("ERR idempotent ID must be non-empty")
+    if keyspace.get(key) is None:
+        return errors.NO_SUCH_KEY
+    stream = keyspace.get_for_update(key, Stream)
+    stream.expire_idempotent_ids(stamp_ms)
+    stream.add_idempotent_id(producer, idempotent_id, stream_id)
+    keyspace.save_collection(key, stream)
+    return OK
 
 
 @command(
@@ -144,11 +204,17 @@ class _Options:
     policy: bytes = b""  # KEEPREF (the default), DELREF or ACKED
     producer: bytes = b""  # the producer id of IDMP or IDMPAUTO
     idempotent_id: bytes = b""  # IDMP: the producer's own id for the entry
+    producer_arg_index: int = 0  # the position of IDMP or IDMPAUTO in the request
     has_explicit_id: bool = False  # the request gives an id other than `*`
     next_arg_index: int = 2  # the parser's position; after parsing XADD, the index of the id
 
     def read(self, arguments: Request, *, is_adding: bool) -> None:
-        """Parse and validate the options. For XADD (`is_adding`), also parse the entry's id."""
+        """Parse the options as `parse` does, and check that they do not conflict."""
+        self.parse(arguments, is_adding=is_adding)
+        self._validate(is_adding=is_adding)
+
+    def parse(self, arguments: Request, *, is_adding: bool) -> None:
+        """Parse the options. For XADD (`is_adding`), also parse the entry's id."""
         while self.next_arg_index < len(arguments):
             option = arguments[self.next_arg_index].upper()
             has_argument = self.next_arg_index + 1 < len(arguments)
@@ -171,7 +237,6 @@ class _Options:
             else:
                 raise CommandError(errors.SYNTAX)
             self.next_arg_index += 1
-        self._validate(is_adding=is_adding)
 
     def _is_policy_option(self, option: bytes) -> bool:
         """Return whether `option` is KEEPREF, DELREF or ACKED, and is acceptable here.
@@ -193,7 +258,7 @@ class _Options:
         """Parse the producer id of IDMP or IDMPAUTO, and the idempotent id of IDMP."""
         if self.producer:
             raise CommandError(errors.TWO_PRODUCERS)
-        count = _PRODUCER_OPTION_ARG_COUNTS[option]
+        count, self.producer_arg_index = _PRODUCER_OPTION_ARG_COUNTS[option], self.next_arg_index
         ids = arguments[self.next_arg_index + 1 : self.next_arg_index + 1 + count]
         self.next_arg_index += count
         if not all(ids):
@@ -239,6 +304,18 @@ class _Options:
             raise CommandError(errors.NO_TRIMMING)
         if self.limit is not None and not self.is_approximate:
             raise CommandError(errors.LIMIT_WITHOUT_APPROXIMATE)
+
+    def idempotent_ids_of(self, fields_and_values: Request) -> list[bytes]:
+        """Return the idempotent ids that may identify an entry. A new entry gets the first.
+
+        IDMPAUTO also looks for the legacy id, so that a retry across an upgrade is recognized.
+        """
+        if self.idempotent_id:
+            return [self.idempotent_id]
+        legacy_id = legacy_auto_idempotent_id(fields_and_values)
+        if self.command_level < PORTABLE_PRODUCERS_LEVEL:
+            return [legacy_id]
+        return [auto_idempotent_id(fields_and_values), legacy_id]
 
     def trim(self, keyspace: Keyspace, stream: Stream) -> int:
         """Trim the stream by MAXLEN or MINID, and return the number of entries removed.

@@ -25,6 +25,9 @@ _DEFAULT_DURATION_S: Final = 100
 _DEFAULT_COUNT_MAX: Final = 100
 _SETTINGS: Final = struct.Struct(">QQQQ")
 _LENGTH_BYTES: Final = 4
+_HASH_HALVES: Final = struct.Struct(">QQ")  # the high and the low half of an XXH3 digest
+_AUTO_ID: Final = struct.Struct("<QQ")
+_UINT64_MASK: Final = 2**64 - 1
 
 
 @attrs.define
@@ -156,7 +159,27 @@ def encode_idempotent_id_part(producer: bytes, idempotent_id: bytes, stream_id: 
 
 
 def auto_idempotent_id(fields_and_values: Request) -> bytes:
-    """Derive IDMPAUTO's id by hashing an entry's field-value pairs, regardless of their order."""
+    """Derive IDMPAUTO's id by hashing an entry's field-value pairs, regardless of their order.
+
+    The result is the same as in Redis, so a retry is still recognized after a stream has moved
+    between the two.
+    """
+    low_sum = high_sum = low_xor = high_xor = 0
+    for field, value in zip(fields_and_values[::2], fields_and_values[1::2], strict=True):
+        digest = xxh3_128_digest(field + len(field).to_bytes(8, "little") + value)
+        high, low = _HASH_HALVES.unpack(digest)
+        low_sum, high_sum = (low_sum + low) & _UINT64_MASK, (high_sum + high) & _UINT64_MASK
+        low_xor, high_xor = low_xor ^ low, high_xor ^ high
+    return _AUTO_ID.pack(low_sum ^ _rotate_left(high_xor), high_sum ^ _rotate_left(low_xor))
+
+
+def _rotate_left(number: int) -> int:
+    """Rotate an unsigned 64-bit number to the left by one bit."""
+    return (number << 1 | number >> 63) & _UINT64_MASK
+
+
+def legacy_auto_idempotent_id(fields_and_values: Request) -> bytes:
+    """Derive IDMPAUTO's id as log entries below `PORTABLE_PRODUCERS_LEVEL` do."""
     pairs = [
         len(field).to_bytes(_LENGTH_BYTES, "big") + field + value
         for field, value in zip(fields_and_values[::2], fields_and_values[1::2], strict=True)

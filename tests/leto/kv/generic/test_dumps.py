@@ -1,8 +1,11 @@
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from leto.kv import KeyValueMachine
+from leto.kv.generic.dumps import dump_strings
 from leto.kv.rdb.checksum import crc64
+from leto.kv.types.expiring_hashes import ExpiringHash
 from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, ErrorReply
 from leto.steps import Incremental
@@ -25,9 +28,9 @@ READS = {
 }
 
 
-def new_machine():
+def new_machine(level=COMMAND_LEVEL):
     machine = KeyValueMachine()
-    machine.apply((b"DATABASE", b"0", b"LEVEL", b"%d" % COMMAND_LEVEL), 0)
+    machine.apply((b"DATABASE", b"0", b"LEVEL", b"%d" % level), 0)
     return machine
 
 
@@ -72,3 +75,61 @@ def test_what_a_client_made_of_a_dump_is_restored_as_a_whole_or_refused(write, a
     else:
         assert isinstance(reply, ErrorReply)
         assert 0 == other.key_count
+
+
+def restore(machine, payload):
+    return machine.apply((b"RESTORE", b"k", b"0", payload, b"REPLACE"), 0)
+
+
+@pytest.mark.parametrize("field_count", [333, 334, 667, 1_000])
+def test_a_hash_with_an_expiring_field_is_restored_from_letos_format(field_count):
+    strings = [string for n in range(field_count) for string in (b"%d" % n, b"v", b"5000")]
+    payload = dump_strings(ExpiringHash.code, strings)
+    machine = new_machine()
+
+    assert OK == restore(machine, payload)
+    assert field_count == machine.read((b"HLEN", b"k"), 0)
+    assert (field_count < 334) == (restore(new_machine(level=6), payload) == OK)
+
+
+RETRIED_WRITES = [b"XADD k IDMP shop 1 * f v", b"XADD k IDMPAUTO shop * f w"]
+
+
+def stream_with_producers(level):
+    machine = new_machine(level)
+    for line in (*RETRIED_WRITES, b"XGROUP CREATE k g 0", b"XNACK k g FAIL IDS 1 0-1 FORCE"):
+        assert not isinstance(machine.apply(tuple(line.split()), 0), ErrorReply)
+    return machine
+
+
+def length_after_retries(machine):
+    for line in RETRIED_WRITES:
+        machine.apply(tuple(line.split()), 0)
+    return machine.read((b"XLEN", b"k"), 0)
+
+
+def test_a_dump_of_a_stream_keeps_its_idempotent_ids_and_released_entries():
+    original, copy = stream_with_producers(COMMAND_LEVEL), new_machine()
+
+    assert OK == restore(copy, original.read((b"DUMP", b"k"), 0))
+
+    xinfo = (b"XINFO", b"STREAM", b"k", b"FULL")
+    assert original.read(xinfo, 0) == copy.read(xinfo, 0)
+    assert 2 == length_after_retries(copy)
+
+
+@pytest.mark.parametrize("dump_level, restore_level", [(6, COMMAND_LEVEL), (COMMAND_LEVEL, 6)])
+def test_level_6_still_drops_idempotent_ids(dump_level, restore_level):
+    copy = new_machine(restore_level)
+
+    assert OK == restore(copy, stream_with_producers(dump_level).read((b"DUMP", b"k"), 0))
+
+    assert 4 == length_after_retries(copy)
+
+
+def test_a_retry_is_recognized_across_an_upgrade():
+    machine = stream_with_producers(level=6)
+
+    machine.apply((b"DATABASE", b"0", b"LEVEL", b"%d" % COMMAND_LEVEL), 0)
+
+    assert 2 == length_after_retries(machine)

@@ -226,16 +226,17 @@ def test_an_array_is_named_and_what_follows_is_read():
 
     items = list(read_dump(RdbInput([dump])))
 
-    assert [Unsupported(b"a", "Leto has no arrays", 0), StringBatch(0, [b"k", b"v"])] == items
+    assert [
+        Unsupported(b"a", "Leto does not support arrays", 0),
+        StringBatch(0, [b"k", b"v"]),
+    ] == items
 
 
 def test_a_dump_of_valkey_9_is_read_and_an_unknown_type_names_its_key():
     items = read_dump(RdbInput([b"VALKEY080\xfe\1\0\1k\1v\x7f\7strange\0\xff" + bytes(8)]))
 
     assert StringBatch(1, [b"k", b"v"]) == next(items)
-    with pytest.raises(
-        MalformedRdb, match=r"values of type 127.*in the key 'strange' of database 1"
-    ):
+    with pytest.raises(MalformedRdb, match=r"unknown type 127.*in the key 'strange' of database 1"):
         next(items)
 
 
@@ -251,6 +252,6 @@ def test_what_a_module_has_written_is_named():
 
     items = list(read_dump(RdbInput([dump])))
 
-    assert Unsupported(b"ReJSON-RL", "Leto has no modules", None) == items[0]
-    assert Unsupported(b"doc", "it is of the module type ReJSON-RL", 0) == items[1]
+    assert Unsupported(b"ReJSON-RL", "Leto does not support modules", None) == items[0]
+    assert Unsupported(b"doc", "Leto does not support the module type ReJSON-RL", 0) == items[1]
     assert StringBatch(0, [b"k", b"v"]) == items[2]
