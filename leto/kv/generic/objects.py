@@ -35,7 +35,7 @@ command(
     "OBJECT",
     "readonly; 2.2.3",
     "Describe how a value is kept",
-    differs="Refuses IDLETIME, because Leto does not record reads.",
+    differs="Refuses IDLETIME with the policy `noeviction`, under which Leto does not record reads. IDLETIME and FREQ are approximate, and may differ between nodes.",
 )
 
 
