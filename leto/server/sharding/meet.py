@@ -263,7 +263,7 @@ def _summarize(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:
             [
                 shard.shard_id
                 for shard in shard_map.shards
-                if shard.shard_id not in (shard_map.own_shard_id, *alive_ids)
+                if shard.shard_id != shard_map.own_shard_id and shard.shard_id not in alive_ids
             ]
         ),
         pending_split_slots=tuple(
