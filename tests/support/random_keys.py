@@ -265,6 +265,7 @@ def describe_stream(client, key):
         described[name] = info.get(name, 100)
     if described[b"idmp-duration"] != 100:  # otherwise the ids may expire during a test
         described[b"iids-tracked"] = info[b"iids-tracked"]
+    if described.get(b"iids-tracked"):
         described[b"retries"] = [
             client.execute_checked("XADD", key, *write.split()) for write in IDEMPOTENT_WRITES
         ]
