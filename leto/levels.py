@@ -87,6 +87,12 @@ PARTIAL_BATCHES_LEVEL: Final = 6
 
 # Level 7.
 
+STORE_ID_LEVEL: Final = 7
+"""All shards store one common id; see `leto.kv.sharding.changes`."""
+
+HELD_SHARDS_LEVEL: Final = 7
+"""A restored shard can wait for RAFT MEET before it serves; see `leto.kv.sharding.changes`."""
+
 EVICTION_LEVEL: Final = 7
 """The control command `EVICT`, and the settings that govern it; see `leto.kv.eviction`."""
 

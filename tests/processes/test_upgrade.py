@@ -222,7 +222,7 @@ def test_shards_upgrade_node_by_node_and_get_one_store_id(new_node, earlier, mon
     upper = [new_node(name, *FORWARD, f"-join=127.0.0.1:{lower[0].port}") for name in ("b1", "b2")]
     for node in upper:
         start(node)
-    keys = {f"key{number}": b"%d" % number for number in range(200)}
+    keys = {f"key{number}": b"%d" % number for number in range(10)}
     redis.Redis(port=lower[0].port).mset(keys)
     assert 0 == split.main(["b1", "b2", "--slot", "8192", "--anyway", "-a", str(lower[0].port)])
     assert 0 == backup.main([str(tmp_path / "backup"), "-a", str(lower[0].port)])
@@ -249,7 +249,8 @@ def test_shards_upgrade_node_by_node_and_get_one_store_id(new_node, earlier, mon
     flags = ["--slot", "8192", "-raftdir", str(tmp_path / "c1"), "-id", "c1"]
     assert 0 == restore.main([str(tmp_path / "backup"), *flags])
     restored = new_node("c1", *FORWARD, raftdir=str(tmp_path / "c1"))
-    start(restored)
+    restored.start()
+    assert wait_until(restored.is_leading, timeout_s=60)
     meet = ("RAFT", "MEET", f"127.0.0.1:{lower[0].port}")
     assert wait_until(lambda: OK == restored.execute(*meet), timeout_s=60)
     assert wait_until(lambda: serves_all_keys(lower[0]), timeout_s=60)

@@ -99,8 +99,8 @@ def connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
             if subcommand.fetch_info_at(address, credentials).get("cluster_id") == shard.shard_id:
                 return Client(address, credentials)
             reasons.append(f"{address} does not belong to this shard")
-        except Unreachable as unreachable:
-            reasons.append(str(unreachable))
+        except Failed as error:  # a node that has returned empty may reject the password
+            reasons.append(str(error))
     raise Unreachable("; ".join(reasons) or "no node is known")
 
 

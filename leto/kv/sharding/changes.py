@@ -39,12 +39,6 @@ from leto.kv.storage.databases import SHARD_MAP_DB, Databases
 from leto.kv.storage.keyspace import BUCKET_COUNT
 from leto.resp import Request
 
-STORE_ID_LEVEL: Final = 7
-"""The command level at which all shards store one common id."""
-
-HELD_SHARDS_LEVEL: Final = 7
-"""The command level at which a restored shard can wait for RAFT MEET before it serves."""
-
 CHANGE_SHARD_MAP: Final = b"GROUPS"
 SPLIT: Final = b"DIVIDE"
 BEGIN: Final = b"BEGIN"

@@ -201,7 +201,10 @@ class ShardInfo:
         remote = self._gossip.remote_shards.get(shard.shard_id)
         restore_remedy = f"run leto restore --slots {slots_text}, and send RAFT MEET to that node"
         if remote is None:
-            text = f"no node is known for the slots {slots_text}: {restore_remedy}"
+            text = (
+                f"no node is known for the slots {slots_text}: send RAFT MEET with the address of"
+                f" one of that shard's nodes. If its data is lost, {restore_remedy}"
+            )
             yield Condition("shard_missing", Severity.PROBLEM, text, slots_text)
         elif foreign_nodes := list(filter(remote.foreign_nodes.includes, shard.nodes)):
             addresses = ", ".join([node.inner_address for node in foreign_nodes])

@@ -8,7 +8,7 @@ import attrs
 
 from leto.control_commands import level_command
 from leto.kv.sharding import changes
-from leto.levels import SHARDING_LEVEL
+from leto.levels import HELD_SHARDS_LEVEL, SHARDING_LEVEL
 from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, SnapshotMark
@@ -67,7 +67,7 @@ class RestoredLog:
     def _first_requests(self, shard_id: int, unix_ms: int) -> list[Request]:
         if self.held is not None:
             return [
-                level_command(changes.HELD_SHARDS_LEVEL),
+                level_command(HELD_SHARDS_LEVEL),
                 changes.hold_shard_command(shard_id, self.held),
                 changes.set_store_id_command(shard_id, self.store_id),
             ]

@@ -35,10 +35,9 @@ import attrs
 from leto.control_commands import level_command
 from leto.kv import KeyValueMachine
 from leto.kv.sharding import changes
-from leto.kv.sharding.changes import STORE_ID_LEVEL
 from leto.kv.sharding.shard_map import NO_SHARD, Shard, ShardMap, ShardNode
 from leto.kv.storage.keyspace import BUCKET_COUNT
-from leto.levels import SHARDING_LEVEL
+from leto.levels import SHARDING_LEVEL, STORE_ID_LEVEL
 from leto.raft.actions import Committed, Outcome, Refused
 from leto.raft.configuration import ChangeRole, ConfigurationChange, MemberRole, RemoveMember
 from leto.raft.configuration import Member as RaftMember

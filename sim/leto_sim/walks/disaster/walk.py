@@ -181,7 +181,8 @@ class DisasterWalk(Walk):
     def restart_shard(self, rng: Random) -> None:
         """Start a stopped shard, which may have been replaced, and use its keys at once.
 
-        A replaced shard can know better only if a shard that it remembers is running.
+        A replaced shard can know better only if a shard that it remembers is running. The other
+        shards may be slow to answer.
         """
         production, datacenter = self._production, self._datacenter
         stopped = [each for each in datacenter.machines if each.shard_id and each.server is None]
@@ -191,12 +192,16 @@ class DisasterWalk(Walk):
         machines, witnesses = datacenter.machines_of(shard_id), production.running
         for machine in machines:
             datacenter.start(machine)
+        for process in [witness.process for witness in witnesses] if rng.randrange(3) else ():
+            if process is not None:
+                process.pause()
+                self.scheduler.after(SECOND, process.resume)
         is_replaced = shard_id in production.replaced_ids
         for key in KEYS * 10:
             machine = rng.choice(machines)
             if _remembers_any(machine, witnesses) if is_replaced else machine in production.running:
                 production.read(machine, key, follows_redirects=False)
-            datacenter.run_for(MS)
+            datacenter.run_for(10 * MS)
         for machine in machines if is_replaced else ():
             machine.stop()
         self._settle()

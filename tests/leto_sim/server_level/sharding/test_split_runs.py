@@ -51,7 +51,8 @@ def test_a_node_that_is_given_up_comes_back_empty_and_joins_the_new_group():
     sleeps = PhaseFaults(
         moment=SplitPhase.WRITTEN, faults=(PlannedServerFault(0, Crash(3, 500_000)),)
     )
-    leave = PlannedServerFault(0, SendCommand(("LEAVE", "id4")))
+    # A little later, so that LEAVE does not collide with the removal of the nodes that have moved.
+    leave = PlannedServerFault(50_000, SendCommand(("LEAVE", "id4")))
 
     result = run_with(
         PlannedSplit(cues=(sleeps, PhaseFaults(moment=SplitPhase.SWEEPING, faults=(leave,))))
