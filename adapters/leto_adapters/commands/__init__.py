@@ -12,7 +12,8 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 - `split` splits a shard, and `move` replaces a member.
 
 They share `subcommand` (flags, error reporting and a blocking client), `shards` (discovery of
-shards and their leaders), `backup_file` (the backup format), `stored_node` (offline reading) and
+shards and their leaders), `backup_file` (the backup format), `disk_backup` (backups of state
+machines on disk), `stored_node` (offline reading) and
 `new_node` (the directory of a new cluster).
 """
 

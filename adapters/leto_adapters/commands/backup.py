@@ -83,7 +83,9 @@ def describe_backup(description: Description) -> str:
     """Summarize one shard's backup: key count, hash slots, log index and source node."""
     slots = description.get("slots", ALL_SLOTS)
     slots_text = "" if slots == ALL_SLOTS else f" of the slots {slots}"
-    return f"{description['keys']} keys{slots_text} as of entry {description['index']}, from {description['node']}"
+    is_file = description.get("storage") == "file"
+    content = "a program's data" if is_file else f"{description['keys']} keys{slots_text}"
+    return f"{content} as of entry {description['index']}, from {description['node']}"
 
 
 def fetch_backup(

@@ -21,6 +21,7 @@ from leto.server.sharding.restored_log import RestoredLog
 from leto.wal import SyncFile, WriteAt
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup, read_backup
+from leto_adapters.commands.disk_backup import restore_for_program
 from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
 from leto_adapters.commands.shards import ALL_SLOTS, parse_slot_range
 from leto_adapters.commands.subcommand import Failed
@@ -84,6 +85,9 @@ def _restore_backup(options: Namespace) -> int:
     description, slots = backup.description, _slots_of(backup)
     if int(description["command_level"]) > COMMAND_LEVEL:
         raise Failed(f"{backup.path} was written by a newer Leto: restore it with that one")
+    if description.get("storage") == "file":
+        print(restore_for_program(backup, options.raftdir))
+        return 0
     held = None
     if options.slots is not None:
         held = HeldSlots(options.slots)

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, NoReturn, TypeVar
+from typing import Final, NoReturn, TypeVar
 from zlib import crc32
 
 import attrs
@@ -31,7 +31,7 @@ from leto.server.program.notes import Notes, NotesHeader
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
 from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
-from leto_adapters.directory import DirectoryUnusable
+from leto_adapters.directory import DirectoryUnusable, close_deleted_file
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
 
@@ -262,15 +262,17 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """
         # At its next start, the node deletes a file with such a name.
         path = self._data_path / f"snapshot-backup-{next(self._backup_numbers)}.partial"
-        opened_copy: Future[BinaryIO] = Future()
+        opened_copy: Future[int] = Future()  # its descriptor
 
         def write_and_open(write_frozen: Callable[[Path], None]) -> None:
             try:
                 write_frozen(path)
-                opened_copy.set_result(path.open("rb"))
+                descriptor = os.open(path, os.O_RDONLY)
+                path.unlink()
+                opened_copy.set_result(descriptor)
             except Exception as error:  # noqa: BLE001 - it is reported to the client
                 opened_copy.set_exception(CopyFailed(f"{type(error).__name__}: {error}"))
-            path.unlink(missing_ok=True)
+                path.unlink(missing_ok=True)
 
         def start_copy() -> None:
             self._thread.submit(write_and_open, self._machine.freeze())
@@ -300,13 +302,18 @@ def _measure(path: Path) -> tuple[int, int]:
         return file.tell(), checksum
 
 
-def _read_when_written(opened_copy: Future[BinaryIO]) -> Iterator[bytes]:
+def _read_when_written(opened_copy: Future[int]) -> Iterator[bytes]:
     """Yield at least one empty chunk, more until the copy is open, and then its content."""
     try:
         yield b""
         while not opened_copy.done():
             yield b""
-        while chunk := opened_copy.result().read(_READ_BYTES):
+        while chunk := os.read(opened_copy.result(), _READ_BYTES):
             yield chunk
     finally:
-        opened_copy.add_done_callback(lambda done: done.exception() or done.result().close())
+        opened_copy.add_done_callback(_close_if_opened)
+
+
+def _close_if_opened(opened_copy: Future[int]) -> None:
+    if opened_copy.exception() is None:
+        close_deleted_file(opened_copy.result())

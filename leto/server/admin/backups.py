@@ -4,7 +4,8 @@
 The node freezes a view of the state machine, and sends it in chunks: as a Leto snapshot for `leto
 backup`, or as an RDB dump for `leto export`. These clients request each chunk with RAFT BACKUP
 NEXT. `redis-cli --rdb` sends SYNC instead, and receives the whole dump without further requests.
-Nothing is written to this node's disk.
+Nothing is written to this node's disk, except by a state machine on disk. That writes a temporary
+copy first, and its chunks are empty until then.
 
 Invariants:
     1. The copy is the state after one log entry. Unless LOCAL is given, it contains every write
@@ -28,6 +29,7 @@ from leto.server.clients.connection_state import BackupStream
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timers
 from leto.server.log import errors
+from leto.server.log.machine_files import CopyFailed, files_of
 from leto.server.log.member import LocalMember
 from leto.server.log.pending import PendingAdminReply
 
@@ -147,6 +149,7 @@ class BackupCommands:
             MapReply.of(
                 {
                     **shard_fields,
+                    **({} if files_of(status.machine) is None else {b"storage": b"file"}),
                     b"cluster_id": b"%016x" % member.identity.cluster_id,
                     b"node": status.settings.name.encode(),
                     b"index": member.raft_driver.applied_index,
@@ -200,8 +203,12 @@ class BackupCommands:
             if pending.encoded_reply is not None:
                 connection.backup = None  # the client would miss this chunk, so abort the backup
                 return
-            chunk = next(backup.chunks, None)
-            if chunk is None:
+            chunk: bytes | ErrorReply | None
+            try:
+                chunk = next(backup.chunks, None)
+            except CopyFailed as error:
+                chunk = ErrorReply(f"ERR the state machine cannot write a copy: {error}")
+            if not isinstance(chunk, bytes):
                 connection.backup = None
             pending.reply(chunk)
 

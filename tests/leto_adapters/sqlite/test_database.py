@@ -1,0 +1,184 @@
+"""`Sqlite` and `DiskMachine` in real nodes, with the programs of the manual."""
+
+import asyncio
+import re
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from leto.server.settings import InvalidSettings
+from leto_adapters.commands import backup, restore, status
+from leto_adapters.directory import DirectoryUnusable
+from leto_adapters.replicated import Counter, NodeStopped, Refused, replicate, replicate_blocking
+from leto_adapters.replicated.sqlite import Sqlite
+from leto_adapters.replicated.sqlite.machine import SqliteMachine
+from tests.support.real_nodes import free_ports
+
+HOW_TO = Path(__file__).parents[3] / "docs" / "how-to"
+INSERT = "insert into notes (text) values (?)"
+
+
+def program_of(page, *names):
+    """Execute the named code blocks of a page, and return their globals."""
+    text, variables = (HOW_TO / page).read_text(), {}
+    for name in names:
+        exec(re.search(rf"<!-- {name} -->\n```python\n(.*?)```", text, re.DOTALL)[1], variables)
+    return variables
+
+
+@pytest.fixture
+def options(tmp_path):
+    """Return the arguments of `replicate` for a node, by its name."""
+    addresses = dict(zip("ab", (f"127.0.0.1:{port}" for port in free_ports(2)), strict=True))
+    return {
+        name: {"name": name, "directory": tmp_path / name, "address": address}
+        for name, address in addresses.items()
+    }
+
+
+@pytest.fixture
+def existing(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "app.db")) as connection:
+        connection.executescript(
+            "create table notes (id integer primary key, text unique);"
+            "insert into notes (text) values ('old')"
+        )
+    return tmp_path / "app.db"
+
+
+async def test_the_statements_of_the_manual(options, capsys):
+    async with replicate(Sqlite(), **options["a"]) as db:
+        await program_of("replicate-sqlite.md", "statements.py")["use"](db)
+
+    assert [
+        "order 1 leaves [(0,)]",
+        "sold out: CHECK constraint failed: count >= 0",
+        "[(1, 'tea')]",
+    ] == capsys.readouterr().out.splitlines()
+
+
+async def test_the_machine_of_the_manual_applies_each_command_once(
+    options, tmp_path, monkeypatch, capsys
+):
+    program = program_of("keep-state-on-disk.md", "words.py", "count.py")
+    monkeypatch.chdir(tmp_path)
+    for _ in range(2):
+        await program["main"](options["a"]["address"])
+    async with (
+        replicate(program["Words"](), **options["a"]),
+        replicate(program["Words"](), join=options["a"]["address"], **options["b"]) as second,
+    ):
+        assert b"4" == await second.propose(b"tea")
+
+    assert "b'1' b'2' 2.0 b'3' b'2' 3.0" == " ".join(capsys.readouterr().out.split())
+    assert [] == list(tmp_path.glob("?/snapshot-*-wal"))
+
+
+async def test_many_callers_share_commits_and_each_gets_its_own_result(options, existing):
+    async with replicate(Sqlite(), initial=existing, **options["a"]) as db:
+        first_index = db.node.status.last_applied
+        calls = [db.execute(INSERT, [number % 200]) for number in range(300)]
+        results = await asyncio.gather(*calls, return_exceptions=True)
+
+        assert list(range(2, 202)) == [result.lastrowid for result in results[:200]]
+        assert {sqlite3.IntegrityError} == set(map(type, results[200:]))
+        assert db.node.status.last_applied - first_index < 30
+
+
+async def test_a_backup_is_restored_with_its_idempotency_keys(options, existing, tmp_path, capsys):
+    file, address = str(tmp_path / "app.backup"), ["--address", options["a"]["address"]]
+    async with replicate(Sqlite(), initial=existing, **options["a"]) as db:
+        await db.execute(INSERT, ["saved"], once="key")
+        assert 0 == await asyncio.to_thread(backup.main, [file, *address])
+        assert 0 == await asyncio.to_thread(status.main, address)
+        await db.execute(INSERT, ["too late"])
+
+    assert 0 == restore.main([file, "-id", "b", "-raftdir", str(tmp_path / "b")])
+
+    async with replicate(Sqlite(), **options["b"]) as db:
+        assert 2 == (await db.execute(INSERT, ["again"], once="key")).lastrowid
+        assert [("old",), ("saved",)] == await db.query("select text from notes order by id")
+    assert "keys" not in capsys.readouterr().out.splitlines()[0]
+    assert [] == [*tmp_path.glob("?/*backup*")]
+
+
+async def test_a_backup_that_cannot_be_written_stops_no_node(
+    options, tmp_path, monkeypatch, capsys
+):
+    def fail(*_arguments):
+        raise OSError("no space")
+
+    async with replicate(Sqlite(), **options["a"]) as db:
+        monkeypatch.setattr("leto_adapters.replicated.sqlite.machine._copy_database", fail)
+        arguments = [str(tmp_path / "app.backup"), "--address", options["a"]["address"]]
+
+        assert 1 == await asyncio.to_thread(backup.main, arguments)
+        assert "no space" in capsys.readouterr().err
+        await db.execute("create table still_running (v)")
+
+
+async def test_writes_wait_for_one_version_of_sqlite(options, monkeypatch):
+    first = Sqlite()
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 99, 0))
+    second = Sqlite(allow_mixed_versions=True)
+    async with (
+        replicate(first, **options["a"]),
+        replicate(second, join=options["a"]["address"], **options["b"]),
+    ):
+        with pytest.raises(Refused, match=r"b has SQLite 3\.99"):
+            await first.execute("create table t (v)")
+        await second.execute("create table t (v)")
+
+
+def test_threads_need_no_await(options, existing):
+    with replicate_blocking(Sqlite(), initial=existing, **options["a"]) as db:
+        assert 2 == db.execute(INSERT, ["new"]).lastrowid
+        assert [(2,)] == db.query("select count(*) from notes")
+
+
+async def test_an_import_that_has_failed_is_repeated(options, existing, tmp_path):
+    (tmp_path / "text.db").write_text("this is no database" * 10)
+    for file, error in (("missing.db", FileNotFoundError), ("text.db", sqlite3.DatabaseError)):
+        with pytest.raises(error):
+            async with replicate(Sqlite(), initial=tmp_path / file, **options["a"]):
+                pass
+
+    for _ in range(2):
+        async with replicate(Sqlite(), initial=existing, **options["a"]) as db:
+            assert [("old",)] == await db.query("select text from notes")
+        existing.unlink(missing_ok=True)
+
+
+async def test_data_without_notes_is_rejected(options, existing, tmp_path):
+    (tmp_path / "a" / "machine").mkdir(parents=True)
+    shutil.copy(existing, tmp_path / "a" / "machine" / "database-1.db")
+
+    with pytest.raises(DirectoryUnusable, match="pass its file as initial="):
+        async with replicate(Sqlite(), join=options["b"]["address"], **options["a"]):
+            pass
+
+
+async def test_a_sync_that_fails_stops_the_node(options, monkeypatch):
+    syncs = iter([lambda: None, lambda: 1 / 0])
+    monkeypatch.setattr(SqliteMachine, "sync", lambda _machine: next(syncs)())
+
+    with pytest.raises(NodeStopped, match="division by zero"):
+        async with replicate(Sqlite(), **options["a"]):
+            pass
+
+
+@pytest.mark.parametrize(
+    "machine, arguments, reason",
+    [
+        (Counter(), {"initial": "app.db"}, "for a state machine on disk"),
+        (Sqlite(), {"initial": 1}, "path of a file"),
+        (Sqlite(), {"initial": "app.db", "join": "127.0.0.1:1"}, "starts a new cluster"),
+        (Sqlite(), {"shared_by_workers": True}, "only a Machine"),
+    ],
+)
+def test_wrong_arguments_are_explained(options, machine, arguments, reason):
+    with pytest.raises(InvalidSettings, match=reason):
+        replicate(machine, **options["a"], **arguments)
