@@ -229,13 +229,13 @@ class StreamEndpoint(Endpoint):
 
     Attributes:
         backlog: The connections that wait for `accept`; None unless the socket listens.
-        twin: The other end of a socket pair.
+        other_end: The other end of a socket pair.
     """
 
     def __init__(self, table: SocketTable) -> None:
         super().__init__(table)
         self.backlog: deque[StreamEndpoint] | None = None
-        self.twin: StreamEndpoint | None = None
+        self.other_end: StreamEndpoint | None = None
         self._connection_end: ConnectionEnd | None = None
         self._untried_addresses: deque[str] = (
             deque()
@@ -246,9 +246,9 @@ class StreamEndpoint(Endpoint):
 
     @classmethod
     def pair(cls, table: SocketTable) -> "tuple[StreamEndpoint, StreamEndpoint]":
-        """Return two endpoints connected inside the process; each is the other's `twin`."""
+        """Return two endpoints connected inside the process; each is the other's `other_end`."""
         first, second = cls(table), cls(table)
-        first.twin, second.twin = second, first
+        first.other_end, second.other_end = second, first
         first.remote = second.remote = _UNBOUND
         first._can_send = second._can_send = True
         return first, second
@@ -346,14 +346,13 @@ class StreamEndpoint(Endpoint):
     def send(self, data: bytes) -> int:
         """Send up to `BUFFER_BYTES` of `data`, and return the number of bytes taken.
 
-        In a socket pair, the data goes directly to the other end (`twin`), and not over the
-        network.
+        In a socket pair, the data goes directly to the other end, and not over the network.
         """
         if not self._can_send:
             raise os_error(self.take_error() or (errno.EPIPE if self.remote else errno.ENOTCONN))
         connection_end, table, data = self._connection_end, self.table, data[:BUFFER_BYTES]
-        if self.twin is not None:
-            self.twin.on_data(data)
+        if self.other_end is not None:
+            self.other_end.on_data(data)
         elif connection_end is None or connection_end.is_gone:
             self._can_send = False  # the peer has closed, and answers this write with a reset
         elif data:
@@ -401,13 +400,13 @@ class StreamEndpoint(Endpoint):
     def shut_down_writing(self) -> None:
         """Send the end of the stream, after which the peer can still send.
 
-        In a socket pair, the other end (`twin`) is notified directly. A simulated program is sent
-        the marker byte `_FIN`, which `half_closed` distinguishes from data.
+        In a socket pair, the other end is notified directly. A simulated program is sent the marker
+        byte `_FIN`, which `half_closed` distinguishes from data.
         """
         end, network = self._connection_end, self.table.network
         could_send, self._can_send = self._can_send, False
-        if self.twin is not None:
-            self.twin.shut_down_reading()
+        if self.other_end is not None:
+            self.other_end.shut_down_reading()
         elif end is None or end.is_gone or not could_send:
             return
         elif isinstance(end.peer.sockets, SocketTable):
@@ -426,7 +425,7 @@ class StreamEndpoint(Endpoint):
         """Close the socket and its connection.
 
         A listener also closes the connections that it has not accepted yet. In a socket pair, the
-        other end (`twin`) reaches EOF.
+        other end reaches EOF.
         """
         super().close()
         streams = self.table.network.streams
@@ -435,8 +434,8 @@ class StreamEndpoint(Endpoint):
             for waiting in self.backlog:
                 if not waiting.is_closed:
                     waiting.close()
-        elif self.twin is not None:
-            self.twin.shut_down_reading()
+        elif self.other_end is not None:
+            self.other_end.shut_down_reading()
         elif self._connection_end is not None:
             streams.close(self.table, self._connection_end.connection, abort=False)
 

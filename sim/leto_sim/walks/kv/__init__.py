@@ -1,8 +1,8 @@
 """The walk over the key-value machine.
 
 - `commands`: where the commands come from: the grammar, or a session recorded from redis-server.
-- `twin`: the plain machine that gives the expected replies, and the rules for any single command.
-- `replay`: a quick replay of a recorded session, without a twin.
+- `reference`: the model that gives the expected replies, and the rules for any single command.
+- `replay`: a quick replay of a recorded session, without a reference model.
 - `replicas`: a leader and a follower that apply a log, and exchange snapshots.
 - `calls`: the ways to send commands: alone, in scripts, in transactions and in sessions.
 - `walk`: the actions.

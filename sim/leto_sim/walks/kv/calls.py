@@ -1,7 +1,7 @@
 """Test requests that send Redis commands alone, or in a script, transaction or session.
 
 Each function builds a request for the log, with the check of its reply. The check gives the same
-commands to the reference machine (the twin), one by one.
+commands to the reference model, one by one.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,7 +15,7 @@ from leto.control_commands import control_command
 from leto.kv import TRANSACTION, encode_transaction, in_database
 from leto.resp import ErrorReply, Reply, Request
 from leto_sim.walks.kv.commands import ClientCommand
-from leto_sim.walks.kv.twin import MATCHES_TWIN, Twin
+from leto_sim.walks.kv.reference import MATCHES_REFERENCE, ReferenceModel
 from leto_sim.world.result import PropertyViolated
 
 # The arguments are commands, each preceded by its database and its length.
@@ -48,12 +48,12 @@ class Call:
         return in_database(self.db_index, self.request)
 
 
-def single_call(twin: Twin, command: ClientCommand) -> Call:
+def single_call(model: ReferenceModel, command: ClientCommand) -> Call:
     """Build a call that sends one command by itself.
 
-    Its check executes the command on the reference machine `twin`, and compares the replies.
+    Its check executes the command on the reference model, and compares the replies.
     """
-    return Call(command.db_index, command.request, partial(twin.check, command))
+    return Call(command.db_index, command.request, partial(model.check, command))
 
 
 def is_scriptable(command: ClientCommand) -> bool:
@@ -63,11 +63,11 @@ def is_scriptable(command: ClientCommand) -> bool:
 
 
 def script_call(
-    twin: Twin, commands: Sequence[ClientCommand], *, is_function: bool, may_fail: bool
+    model: ReferenceModel, commands: Sequence[ClientCommand], *, is_function: bool, may_fail: bool
 ) -> Call:
     """Build a call that runs the commands in one Lua script or function.
 
-    Its check executes each command on the reference machine `twin`, and compares the replies. If
+    Its check executes each command on the reference model, and compares the replies. If
     `may_fail`, the script may also be rejected as too large, and must then have no effect.
 
     With `is_function`, use FCALL instead of EVAL. The script's arguments are, for each command: the
@@ -83,7 +83,7 @@ def script_call(
     def check(reply: Reply) -> None:
         if not (may_fail and isinstance(reply, ErrorReply)):
             for command, item in zip(commands, _require_array(reply, len(commands)), strict=True):
-                twin.check(command, item, is_from_lua=True)
+                model.check(command, item, is_from_lua=True)
 
     start = (b"FCALL", b"all") if is_function else (b"EVAL", _BODY)
     return Call(commands[0].db_index, (*start, b"0", *arguments), check)
@@ -103,7 +103,7 @@ def transaction_call(calls: Sequence[Call]) -> Call:
 def _require_array(reply: Reply, count: int) -> tuple[Reply, ...]:
     """Return the elements of an array reply, or fail the test unless there are `count`."""
     if not isinstance(reply, tuple) or len(reply) != count:
-        raise PropertyViolated(MATCHES_TWIN, f"{count} commands return {reply!r}")
+        raise PropertyViolated(MATCHES_REFERENCE, f"{count} commands return {reply!r}")
     return reply
 
 
@@ -144,7 +144,7 @@ class ClientSession:
                 explanation = (
                     f"a repetition of {request!r:.200} returns {reply!r}, not {original_reply!r}"
                 )
-                raise PropertyViolated(MATCHES_TWIN, explanation)
+                raise PropertyViolated(MATCHES_REFERENCE, explanation)
 
         return Call(call.db_index, request, check)
 

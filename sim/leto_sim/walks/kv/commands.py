@@ -18,7 +18,7 @@ from leto_sim.server_level.applications.grammar import (
 )
 from leto_sim.server_level.applications.transcripts import Step, load_transcripts, parse_transcript
 
-# The twin cannot predict these: they need a server, or depend on how a value came to be stored.
+# These are unpredictable: they need a server, or depend on how a value came to be stored.
 _EXCLUDED_GROUPS: Final = frozenset({"scripting", "pubsub", "session"})
 _EXCLUDED_COMMANDS: Final = frozenset({"object", "memory"})
 

@@ -1,7 +1,7 @@
 """A quick replay of a session that was recorded from redis-server, on a new machine.
 
-It checks nothing but the replies, so it is ten times as fast as a walk with a twin. It finds the
-mistakes in a command's own code, which the twin shares.
+It checks nothing but the replies, so it is ten times as fast as a walk with a reference model. It
+finds the mistakes in a command's own code, which the reference model shares.
 """
 
 from functools import partial
@@ -14,7 +14,7 @@ from leto.levels import COMMAND_LEVEL
 from leto_sim.reports.trace import Journal
 from leto_sim.server_level.applications.transcripts import load_transcripts, parse_transcript
 from leto_sim.walks.kv.commands import ClientCommand
-from leto_sim.walks.kv.twin import execute_alone
+from leto_sim.walks.kv.reference import execute_alone
 
 
 def replay_any_transcript(rng: Random, sandbox: Sandbox, now_ms: int, journal: Journal) -> None:

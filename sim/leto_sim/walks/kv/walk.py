@@ -1,8 +1,8 @@
-"""A randomized test (walk) of the key-value machine against a reference machine (the twin).
+"""A randomized test (walk) of the key-value machine against a reference model.
 
 The machine under test has tiny thresholds, and gets the commands in every wrapping, with snapshots,
-failovers and long reads in between. After each log entry it must hold the same as the twin, and
-must have reported each change to clients that watch, cache or wait for the key.
+failovers and long reads in between. After each log entry it must hold the same as the reference
+model, and must have reported each change to clients that watch, cache or wait for the key.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,17 +22,17 @@ from leto_sim.server_level.redis_client import strings_in
 from leto_sim.walks.kv import calls
 from leto_sim.walks.kv.calls import Call, ClientSession
 from leto_sim.walks.kv.commands import ClientCommand, CommandSource
-from leto_sim.walks.kv.replay import replay_any_transcript
-from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, Replicas
-from leto_sim.walks.kv.twin import (
-    MATCHES_TWIN,
+from leto_sim.walks.kv.reference import (
+    MATCHES_REFERENCE,
     Contents,
     Key,
-    Twin,
+    ReferenceModel,
     changed_keys,
     check_reply,
     read_checked_contents,
 )
+from leto_sim.walks.kv.replay import replay_any_transcript
+from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, Replicas
 from leto_sim.walks.limits import usual_constants
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.walk import Walk, action
@@ -76,18 +76,18 @@ class KeyValueWalk(Walk):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        """Create the reference machine, the two replicas under test, and the source of commands.
+        """Create the reference model, the two replicas under test, and the source of commands.
 
         The scenario's option `notifies` enables keyspace notifications, and `transcript` selects a
         session recorded from redis-server, whose commands are sent before the random ones.
         """
         super().__init__(scenario, system, traced=traced)
-        self._twin = Twin(_START_MS)
+        self._model = ReferenceModel(_START_MS)
         self._replicas = Replicas(_START_MS, notifies=bool(scenario.option("notifies")))
         self._commands = CommandSource(
             stream(scenario.seed, "commands"),
             scenario.option("transcript") or None,
-            lambda: self._twin.now_ms,
+            lambda: self._model.now_ms,
         )
         self._session: ClientSession | None = None
         self._has_library = False
@@ -110,16 +110,16 @@ class KeyValueWalk(Walk):
     def send(self, rng: Random) -> None:
         """Send one command. A read does not enter the log, and may finish after later writes.
 
-        The reference machine (the twin) supplies the expected reply. A long read is `Incremental`;
+        The reference model supplies the expected reply. A long read is `Incremental`;
         `finish_reads` completes and checks it later. A DUMP payload is kept for generating RESTORE.
         """
         command = self._draw_command(rng)
         if not command.is_read:
-            self._commit_and_check([calls.single_call(self._twin, command)])
+            self._commit_and_check([calls.single_call(self._model, command)])
             return
         request = in_database(command.db_index, command.request)
-        reply_or_steps = self._replicas.leader.machine.begin_read(request, self._twin.now_ms)
-        expected = self._twin.execute(command)
+        reply_or_steps = self._replicas.leader.machine.begin_read(request, self._model.now_ms)
+        expected = self._model.execute(command)
         if isinstance(reply_or_steps, Incremental):
             self._pending_read_checks.append(
                 lambda: check_reply(command, run_steps(reply_or_steps.steps), expected)
@@ -153,7 +153,8 @@ class KeyValueWalk(Walk):
     def transaction(self, rng: Random) -> None:
         """Commit a transaction of a few random commands, which sometimes includes a script."""
         queued = [
-            calls.single_call(self._twin, self._draw_command(rng)) for _ in range(rng.randint(1, 3))
+            calls.single_call(self._model, self._draw_command(rng))
+            for _ in range(rng.randint(1, 3))
         ]
         if not rng.randrange(4):
             queued += self._draw_calls(rng)
@@ -166,7 +167,7 @@ class KeyValueWalk(Walk):
         A session deduplicates writes, so a repeated one must get its original reply. Register a new
         session if there is none, or if it has expired. Reads are sent outside the session.
         """
-        session, now_ms = self._session, self._twin.now_ms
+        session, now_ms = self._session, self._model.now_ms
         if session is None or now_ms - session.active_ms > SESSION_TTL_MS:
             [session_id] = self._replicas.commit([(b"SESSION", b"REGISTER")], now_ms)
             assert isinstance(session_id, int), session_id
@@ -189,14 +190,14 @@ class KeyValueWalk(Walk):
         Do nothing while a recorded transcript is being sent. Item 3 of a key's content is the name
         of its type.
         """
-        if self._twin.contents and not self._commands.recorded:
-            db_index, name = key = rng.choice(list(self._twin.contents))
+        if self._model.contents and not self._commands.recorded:
+            db_index, name = key = rng.choice(list(self._model.contents))
             ttl = b"%d" % rng.choice((5, 40, 4_000))
             request: Request = (b"PEXPIRE", name, ttl)
-            if self._twin.contents[key][3] == "hash" and rng.randrange(2):
+            if self._model.contents[key][3] == "hash" and rng.randrange(2):
                 request = (b"HPEXPIRE", name, ttl, b"FIELDS", b"1", self._elements_of(key)[0])
             self.journal.log_event(str(command := ClientCommand(db_index, request)))
-            self._commit_and_check([calls.single_call(self._twin, command)])
+            self._commit_and_check([calls.single_call(self._model, command)])
 
     @action(share=0.7, weight=5)
     def replay_transcript(self, rng: Random) -> None:
@@ -212,7 +213,7 @@ class KeyValueWalk(Walk):
 
     def _draw_call(self, rng: Random) -> Call:
         """Draw the next command, and return a call that sends it by itself."""
-        return calls.single_call(self._twin, self._draw_command(rng))
+        return calls.single_call(self._model, self._draw_command(rng))
 
     def _draw_calls(self, rng: Random, *, may_fail: bool = False) -> Sequence[Call]:
         """Draw a few commands, and put them into one script if scripts may call them.
@@ -222,27 +223,29 @@ class KeyValueWalk(Walk):
         """
         commands = [self._draw_command(rng) for _ in range(rng.randint(1, 4))]
         if not rng.randrange(5) or not all(map(calls.is_scriptable, commands)):
-            return [calls.single_call(self._twin, command) for command in commands]
+            return [calls.single_call(self._model, command) for command in commands]
         is_function = not rng.randrange(4)
         if is_function and not self._has_library:
             self._has_library = True
-            self._replicas.commit([calls.LOAD_LIBRARY], self._twin.now_ms)
+            self._replicas.commit([calls.LOAD_LIBRARY], self._model.now_ms)
         self.journal.log_event(f"the last {len(commands)} commands are one script")
-        return [calls.script_call(self._twin, commands, is_function=is_function, may_fail=may_fail)]
+        return [
+            calls.script_call(self._model, commands, is_function=is_function, may_fail=may_fail)
+        ]
 
-    # --- What the twin never sees ---
+    # --- What the reference model never sees ---
 
     @action(share=0.4)
     def move_and_return(self, rng: Random) -> None:
         """Move a key away and back, in one of several ways. That must change nothing.
 
         The ways are RENAME, COPY, MOVE, SWAPDB, and DUMP with RESTORE; each is a list of (database,
-        request). Database 9 is otherwise unused. The reference machine does not get these requests.
+        request). Database 9 is otherwise unused. The reference model does not get these requests.
         """
-        if not self._twin.contents:
+        if not self._model.contents:
             return
-        db_index, key = rng.choice(list(self._twin.contents))
-        _, expires_at_ms, _, type_name = self._twin.contents[db_index, key]
+        db_index, key = rng.choice(list(self._model.contents))
+        _, expires_at_ms, _, type_name = self._model.contents[db_index, key]
         source_db, payload = b"%d" % db_index, self._read(db_index, b"DUMP", key)
         assert isinstance(payload, bytes), payload
         round_trips: list[Sequence[tuple[int, Request]]] = [
@@ -284,12 +287,12 @@ class KeyValueWalk(Walk):
 
         Item 3 of a key's content is the name of its type.
         """
-        scannable = [key for key, content in self._twin.contents.items() if content[3] in _SCANS]
+        scannable = [key for key, content in self._model.contents.items() if content[3] in _SCANS]
         if not scannable:
             return
         db_index, name = key = rng.choice(scannable)
         cursor, missing = self._scans.pop(key, (b"0", self._elements_of(key)))
-        command = _SCANS[str(self._twin.contents[key][3])][0]
+        command = _SCANS[str(self._model.contents[key][3])][0]
         cursor, *found = strings_in(self._read(db_index, command, name, cursor, b"COUNT", b"1"))
         returned = found if command == b"SSCAN" else found[::2]
         missing = [element for element in missing if element not in returned]
@@ -304,11 +307,11 @@ class KeyValueWalk(Walk):
 
         Item 3 of a key's content is the name of its type.
         """
-        content = self._twin.contents.get(key)
+        content = self._model.contents.get(key)
         if content is None or content[3] not in _SCANS:
             return []
         name, *options = _SCANS[str(content[3])][1]
-        return strings_in(self._twin.execute(ClientCommand(key[0], (name, key[1], *options))))
+        return strings_in(self._model.execute(ClientCommand(key[0], (name, key[1], *options))))
 
     @action(share=0.7, weight=2)
     def pass_time(self, rng: Random) -> None:
@@ -319,15 +322,15 @@ class KeyValueWalk(Walk):
         """
         delay_ms = rng.choice((1, 1, 10, 30, 500, 3_000, SESSION_TTL_MS * 2 // 5))
         self.journal.log_event(f"{delay_ms} ms pass")
-        before = self._twin.contents
-        self._twin.advance_time(self._twin.now_ms + delay_ms)
+        before = self._model.contents
+        self._model.advance_time(self._model.now_ms + delay_ms)
         for db_index, key in [
             key for key in before if before[key][3] != "hash"
         ]:  # expired hash fields may still be visible
             request = in_database(db_index, (b"EXISTS", key))
-            stale_read = self._replicas.leader.machine.begin_stale_read(request, self._twin.now_ms)
+            stale_read = self._replicas.leader.machine.begin_stale_read(request, self._model.now_ms)
             command = ClientCommand(db_index, (b"EXISTS", key))
-            check_reply(command, run_to_end(stale_read), self._twin.execute(command))
+            check_reply(command, run_to_end(stale_read), self._model.execute(command))
         self._commit_and_check([], before=before)
 
     # --- Applying and checking a log entry ---
@@ -346,7 +349,7 @@ class KeyValueWalk(Walk):
         """Apply calls as one log entry, and check replies, data and change notifications.
 
         Beforehand, act as if clients watched every key and were blocked on it. Afterwards the data
-        must equal that of the reference machine (the twin), and each change must have been
+        must equal that of the reference model, and each change must have been
         reported.
 
         Args:
@@ -354,8 +357,8 @@ class KeyValueWalk(Walk):
             bytes_max: The limit on the size of the writes of its scripts.
             before: The data against which changes are detected; by default the current data.
         """
-        twin, leader = self._twin, self._replicas.leader
-        before = twin.contents if before is None else before
+        model, leader = self._model, self._replicas.leader
+        before = model.contents if before is None else before
         keys = self._commands.generator.recent_keys
         awaited_keys = dict.fromkeys(
             [*before, *((db_index, key) for key in keys for db_index in (0, 1))]
@@ -366,14 +369,14 @@ class KeyValueWalk(Walk):
         leader.machine.pop_ready_keys()
         leader.dirty_keys.clear()
         replies = self._replicas.commit(
-            [call.logged_request for call in entry], twin.now_ms, bytes_max
+            [call.logged_request for call in entry], model.now_ms, bytes_max
         )
         for call, reply in zip(entry, replies, strict=True):
             call.check(reply)
-        actual = read_checked_contents(leader.machine, twin.now_ms)
-        for key in changed_keys(twin.contents, actual):
-            explanation = f"{key} holds {actual.get(key)}, not {twin.contents.get(key)}"
-            raise PropertyViolated(MATCHES_TWIN, explanation)
+        actual = read_checked_contents(leader.machine, model.now_ms)
+        for key in changed_keys(model.contents, actual):
+            explanation = f"{key} holds {actual.get(key)}, not {model.contents.get(key)}"
+            raise PropertyViolated(MATCHES_REFERENCE, explanation)
         ready_keys = leader.machine.pop_ready_keys()
         for key in changed_keys(before, actual):
             is_unnoticed = key in awaited_keys and key not in ready_keys
@@ -395,7 +398,7 @@ class KeyValueWalk(Walk):
             token: Its WATCH token from before the change.
             is_unnoticed: Whether a client was blocked on the key, and has not been woken.
         """
-        new, dirty_keys = self._twin.contents.get(key), self._replicas.leader.dirty_keys
+        new, dirty_keys = self._model.contents.get(key), self._replicas.leader.dirty_keys
         if old is not None and new is not None and old[:2] == new[:2]:
             return  # only the consumer groups of a stream have changed
         change = f"{key} changes from {old} to {new}"
@@ -423,4 +426,4 @@ _SCANS: Final[dict[object, tuple[bytes, Request]]] = {
 def _expect_success(reply: Reply) -> None:
     """Fail the test if a command that moves a key has returned an error."""
     if isinstance(reply, ErrorReply):
-        raise PropertyViolated(MATCHES_TWIN, f"a key cannot be moved: {reply}")
+        raise PropertyViolated(MATCHES_REFERENCE, f"a key cannot be moved: {reply}")

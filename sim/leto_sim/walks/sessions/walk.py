@@ -1,7 +1,7 @@
 """A randomized test (walk) of client sessions (§6.3), which execute each command only once.
 
 Clients open, use and close sessions, and the network repeats and reorders their commands. A plain
-model of the sessions predicts each verdict. A plain twin of the state machine executes each command
+model of the sessions predicts each verdict. A plain reference machine executes each command
 once, and is never saved or restored.
 """
 
@@ -184,9 +184,9 @@ class SessionWalk(SessionClients):
     limit_choices = {**SessionClients.limit_choices, "sessions_max": (None, 1, 3)}  # noqa: RUF012
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        """Create a reference machine (the twin), and an active and a spare one with sessions."""
+        """Create a reference model, and an active and a spare machine with sessions."""
         super().__init__(scenario, system, traced=traced)
-        self._twin, self._machine, self._spare = (system.new_machine() for _ in range(3))
+        self._reference, self._machine, self._spare = (system.new_machine() for _ in range(3))
         self._sessions, self._spare_sessions = (
             Sessions(machine, sessions_max=self._sessions_max)
             for machine in (self._machine, self._spare)
@@ -195,7 +195,7 @@ class SessionWalk(SessionClients):
     def finish(self) -> None:
         """Fail unless the machine has the same content as the reference machine."""
         actual = content_checked("the node", self._machine)
-        check_equal(SAME_CONTENT, actual, content_checked("the twin", self._twin))
+        check_equal(SAME_CONTENT, actual, content_checked("the reference model", self._reference))
 
     @action(share=0.4)
     def close_session(self, rng: Random) -> None:
@@ -248,7 +248,7 @@ class SessionWalk(SessionClients):
 
     def _execute_on_reference(self, command: bytes) -> bytes:
         """Execute a command on the reference machine, which has no sessions; return its result."""
-        return call_checked("the twin", "apply", self._twin.apply, command)
+        return call_checked("the reference model", "apply", self._reference.apply, command)
 
 
 def check_equal(property_name: str, actual: bytes, expected: bytes) -> None:

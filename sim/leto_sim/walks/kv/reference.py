@@ -1,4 +1,4 @@
-"""The twin: a reference key-value machine that gives the replies and contents to expect.
+"""A reference model that gives the replies and contents to expect.
 
 It executes each command alone and with Leto's usual thresholds. It never sees a script, a
 transaction, a session or a snapshot. Since it shares the commands' code with the machine under
@@ -34,7 +34,7 @@ from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX
 from leto_sim.walks.limits import usual_constants
 from leto_sim.world.result import PropertyViolated
 
-MATCHES_TWIN: Final = "replies and data equal those of a plain twin"
+MATCHES_REFERENCE: Final = "replies and data equal those of a reference model"
 ERRORS_CHANGE_NOTHING: Final = "a command that fails changes nothing"
 WRITES_DECLARED_KEYS: Final = "a command changes only the keys that it declares as written"
 NO_DEAD_KEYS: Final = "no key is empty or past its expiry time"
@@ -61,8 +61,8 @@ _ARBITRARY: Final = frozenset(
 )
 
 
-class Twin:
-    """The reference machine, and its contents after the last command."""
+class ReferenceModel:
+    """The reference model, and its contents after the last command."""
 
     def __init__(self, now_ms: int) -> None:
         """Create the machine with Leto's normal thresholds and the latest command behaviour."""
@@ -150,7 +150,7 @@ def check_reply(
         step = Step(command.request, expected)
         is_equal = is_from_lua and (not step.is_scriptable or step.accepts(actual))
     if not is_equal:
-        raise PropertyViolated(MATCHES_TWIN, f"{command} returns {actual!r}, not {expected!r}")
+        raise PropertyViolated(MATCHES_REFERENCE, f"{command} returns {actual!r}, not {expected!r}")
 
 
 def _as_resp2(reply: Reply) -> Reply:
