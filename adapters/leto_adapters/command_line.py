@@ -6,13 +6,14 @@ Each startup error is reported as one line with a remedy. The exit codes are:
     1    the node stopped itself and logged why, or something it needs is not available yet
     2    invalid flags
     3    a port or the data directory is in use
-    4    the data directory is corrupt or belongs to another node
+    4    the data directory is damaged and cannot be repaired, or belongs to another node
     5    the node was removed from the cluster
     70   a bug in Leto; the data is in the state that a power failure would leave
     130  a second SIGINT forced an immediate exit
 """
 
 import asyncio
+import gc
 import os
 import random
 import resource
@@ -31,6 +32,7 @@ import attrs
 
 from leto.server import Server, Settings
 from leto.server.addresses import Address
+from leto.server.host.host import EXIT_RESTART
 from leto.server.world import LogLevel, LogLine, Port, Stop
 from leto_adapters.certificates import Tls, TlsUnusable
 from leto_adapters.clock import monotonic_us
@@ -150,6 +152,13 @@ def run_node(
         return runner.run(
             _serve(settings, directory, listeners, http_sockets, tls, read_secrets, new_watchdog)
         )
+
+
+def _run_node_with_restarts(run_once: Callable[[], Stop]) -> Stop:
+    """Run the node, and run it again whenever it stops in order to repair itself."""
+    while (stop := run_once()).exit_code == EXIT_RESTART:
+        gc.collect()  # free the old data before the node receives a new copy
+    return stop
 
 
 async def _serve(
@@ -331,10 +340,12 @@ def main() -> int:
         settings = _limit_clients_to_descriptors(settings)
         http = http_address(options.values)
         tls = Tls(tls_files) if tls_files is not None else None
-        stop = run_node(
-            *(settings, Path(options.values["raftdir"]), http, tls, log_format_and_level),
-            read_secrets=lambda: read_cluster_secrets(options.values),
-            watchdog_s=watchdog_s(options.values),
+        stop = _run_node_with_restarts(
+            lambda: run_node(
+                *(settings, Path(options.values["raftdir"]), http, tls, log_format_and_level),
+                read_secrets=lambda: read_cluster_secrets(options.values),
+                watchdog_s=watchdog_s(options.values),
+            )
         )
     except (WrongOption, TlsUnusable, CannotStart) as startup_error:
         print(

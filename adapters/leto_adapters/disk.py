@@ -2,7 +2,8 @@
 
 This implements clause 4 of the contract in `leto.server.world`: jobs and their steps run in order,
 each job gets one outcome, and no job runs after a failure. File formats are not known here. The
-thread also measures free space, and retries a step that lacks disk space or file descriptors.
+thread also measures free space, notices if another program deletes an open file, and retries a step
+that lacks disk space or file descriptors.
 
 One thread is enough, because the jobs are ordered anyway. A thread is needed because fdatasync has
 no non-blocking form.
@@ -18,6 +19,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import sys
 import time
 from collections import deque
 from collections.abc import Callable
@@ -31,14 +33,25 @@ from leto.server.world import (
     DiskJobDone,
     DiskJobFailed,
     DiskSpaceMeasured,
+    FilesDeleted,
     LogLevel,
     LogLine,
 )
-from leto.wal import Delete, ReadAt, Rename, Step, SyncDirectory, SyncFile, Truncate, WriteAt
+from leto.wal import (
+    Delete,
+    ReadAt,
+    Rename,
+    Step,
+    SyncDirectory,
+    SyncFile,
+    Truncate,
+    VerifyAt,
+    WriteAt,
+)
 from leto_adapters import logs
 from leto_adapters.clock import monotonic_us
 
-Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskSpaceMeasured
+Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskSpaceMeasured | FilesDeleted
 
 NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 NO_DESCRIPTOR_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
@@ -77,6 +90,8 @@ class Files:
         self._descriptors: dict[str, int] = {}
         self._synced_files: set[str] = set()  # files unchanged since their last sync
         self._durable_write_flag = WRITE_DURABLY  # 0 once the system has rejected the flag
+        self._reported_deleted: set[str] = set()  # open files that `find_deleted` has returned
+        self.is_directory_deleted = False  # as of the last `find_deleted`
         self.written_bytes = 0  # the total since this object was created
         self.sync_latency = CommitLatency()  # of each system call that makes data durable
 
@@ -118,11 +133,37 @@ class Files:
                 os.ftruncate(self._descriptor(file), size_bytes)
             case Delete(file=file):
                 self._delete(file)
+            case VerifyAt():
+                return self._read_uncached(step)
             case ReadAt(file=file, offset=offset, size_bytes=size_bytes):
                 return self._read(file, offset, size_bytes)
             case _:
                 assert_never(step)
         return None
+
+    def find_deleted(self) -> FilesDeleted | None:
+        """Return what another program has deleted since the last call, or None if nothing.
+
+        Only open files are checked, which includes all that a node uses. They stay usable through
+        their descriptors until the process ends.
+        """
+        missing = {file for file in self._descriptors if not self._exists(file)}
+        names = tuple(sorted(missing - self._reported_deleted))
+        self._reported_deleted = missing
+        was_directory_deleted = self.is_directory_deleted
+        if missing and os.fstat(self._directory).st_nlink == 0:
+            self.is_directory_deleted = True
+        if not names and self.is_directory_deleted == was_directory_deleted:
+            return None
+        return FilesDeleted(names, self.is_directory_deleted)
+
+    def _exists(self, file: str) -> bool:
+        """Return False if the directory certainly has no such file."""
+        try:
+            os.stat(file, dir_fd=self._directory)
+        except OSError as error:
+            return error.errno != errno.ENOENT
+        return True
 
     def close(self) -> None:
         """Close all open files."""
@@ -140,6 +181,7 @@ class Files:
         return descriptor
 
     def _close_file(self, file: str) -> None:
+        self._reported_deleted.discard(file)
         self._synced_files.discard(file)
         descriptor = self._descriptors.pop(file, None)
         if descriptor is not None:
@@ -190,9 +232,27 @@ class Files:
             data += more
         return data
 
+    def _read_uncached(self, step: VerifyAt) -> bytes:
+        """Read from the device rather than the page cache; return no data for a bad sector."""
+        if sys.platform == "linux":
+            descriptor = self._descriptor(step.file)
+            os.posix_fadvise(descriptor, step.offset, step.size_bytes, os.POSIX_FADV_DONTNEED)
+        try:
+            return self._read(step.file, step.offset, step.size_bytes)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return b""
+
     def _rename(self, file: str, new_name: str) -> None:
         """Rename a file, and keep its open descriptor under the new name."""
-        os.rename(file, new_name, src_dir_fd=self._directory, dst_dir_fd=self._directory)
+        try:
+            os.rename(file, new_name, src_dir_fd=self._directory, dst_dir_fd=self._directory)
+        except FileNotFoundError:
+            if file not in self._descriptors:
+                raise
+            # Another program has deleted it. `find_deleted` will report the new name as missing.
+            self._delete(new_name)
         self._close_file(new_name)
         if file in self._descriptors:
             self._descriptors[new_name] = self._descriptors.pop(file)
@@ -292,13 +352,21 @@ class Disk:
         while True:
             measured = self._space_monitor.measure_if_due(self._files.written_bytes)
             if measured is not None:
-                self._post_outcome(measured)
+                self._report_deletions()
+                is_usable = not self._files.is_directory_deleted
+                self._post_outcome(measured if is_usable else DiskSpaceMeasured(0))
             try:
                 job = self._jobs.get(timeout=MEASURE_IDLE_S)
             except Empty:
                 pass
             else:
                 return job
+
+    def _report_deletions(self) -> None:
+        """Report the files, or the directory, that another program has deleted."""
+        deleted = self._files.find_deleted()
+        if deleted is not None:
+            self._post_outcome(deleted)
 
     def _post_outcome(self, outcome: Outcome | Exception) -> None:
         """Queue an outcome for the owner's thread, and wake that thread if necessary."""
@@ -331,9 +399,10 @@ class Disk:
     def _perform_with_retry(self, step: Step, next_step: Step | None) -> bytes | None:
         """Perform a file operation, retrying while the process lacks descriptors or disk space.
 
-        A full disk is reported to the server as 0 free bytes. A failed sync is never retried,
-        because the kernel may have dropped the unwritten pages. Raise `_Closing` if the disk is
-        closed meanwhile. `next_step` allows a write and the sync after it to be combined.
+        A full disk or a deleted directory is reported to the server as 0 free bytes. A failed sync
+        is never retried, because the kernel may have dropped the unwritten pages. Raise `_Closing`
+        if the disk is closed meanwhile. `next_step` allows a write and the sync after it to be
+        combined.
         """
         has_warned = False
         while True:
@@ -352,7 +421,10 @@ class Disk:
                 ):
                     self._post_outcome(DiskSpaceMeasured(0))
                 else:
-                    raise
+                    self._report_deletions()
+                    if error.errno != errno.ENOENT or not self._files.is_directory_deleted:
+                        raise
+                    self._post_outcome(DiskSpaceMeasured(0))
             if self._is_closing.wait(RETRY_S):
                 raise _Closing
 

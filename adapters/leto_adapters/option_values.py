@@ -71,6 +71,7 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             secret_optional=_parse_yes_no(flags, "secret-optional"),
             protected_mode=_parse_yes_no(flags, "protected-mode"),
             requirepass=read_secret(flags, "requirepass"),
+            repairs=_parse_yes_no(flags, "repair"),
             version=running_version(),
             pass_over=parse_indexes(flags["pass-over"]),
             limits=_limits_from(flags),

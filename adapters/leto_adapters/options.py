@@ -87,6 +87,7 @@ FLAGS: Final = (
         "how reads are answered: linearizable, lease (see RAFT HELP), or local (may be old)",
         "linearizable",
     ),
+    Flag("repair", "yes: repair damaged data from the other nodes; no: exit with 4", "yes"),
     Flag(
         "requirepass",
         "password of a new cluster; file:/path reads it from a file, so that ps does not show it",

@@ -24,9 +24,9 @@ from leto.server.host.links import Links
 from leto.server.host.shared_port import shared_port_acceptor
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.boot import boot
 from leto.server.log.machine_files import resume_after_applied
 from leto.server.log.member import FrontendMessage, LocalMember, LogListener
+from leto.server.log.repair.startup import Startup
 from leto.server.world import (
     BytesReceived,
     ClockTicked,
@@ -38,6 +38,7 @@ from leto.server.world import (
     DiskJobFailed,
     DiskSpaceMeasured,
     Fact,
+    FilesDeleted,
     FilesRead,
     InputEnded,
     Order,
@@ -199,6 +200,8 @@ class ServerLoop(LogListener):
                 self._on_disk_failure(reason)
             case DiskSpaceMeasured(free_bytes=free_bytes):
                 self._on_disk_measured(free_bytes)
+            case FilesDeleted():
+                self._on_files_deleted(fact)
             case FilesRead():
                 self._host.cluster_secret.set_secrets(fact.secrets)
                 self._frontend.status.certificate_expires_at_ms = fact.certificate_ends_ms
@@ -206,8 +209,7 @@ class ServerLoop(LogListener):
                 self._frontend.status.started_at = self._turn.now
                 self._log.log_clock.start()
                 connection_table.listen(Port.CLIENT, self._frontend.clients.accept)
-                jobs = boot(self._turn, self._host.settings, self._host.rng, files)
-                self._host.disk_queue.submit_all(jobs, self._on_boot_finished)
+                Startup(self._host, self._log.repair_state, files, self._on_boot_finished).run()
             case StopRequested(reason=reason):
                 self._begin_shutdown(reason)
             case _:
@@ -220,6 +222,13 @@ class ServerLoop(LogListener):
             self.terminate(EXIT_FAILED, f"the data directory cannot be read or written: {reason}")
         else:
             self._member.on_disk_failure(reason)
+
+    def _on_files_deleted(self, deleted: FilesDeleted) -> None:
+        """Have deleted files rewritten from memory, or exit if they are not loaded yet."""
+        if self._member is None:
+            self.terminate(EXIT_FAILED, "files in the data directory were deleted during the start")
+        else:
+            self._member.repairer.on_files_deleted(deleted)
 
     def _on_disk_measured(self, free_bytes: int) -> None:
         """Record the free disk space, and request a snapshot if one is wanted and Raft is idle.
@@ -243,16 +252,12 @@ class ServerLoop(LogListener):
         ):
             member.raft_driver.request_snapshot(lambda _outcome: None)
 
-    def _on_boot_finished(self, result: tuple[Opened, NodeIdentity] | str) -> None:
-        """Start serving with the recovered log, or exit if `result` is an error message.
+    def _on_boot_finished(self, opened_log: Opened, identity: NodeIdentity) -> None:
+        """Start serving with the recovered log.
 
         This creates the node's Raft member, starts admitting requests, and accepts peers. If peers
         and clients share one port, the first bytes of each connection show which of them it is.
         """
-        if isinstance(result, str):
-            self.terminate(EXIT_BAD_DATA, result)
-            return
-        opened_log, identity = result
         opened = resume_after_applied(self._log.machine, opened_log)
         if not isinstance(opened, Opened):
             self.terminate(EXIT_BAD_DATA, str(opened))

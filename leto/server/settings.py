@@ -195,6 +195,9 @@ class Settings:
         priority: The election priority that it requests at each start, or None to keep its own.
         version: The version that the node reports. A build may add its commit.
         pass_over: The indexes of log entries to skip because no node can apply them.
+        repairs: If true, the node checks its files, and repairs damage by itself. The caller must
+            then start a new `Server` after a `Stop` with exit code 75. `leto` and `replicate` turn
+            this on.
         program_version: The version of the embedding program, if it defines its own commands.
         bootstrap_priority: 0, 1 or 2. Of the new nodes that list each other in `join`, one with the
             highest priority bootstraps the cluster, so the cluster starts with its state.
@@ -226,6 +229,7 @@ class Settings:
     pass_over: tuple[int, ...] = ()
     program_version: int = 0
     bootstrap_priority: int = 0
+    repairs: bool = False
 
     def __attrs_post_init__(self) -> None:
         """Raise `InvalidSettings` if a name or an address is invalid, or settings conflict."""

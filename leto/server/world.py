@@ -182,6 +182,18 @@ class DiskSpaceMeasured:
     free_bytes: int
 
 
+@attrs.frozen
+class FilesDeleted:
+    """The fact that another program has deleted files that the node has used, or their directory.
+
+    A world that reports this must keep these files usable until the node deletes them too, as a
+    POSIX system does with open files. After the directory's deletion, it reports no free space.
+    """
+
+    names: tuple[str, ...]
+    is_directory_deleted: bool = False
+
+
 @attrs.frozen(kw_only=True)
 class ProcessUsage:
     """The memory and CPU usage of the process. This is not a fact: INFO fetches it on demand."""
@@ -209,6 +221,7 @@ Fact: TypeAlias = (
     | DiskJobDone
     | DiskJobFailed
     | DiskSpaceMeasured
+    | FilesDeleted
     | FilesRead
     | StopRequested
 )

@@ -29,6 +29,7 @@ from leto.wal.disk_ops import (
     SyncDirectory,
     SyncFile,
     Truncate,
+    VerifyAt,
     WriteAt,
 )
 from leto.wal.entry_reader import extract_entries
@@ -89,6 +90,7 @@ __all__ = [
     "SyncDirectory",
     "SyncFile",
     "Truncate",
+    "VerifyAt",
     "WriteAheadLog",
     "WriteAt",
     "create_log",

@@ -26,6 +26,7 @@ class Segment:
     number: int
     highest_index: Index = 0
     recyclable_bytes: int = 0  # the file's size once it is full, if it is worth recycling
+    end_offset: int = attrs.field(default=0, eq=False)  # where its frames end, once it is closed
 
 
 @attrs.frozen
@@ -115,6 +116,7 @@ class SegmentChain:
         """
         if self.segments and self.segments[-1].number == reader.segment:
             self.end = reader.end
+            self.segments[-1].end_offset = reader.end.offset
             self.entry_positions.close_segment(reader.end)
         self.furthest_synced = max(self.furthest_synced, reader.furthest_synced)
         if reader.error is not None:

@@ -30,5 +30,10 @@ class Corrupt:
     reason: str
     remedy: str = REJOIN_REMEDY
 
+    @property
+    def finding(self) -> str:
+        """The place and the problem, without the remedy."""
+        return f"{self.file} at offset {self.offset}: {self.reason}"
+
     def __str__(self) -> str:
-        return f"{self.file} at offset {self.offset}: {self.reason}. {self.remedy}"
+        return f"{self.finding}. {self.remedy}"

@@ -62,5 +62,14 @@ class ReadAt:
     size_bytes: int
 
 
+@attrs.frozen
+class VerifyAt(ReadAt):
+    """A read that looks for damage. A driver may treat it like any other `ReadAt`.
+
+    A driver that can do so bypasses the page cache, and returns no data for an unreadable sector
+    instead of failing.
+    """
+
+
 Step: TypeAlias = WriteAt | SyncFile | SyncDirectory | Rename | Truncate | Delete | ReadAt
 """One file operation that a driver performs for the write-ahead log."""

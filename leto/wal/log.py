@@ -101,6 +101,7 @@ class WriteAheadLog:
         self._end = recovered.end
         self._durable_position = recovered.end  # `Opened.steps` syncs this before any other write
         self._segment_bytes = segment_bytes
+        self._abandoned_until_segment = 0  # the segments up to this one may be damaged or missing
         self._last_frame_bytes = 0  # the size of the last frame
         self._file_bytes = 0  # the size of the current segment's file
         self._next_segment_bytes = (
@@ -148,6 +149,29 @@ class WriteAheadLog:
         `recyclable_bytes` is the file size of a full segment, and is 0 for any other.
         """
         return sum([segment.recyclable_bytes for segment in self._segments]) + self._end.offset
+
+    @property
+    def is_synced(self) -> bool:
+        """True if the log is known to be durable up to its end."""
+        return self._durable_position == self._end
+
+    @property
+    def segment_ends(self) -> list[Position]:
+        """The end of the frames in each segment, once all steps returned so far are complete."""
+        closed_segments = list(self._segments)[:-1]
+        return [*[Position(each.number, each.end_offset) for each in closed_segments], self._end]
+
+    def uses_segment(self, number: int) -> bool:
+        """Return whether a segment is still a part of the log, and has not been abandoned."""
+        return number >= self._segments[0].number and number > self._abandoned_until_segment
+
+    @property
+    def abandoned_until_index(self) -> Index | None:
+        """The index up to which compaction must go to delete all abandoned segments, if any exist.
+
+        See `steps_to_abandon_segments`.
+        """
+        return max([segment.highest_index for segment in self._abandoned_segments()], default=None)
 
     def steps_for(self, write: Write) -> tuple[Step, ...]:
         """Append a write to the log, and return the disk operations that make it durable.
@@ -222,6 +246,35 @@ class WriteAheadLog:
         self._segments[-1].recyclable_bytes = self._end.offset
         return self._roll_segment()
 
+    def steps_to_abandon_segments(self) -> tuple[Step, ...]:
+        """Return the steps that continue the log in a new file, after damage to the existing ones.
+
+        The new segment's head repeats all state except the entries. The old segments are deleted
+        when a snapshot covers their entries, and are never recycled.
+        """
+        self._abandoned_until_segment = self._end.segment
+        self._forget_truncated_entries()
+        for segment in self._segments:
+            segment.recyclable_bytes = 0
+        # The file that was prepared for the next segment may have been damaged or deleted too. It
+        # is also the proof that the current segment exists, so create a later file first.
+        self._next_segment_bytes = 0
+        next_segment = self._end.segment + 1
+        return (
+            WriteAt(segment_name(next_segment + 1), 0, b""),
+            SyncDirectory(),
+            Delete(segment_name(next_segment)),
+            *self._roll_segment(),
+        )
+
+    def steps_to_confirm_end(self) -> tuple[Step, ...]:
+        """Return the steps that append an empty frame. The log should be synced (`is_synced`).
+
+        The frame's sync mark proves that all earlier frames were durable. Damage to them is then
+        detected as corruption, instead of being mistaken for a torn tail.
+        """
+        return self._append(Write(seq=0))
+
     def steps_to_preallocate(self, chunk_bytes: int, *, is_idle: bool) -> tuple[Step, ...]:
         """Return the steps that extend the segment with zeros, if it is nearly used up.
 
@@ -252,6 +305,15 @@ class WriteAheadLog:
     def synced(self, end: Position) -> None:
         """Record that the log is durable up to `end`, an earlier value of the `end` property."""
         self._durable_position = max(self._durable_position, end)
+
+    def _abandoned_segments(self) -> list[Segment]:
+        """Return the abandoned segments that have not been deleted yet."""
+        return [each for each in self._segments if each.number <= self._abandoned_until_segment]
+
+    def _forget_truncated_entries(self) -> None:
+        """Let abandoned segments be deleted although they held entries that were truncated."""
+        for segment in self._abandoned_segments():
+            segment.highest_index = min(segment.highest_index, self._last_index)
 
     def _is_superseded(self, segment: Segment, before_log: Index) -> bool:
         """Return whether a segment can be deleted: it is compacted, and a later one is durable."""
@@ -307,6 +369,8 @@ class WriteAheadLog:
         self._entry_positions.close_segment(self._end)
         # All later frames are written after the old segment has been synced.
         self._durable_position = max(self._durable_position, self._end)
+        if self._segments:
+            self._segments[-1].end_offset = self._end.offset
         self._segments.append(Segment(segment))
         self._end = Position(segment, 0)
         frames = [self._encode_next_frame(record) for record in (self._head, *records)]
@@ -336,6 +400,7 @@ class WriteAheadLog:
             self._hard_state = write.hard_state
         if write.truncate_from is not None:
             self._last_index = write.truncate_from - 1
+            self._forget_truncated_entries()
         if write.cluster_id is not None:
             self._head = attrs.evolve(self._head, cluster_id=ClusterId(write.cluster_id))
         if write.entries:

@@ -16,8 +16,9 @@ The good frames of a segment end at the first bad one. What follows decides what
        later unsynced write and lose an earlier one.
 
 Damage to the last synced frames cannot be distinguished from a torn tail until a later frame has
-been written. That affects at most two frames, the most that a node has in flight. A clean shutdown
-begins a new segment, whose head covers all frames.
+been written. That affects at most two frames, the most that a node has in flight. An idle node can
+append an empty frame (`WriteAheadLog.steps_to_confirm_end`). A clean shutdown begins a new segment,
+whose head covers all frames.
 
 The loss of a whole segment is detected with the file of the next one. That file is created once the
 segment's head is durable, and before anything in the segment is acknowledged. So a bad head, or an
@@ -318,12 +319,11 @@ class Recovery:
             in_use.add(snapshot_name(snapshot.last_included))
         return tuple(
             sorted(
-                name
-                for name in self._files
-                if _is_wal_or_snapshot_file(name) and name not in in_use
+                name for name in self._files if is_wal_or_snapshot_file(name) and name not in in_use
             )
         )
 
 
-def _is_wal_or_snapshot_file(name: str) -> bool:
+def is_wal_or_snapshot_file(name: str) -> bool:
+    """Return whether a file in the data directory belongs to the log or to a snapshot."""
     return segment_number(name) is not None or is_snapshot_file(name) or name == SPARE_NAME

@@ -161,6 +161,11 @@ class SnapshotFiles:
         """The size of the latest finished snapshot, or 0 if there is none."""
         return self._finished[max(self._finished)].size_bytes if self._finished else 0
 
+    @property
+    def latest(self) -> SnapshotMark | None:
+        """The metadata of the latest finished snapshot that has a file, or None."""
+        return self._finished[max(self._finished)] if self._finished else None
+
     def mark_of(self, last_included: EntryId) -> SnapshotMark | None:
         """Return the metadata of the finished snapshot at `last_included`, or None."""
         return self._finished.get(last_included)

@@ -107,6 +107,7 @@ class GoodbyeCode(IntEnum):
     REFUSED = 1  # the handshake failed
     REMOVED = 2  # the receiver is no longer a member
     STOPPING = 3  # the sender is shutting down
+    DATA_LOST = 4  # the receiver has lost entries that it had acknowledged
 
 
 @attrs.frozen

@@ -8,8 +8,8 @@ from threading import Semaphore
 
 import pytest
 
-from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured
-from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
+from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured, FilesDeleted
+from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, VerifyAt, WriteAt
 from leto_adapters.directory import sync_directory
 from leto_adapters.disk import MEASURE_BUSY_S, MEASURE_BYTES, Disk, Files, FreeSpaceMonitor
 
@@ -321,3 +321,55 @@ def test_too_many_open_files_are_no_failure_of_the_disk(directory, monkeypatch):
     disk.close()
 
     assert 3 == len(tried)
+
+
+def test_a_deleted_file_is_reported_once_for_each_name_and_stays_usable(tmp_path, directory):
+    with closing(Files(directory)) as files:
+        files.perform(WriteAt("partial", 0, b"abc"))
+        assert files.find_deleted() is None
+
+        (tmp_path / "partial").unlink()
+
+        assert files.find_deleted() == FilesDeleted(("partial",))
+        assert files.find_deleted() is None
+        files.perform(Rename("partial", "final"))
+        assert files.find_deleted() == FilesDeleted(("final",))
+        assert files.perform(VerifyAt("final", 0, 3)) == b"abc"
+
+
+def test_a_deleted_directory_counts_as_a_full_disk(tmp_path):
+    (tmp_path / "data").mkdir()
+    directory, wakeups = os.open(tmp_path / "data", os.O_RDONLY), Semaphore(0)
+    disk = Disk(directory, wakeups.release)
+
+    def outcomes_until(expected):
+        seen = []
+        while expected not in seen:
+            assert wakeups.acquire(timeout=60)
+            seen += iter(disk.pop_outcome, None)
+        return seen
+
+    try:
+        disk.submit(DiskJob(1, (WriteAt("log", 0, b"abc"),)))
+        outcomes_until(DiskJobDone(1))
+        (tmp_path / "data" / "log").unlink()
+        (tmp_path / "data").rmdir()
+        disk.submit(DiskJob(2, (WriteAt("snapshot", 0, b"abc"),)))
+        seen = outcomes_until(DiskSpaceMeasured(0))
+    finally:
+        disk.close()
+        os.close(directory)
+
+    assert any(isinstance(each, FilesDeleted) and each.is_directory_deleted for each in seen)
+
+
+def test_an_unreadable_sector_fails_a_read_but_not_a_verification(directory, monkeypatch):
+    def pread(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    perform(directory, WriteAt("log", 0, b"abc"))
+    monkeypatch.setattr(os, "pread", pread)
+
+    assert perform(directory, VerifyAt("log", 0, 3)) == [b""]
+    with pytest.raises(OSError, match="Input/output"):
+        perform(directory, ReadAt("log", 0, 3))

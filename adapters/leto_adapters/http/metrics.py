@@ -40,6 +40,8 @@ _GAUGES: Final = {
     "leto_data_max_bytes": "The limit (-maxmemory) at which the node refuses writes that add data",
     "leto_disk_free_bytes": "Free space on the disk of the data directory",
     "leto_disk_stall_seconds": "How long the oldest unfinished disk operation has been pending",
+    "leto_repairs": "Automatic repairs of the node's data directory since it was created",
+    "leto_last_repair_timestamp_seconds": "Unix time at which the last automatic repair began",
     "leto_lag_seconds": "Age of the oldest committed log entry that the node has not applied",
     "leto_leader": "1 while the node leads",
     "leto_has_leader": "1 while the node knows a leader",
@@ -182,6 +184,9 @@ def _gauge_values(
     )
     usage = server.process_usage() if server.process_usage is not None else None
     yield "leto_ready", is_serving(conditions)
+    last_repair = server.repair_state.last
+    yield "leto_repairs", server.repair_state.count
+    yield "leto_last_repair_timestamp_seconds", last_repair.unix_ms / 1000 if last_repair else None
     yield "leto_clients", len(server.clients)
     yield "leto_keys", server.key_count
     yield "leto_data_bytes", server.machine.memory_bytes

@@ -10,6 +10,7 @@ Modules, in reading order:
 - `ready_made`: a replicated dict, counter and job queue
 - `locks`: distributed locks and leader election
 - `startup`: `replicate`, which runs a node for the duration of a block
+- `runner`: runs its server, and restarts it for a repair
 - `arguments`: validation of the arguments of `replicate`
 - `node`: the handle of a running node, for byte-level state machines and for administration
 - `caller`: turns method calls into log entries, and their results into return values

@@ -43,6 +43,7 @@ def build_settings(
     tls: object,
     pass_over: object,
     initial: object,
+    repair: object,
     program_version: int,
 ) -> Settings:
     """Validate the arguments of `replicate` and convert them to server settings.
@@ -89,6 +90,8 @@ def build_settings(
     )
     if is_on_disk and not raft_config.log_memory_bytes:
         raft_config = attrs.evolve(raft_config, log_memory_bytes=DISK_RAFT_CONFIG.log_memory_bytes)
+    if not isinstance(repair, bool):
+        raise _invalid_argument("repair", repair, "True or False")
     return Settings(
         name=name,
         listen=str(listen_address),
@@ -99,6 +102,7 @@ def build_settings(
         version=running_version(),
         pass_over=tuple(pass_over),
         program_version=program_version,
+        repairs=repair and not is_on_disk,
     )
 
 

@@ -41,6 +41,10 @@ class Caller:
         self._commands = machine.commands
         self._calls = CallSubmitter(log_access, machine)
 
+    def reconnect(self, log_access: LogAccess) -> None:
+        """Send further calls to `log_access`, in a new session, after the node has restarted."""
+        self._calls = CallSubmitter(log_access, self.machine)
+
     def submit(
         self,
         name: str,

@@ -251,6 +251,17 @@ class ReplicatedNode(NodeHandle[MachineT]):
         self._machine = machine
         self._server = server
         self._runtime = runtime
+        self._status_before_restart: Status | None = None
+
+    def on_restart(self, server: Server, runtime: Runtime) -> None:
+        """Continue with a new server, which repairs the node. Pending requests get `Unknown`."""
+        self._status_before_restart = self._server.status.raft or self._status_before_restart
+        self._server, self._runtime, self.program = server, runtime, server.program
+        old_watchers, self._watchers = self._watchers, server.program.watchers
+        old_watchers.wake_all()
+        for future in list(self._pending_futures):
+            if not future.done():
+                future.set_exception(Unknown("the node has restarted to repair its data"))
 
     def next_turn(self) -> None:
         """Wake the server, with a clock event, so that it processes newly submitted requests."""
@@ -259,7 +270,7 @@ class ReplicatedNode(NodeHandle[MachineT]):
     @property
     def status(self) -> Status:
         """The Raft core's status: role, term, log indexes, configuration and followers."""
-        raft = self._server.status.raft
+        raft = self._server.status.raft or self._status_before_restart
         assert raft is not None, "a node is handed out once it has booted"
         return raft
 

@@ -19,8 +19,6 @@ with an `initial` file, or else the one whose address comes first in `join`.
 """
 
 import asyncio
-import os
-import random
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -46,12 +44,11 @@ from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
 from leto.server.server import Server
 from leto.server.settings import InvalidSettings, Settings
-from leto.server.world import ClockTicked, LogLevel, Port, Stop
+from leto.server.world import ClockTicked, LogLevel, Stop
 from leto.wal.frames import segment_number
 from leto_adapters import logs
 from leto_adapters.certificates import Tls
 from leto_adapters.directory import DataDirectory, DirectoryInUse, DirectoryUnusable
-from leto_adapters.listening import listen
 from leto_adapters.replicated.arguments import build_settings
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.disk_adapter import DiskAdapter
@@ -66,7 +63,7 @@ from leto_adapters.replicated.node import (
     stopped_error,
 )
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject
-from leto_adapters.runtime import Runtime
+from leto_adapters.replicated.runner import ServerRunner
 
 JOIN_TIMEOUT_S: Final = 60.0
 _CATCH_UP_TIMEOUT_S: Final = 5.0  # after this, the block starts with possibly stale data
@@ -94,6 +91,7 @@ def replicate(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    repair: bool = True,
     initial: str | Path | None = None,
 ) -> AbstractAsyncContextManager[SharedT]: ...
 @overload
@@ -113,6 +111,7 @@ def replicate(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    repair: bool = True,
     initial: str | Path | None = None,
 ) -> AbstractAsyncContextManager[DiskNode[DiskT]]: ...
 @overload
@@ -132,6 +131,7 @@ def replicate(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    repair: bool = True,
     initial: str | Path | None = None,
 ) -> AbstractAsyncContextManager[ReplicatedNode[MachineT]]: ...
 def replicate(
@@ -150,6 +150,7 @@ def replicate(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    repair: bool = True,
     initial: str | Path | None = None,
 ) -> AbstractAsyncContextManager[Any]:
     """Run a node that replicates `machine` for the duration of an `async with` block.
@@ -187,6 +188,8 @@ def replicate(
             requests its role and priority at each start; with None, it keeps those that it has.
         initial: For a state machine on disk, a file with existing data, from which this node starts
             a new cluster. The file is copied. It is ignored once `directory` has data.
+        repair: Whether a node with damaged data fetches a new copy from the nodes in `join`.
+            Otherwise it stops with `NodeStopped`, as a state machine on disk always does.
 
     Returns:
         An async context manager. For a `Machine` or `Sqlite`, it yields the object itself, whose
@@ -215,6 +218,7 @@ def replicate(
         timeout_s=timeout_s,
         tls=tls,
         pass_over=pass_over,
+        repair=repair,
         initial=initial,
         program_version=_program_version(machine, machine_wrapper),
     )
@@ -284,24 +288,23 @@ async def _run_node(
         else:
             server_machine = machine_wrapper or ObjectMachine(machine)
         settings = _with_bootstrap_priority(options.settings, server_machine)
-        sockets = listen(settings.peer_bind_address)
-        server = Server(settings, random.Random(os.urandom(32)), machine=server_machine)
-        runtime = Runtime(server, directory, {Port.PEER: sockets}, options.tls)
+        runner = ServerRunner(settings, server_machine, directory, options.tls)
         if isinstance(server_machine, DiskAdapter):
-            server_machine.run_in_turn = partial(_run_in_turn, server, runtime)
-        run_task = await _start_runtime(runtime)
+            server_machine.run_in_turn = partial(_run_in_turn, runner)
+        run_task = await runner.start()
         try:
             node_class = DiskNode if isinstance(machine, DiskMachine) else ReplicatedNode
-            node = node_class(machine, server, runtime, run_task, options.timeout_s)
+            node = node_class(machine, runner.server, runner.runtime, run_task, options.timeout_s)
             caller = _attach_caller(machine, server_machine, node)
-            await _wait_until_joined(server, run_task, options.join_timeout_s)
+            runner.on_restart = partial(_adopt_new_server, runner, node, caller)
+            await _wait_until_joined(runner, run_task, options.join_timeout_s)
             if caller is not None:
                 await _catch_up(node, caller)
             _warn_if_not_imported(server_machine, options.initial)
             async with cancel_when_stopped(run_task):
                 yield machine if isinstance(machine, ReplicatedObject) else node
         finally:
-            runtime.request_stop("its block has ended")
+            runner.request_stop("its block has ended")
             await _wait_until_done(run_task)
         if not run_task.cancelled() and (
             run_task.exception() is not None or run_task.result().exit_code
@@ -351,10 +354,10 @@ def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine)
     return attrs.evolve(settings, bootstrap_priority=int(is_listed_first))
 
 
-def _run_in_turn(server: Server, runtime: Runtime, work: Callable[[], None]) -> None:
+def _run_in_turn(runner: ServerRunner, work: Callable[[], None]) -> None:
     """Wake the node, and run `work` in its next turn."""
-    server.program.schedule(work)
-    runtime.post_fact(ClockTicked())
+    runner.server.program.schedule(work)
+    runner.runtime.post_fact(ClockTicked())
 
 
 def _attach_caller(
@@ -391,17 +394,13 @@ def _warn_if_not_imported(server_machine: ProgramMachine, initial: Path | None) 
         )
 
 
-async def _start_runtime(runtime: Runtime) -> asyncio.Task[Stop]:
-    """Start the runtime as a task, and restore the loop's exception handler that it replaces.
-
-    Unrelated errors in the program's event loop must not stop the node.
-    """
-    loop = asyncio.get_running_loop()
-    handler = loop.get_exception_handler()
-    run_task = asyncio.create_task(runtime.run())
-    await asyncio.sleep(0)
-    loop.set_exception_handler(handler)
-    return run_task
+def _adopt_new_server(
+    runner: ServerRunner, node: ReplicatedNode[Any], caller: Caller | None
+) -> None:
+    """Connect the program's handles to the server that `runner` has started for a repair."""
+    node.on_restart(runner.server, runner.runtime)
+    if caller is not None:
+        caller.reconnect(node.program)
 
 
 async def _wait_until_done(task: asyncio.Future[Any]) -> None:
@@ -433,8 +432,14 @@ def _with_priority_and_role(settings: Settings, priority: object, role: object) 
     )
 
 
-def _describe_join_timeout(settings: Settings, join_timeout_s: float) -> str:
+def _describe_join_timeout(server: Server, join_timeout_s: float) -> str:
     """Return the error text for a node that no cluster admitted in time, with a hint if useful."""
+    settings, repair_wait_reason = server.settings, server.status.repair_state.wait_reason
+    if repair_wait_reason:
+        return (
+            "this node's data is damaged, and no healthy majority has replaced it in"
+            f" {join_timeout_s:g} s: {repair_wait_reason}"
+        )
     text = f"no node at {settings.join} has admitted this one in {join_timeout_s:g} s"
     own_address = str(settings.advertised or settings.listen_address)
     if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
@@ -443,7 +448,7 @@ def _describe_join_timeout(settings: Settings, join_timeout_s: float) -> str:
 
 
 async def _wait_until_joined(
-    server: Server, run_task: asyncio.Task[Stop], join_timeout_s: float | None
+    runner: ServerRunner, run_task: asyncio.Task[Stop], join_timeout_s: float | None
 ) -> None:
     """Wait until the node is ready to serve.
 
@@ -452,15 +457,15 @@ async def _wait_until_joined(
         NodeStopped: The node stopped while starting.
     """
     started_at = asyncio.get_running_loop().time()
-    while not server.program.is_ready:
+    while not (server := runner.server).program.is_ready or server.status.is_loading:
         waited_s = asyncio.get_running_loop().time() - started_at
         raft = server.status.raft
         # A node that has a leader is admitted, and may be waiting for a large snapshot.
         is_unadmitted = raft is not None and not raft.configuration.members and raft.leader is None
-        if not is_unadmitted:
+        if not (is_unadmitted or server.status.repair_state.wait_reason):
             started_at += waited_s
         elif join_timeout_s is not None and waited_s > join_timeout_s:
-            raise TimeoutError(_describe_join_timeout(server.settings, join_timeout_s))
+            raise TimeoutError(_describe_join_timeout(server, join_timeout_s))
         await asyncio.wait((run_task,), timeout=_POLL_INTERVAL_S)
         if run_task.done():
             raise stopped_error(run_task)

@@ -72,6 +72,7 @@ class AdminFrontend:
             commit_latency=log.commit_latency,
             admission=log.admission,
             disk_space=host.disk_space,
+            repair_state=log.repair_state,
             disk_queue=host.disk_queue,
             process_usage=process_usage,
         )

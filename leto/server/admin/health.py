@@ -60,6 +60,38 @@ def _check_disk_progress(server: ServerStatus) -> Iterator[Condition]:
         )
 
 
+def _check_repair(server: ServerStatus) -> Iterator[Condition]:
+    """Check that the node's files are intact, and have not needed a repair within a day."""
+    state, name = server.repair_state, server.settings.name
+    reason = "" if state.last is None else f" ({state.last.reason})"
+    if state.is_directory_deleted:
+        yield Condition(
+            "directory_deleted",
+            Severity.NOT_SERVING,
+            f"the data directory of {name} was deleted, and its data is only in memory: take a"
+            " backup now, before you stop this node",
+        )
+    elif state.wait_reason:
+        yield Condition(
+            "repair_waits",
+            Severity.NOT_SERVING,
+            f"{name} has lost data{reason}, and waits for a healthy majority to replace it:"
+            f" {state.wait_reason}",
+        )
+    elif state.damaged_files or state.is_rewriting:
+        yield Condition(
+            "repairing",
+            Severity.PROBLEM,
+            f"{name} is repairing damaged data{reason}: stop no node until it has finished",
+        )
+    elif state.last is not None and server.turn.unix_ms - state.last.unix_ms < _DAY_MS:
+        yield Condition(
+            "repaired",
+            Severity.WARNING,
+            f"{name} has repaired damaged data{reason}: check its disk",
+        )
+
+
 def _check_disk_space(server: ServerStatus) -> Iterator[Condition]:
     """Check that the disk is not full, and will not be soon.
 
@@ -170,6 +202,7 @@ def check_memory(server: ServerStatus) -> Iterator[Condition]:
 
 
 _NODE_CHECKS: Final[tuple[Callable[[ServerStatus], Iterator[Condition]], ...]] = (
+    _check_repair,
     _check_disk_progress,
     _check_disk_space,
     _check_admission,
@@ -241,7 +274,15 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
         silence_us = server.turn.now - follower.last_ack_at
         lag_entries = raft.commit_index - follower.match_index
         lag_us = server.commit_lag_us(follower.match_index)
-        if silence_us >= STALL_US:
+        if follower.has_lost_entries:
+            yield Condition(
+                "member_lost_data",
+                Severity.PROBLEM,
+                f"{member.name} has lost log entries that it had acknowledged. If it does not repair"
+                f" itself, send LEAVE {member.name}, and start it with an empty data directory",
+                member.name,
+            )
+        elif silence_us >= STALL_US:
             cause = (
                 f"check the disk and the process of {member.name}, and the link between them"
                 if is_linked

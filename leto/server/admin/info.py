@@ -25,6 +25,7 @@ from leto.server.admin.status import InfoFields, ServerStatus
 from leto.server.clients.command_stats import PERCENTILES
 from leto.server.clients.connection_state import SubscriptionKind
 from leto.server.log.cluster_view import ClusterView
+from leto.server.log.repair.state import RepairState
 
 command = CommandGroup("server", kind=CommandKind.SERVER)
 generic_command = CommandGroup("generic", kind=CommandKind.SERVER)
@@ -283,6 +284,17 @@ def _memory_fields(server: ServerStatus) -> InfoFields:
     yield "mem_allocator", "libc"
 
 
+def _repair_fields(state: RepairState) -> InfoFields:
+    """Yield the fields of INFO's Persistence section that describe automatic repair."""
+    yield "repair_state", state.phase
+    yield "repairs", state.count
+    if state.last is not None:
+        yield "last_repair_time", state.last.unix_ms // 1000
+        yield "last_repair_reason", state.last.reason
+    if state.checked_at_ms is not None:
+        yield "last_file_check_time", state.checked_at_ms // 1000
+
+
 def _persistence_fields(server: ServerStatus) -> InfoFields:
     """Yield the fields of INFO's Persistence section.
 
@@ -290,6 +302,7 @@ def _persistence_fields(server: ServerStatus) -> InfoFields:
     """
     cluster_view = server.cluster_view
     yield "loading", int(server.is_loading)
+    yield from _repair_fields(server.repair_state)
     yield "aof_enabled", 1
     yield from _ZERO_FORK_FIELDS.items()
     yield "aof_last_write_status", "ok" if server.disk_space.has_space else "err"

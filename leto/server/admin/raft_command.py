@@ -13,9 +13,11 @@ import attrs
 from leto.kv import CommandGroup, Kind, help_or_error
 from leto.raft.actions import Outcome, Refusal, Refused, Unknown
 from leto.raft.configuration import ChangeLease, ChangePriority, ChangeRole, MemberRole
+from leto.raft.types import NodeId
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.log import errors
 from leto.server.log.member import LocalMember
+from leto.server.log.members.probe import parse_hex_id
 
 command = CommandGroup("cluster", kind=Kind.SERVER)
 command("RAFT", "admin noscript no_multi; 0.1.0", "Administer the cluster")
@@ -87,6 +89,13 @@ command(
     "Continue without these members after a majority is lost for good, and without data that only"
     " they had: send this to the survivor with the longest log",
 )
+command(
+    "RAFT REPLACE old-id new-id",
+    "0.3.0",
+    "Let an empty node take the place of a member that has lost data; a damaged node sends this"
+    " command by itself",
+    known_level=7,
+)
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
@@ -123,6 +132,8 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
             return _parse_lease(text)
         case b"SPLIT" | b"DIVIDE" | b"MEET" | b"SERVE" | b"WEIGH", _:
             return AdminCommand(lambda node, on_reply: node.serve_shard_command(request, on_reply))
+        case b"REPLACE", [_, _]:
+            return _parse_replace(request[2], request[3])
         case b"UPGRADE", []:
             return AdminCommand(lambda node, on_reply: node.upgrade(on_reply))
         case b"FOUND", [keyword, *addresses] if keyword.upper() == "WITHOUT" and addresses:
@@ -184,6 +195,15 @@ def _parse_role(name: str, role_text: str) -> AdminCommand | ErrorReply:
             )
 
     return AdminCommand(change_role)
+
+
+def _parse_replace(old_text: bytes, new_text: bytes) -> AdminCommand | ErrorReply:
+    """Parse RAFT REPLACE, whose arguments are node ids in hexadecimal."""
+    old_id, new_id = parse_hex_id(old_text), parse_hex_id(new_text)
+    if not old_id or not new_id or old_id == new_id:
+        return ErrorReply("ERR give two different node ids, as INFO raft shows them")
+    ids = NodeId(old_id), NodeId(new_id)
+    return AdminCommand(lambda node, on_reply: node.membership.replace(ids[0], ids[1], on_reply))
 
 
 def _parse_lease(duration_text: str) -> AdminCommand | ErrorReply:

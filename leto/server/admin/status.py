@@ -28,6 +28,7 @@ from leto.server.log.commit_latency import CommitLatency
 from leto.server.log.log_clock import LogClock
 from leto.server.log.machine import LoggedMachine
 from leto.server.log.member import LocalMember
+from leto.server.log.repair.state import RepairState
 from leto.server.runtime_config import RuntimeConfig
 from leto.server.settings import Settings
 from leto.server.world import ProcessUsage
@@ -51,6 +52,7 @@ class ServerStatus:
     commit_latency: CommitLatency
     admission: AdmissionControl
     disk_space: DiskSpace
+    repair_state: RepairState
     disk_queue: DiskQueue
     # `HealthMonitor` samples the highest known commit index, and the number of submitted disk jobs.
     commit_history: ProgressHistory = attrs.field(factory=ProgressHistory)

@@ -70,6 +70,7 @@ _NON_RAFT_MESSAGES = (
     *(CheckMessage, UsageReport),
 )
 
+_FIRST_LEVEL_WITH_REPAIR = 7  # releases that support this command level know `DATA_LOST`
 _REJECTION_REASONS_MAX = 1_000  # bounds the table that counts rejections by reason
 _RECENTLY_MOVED_US = 10_000_000  # several times the maximum dial backoff
 
@@ -105,6 +106,10 @@ class LinkListener(Protocol):
 
     def on_removal_notice(self, sender: Hello, text: str) -> None:
         """Handle a peer's notice that this node has been removed from the cluster."""
+        ...
+
+    def on_data_loss_notice(self, sender: Hello, text: str) -> None:
+        """Handle a peer's notice that this node has lost entries that it had acknowledged."""
         ...
 
     def on_cluster_mismatch(self, hello: Hello, address: str, reason: str) -> None:
@@ -150,6 +155,7 @@ class Links(LinkOwner):
         self.rejection_reasons: dict[NodeId, str] = {}  # why each member was last rejected
         self._rejection_counts = Counter[str]()  # keyed by reason
         self._ever_members: set[NodeId] = set()  # all nodes that have ever been members
+        self._members_with_lost_data: set[NodeId] = set()
         self._configuration = EMPTY_CONFIGURATION
         self.own_host = ""  # the local host of the latest outbound connection
         self.outgoing: list[Link] = []  # the links that have output for `flush`
@@ -191,11 +197,27 @@ class Links(LinkOwner):
         self.rejection_reasons = {
             node_id: reason for node_id, reason in reasons if configuration.member(node_id)
         }
+        self._members_with_lost_data &= {member.node_id for member in configuration.everyone}
         if not configuration.splitting:
             self._seen_in_new_shard_at.clear()
         self._ever_members.update(member.node_id for member in configuration.members)
         self._dialer.set_members(configuration.members, self._identity.node_id)
         self.client_addresses.set_configuration(configuration)
+
+    def refuse_for_lost_data(self, node_id: NodeId) -> None:
+        """Close and from now on refuse the links to a member that has lost acknowledged entries.
+
+        A member of an older release stays connected, because it could not act on the notice.
+        """
+        for link in list(self._links.values()):
+            hello = link.hello
+            if (
+                hello
+                and hello.node_id == node_id
+                and hello.command_level >= _FIRST_LEVEL_WITH_REPAIR
+            ):
+                self._members_with_lost_data.add(node_id)
+                self._reject(link, GoodbyeCode.DATA_LOST, _data_lost_text(hello))
 
     def connection_to(self, node_id: NodeId) -> ConnectionId | None:
         """Return the connection that `send` uses for a peer, or None if there is no link."""
@@ -506,6 +528,8 @@ class Links(LinkOwner):
             )
         elif not is_joining and self._listener.is_removed(peer_hello.node_id):
             self._reject(link, GoodbyeCode.REMOVED, _removed_text(peer_hello))
+        elif peer_hello.node_id in self._members_with_lost_data:
+            self._reject(link, GoodbyeCode.DATA_LOST, _data_lost_text(peer_hello))
         else:
             self._establish(link, peer_hello)
 
@@ -646,6 +670,8 @@ class Links(LinkOwner):
             match goodbye.code:
                 case GoodbyeCode.REMOVED:
                     self._listener.on_removal_notice(link.hello, goodbye.text)
+                case GoodbyeCode.DATA_LOST:
+                    self._listener.on_data_loss_notice(link.hello, goodbye.text)
                 case GoodbyeCode.STOPPING:
                     self._emit_event(PeerGone(link.hello.node_id))
                 case GoodbyeCode.REFUSED:
@@ -744,6 +770,11 @@ def _is_bulky(message: Message | ServerMessage) -> bool:
     if isinstance(message, AppendEntries):
         return bool(message.entries)  # heartbeats must never be dropped
     return isinstance(message, InstallSnapshot | UsageReport)
+
+
+def _data_lost_text(hello: Hello) -> str:
+    """Return the text of the notice that is sent to a member that has lost data."""
+    return f"{hello} has lost log entries that it had acknowledged"
 
 
 def _removed_text(hello: Hello) -> str:

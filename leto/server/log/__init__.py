@@ -11,6 +11,7 @@ Suggested reading order:
 - Failures and metrics: `admission` (rejects requests that cannot be served now), `errors` (the
   error replies), `deadlines` (timeouts) and `commit_latency`.
 - Upgrades: `upgrade` decides when the command level is raised.
+- Damage: `repair` replaces or rewrites damaged files.
 - Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after
   `boot`: `storage` (log files and snapshots) and `members` (cluster membership). `cluster_view` is
   a read-only view of those.

@@ -25,7 +25,7 @@ from leto.server.host.randomness import generate_id
 from leto.server.host.turn import Turn
 from leto.server.settings import Settings
 from leto.server.world import FileFound
-from leto.wal import Corrupt, Opened, Owner, Recovered, Recovery, create_log, open_log
+from leto.wal import Corrupt, Opened, Owner, Recovered, Recovery, SegmentHead, create_log, open_log
 from leto.wire import NO_CLUSTER, ClusterId
 
 _ID_BITS_PER_PRIORITY: Final = 20
@@ -34,10 +34,11 @@ _EMPTY_SNAPSHOT: Final = SnapshotMark(configuration=EMPTY_CONFIGURATION)
 
 def boot(
     turn: Turn, settings: Settings, rng: Rng, files: tuple[FileFound, ...]
-) -> DiskJobs[tuple[Opened, NodeIdentity] | str]:
+) -> DiskJobs[tuple[Opened, NodeIdentity] | Corrupt | str]:
     """Recover or create the write-ahead log, yielding the disk jobs that this takes.
 
-    Return the opened log and the node's identity, or an error message if the node cannot start.
+    Return the opened log and the node's identity. If the node cannot start, return the damage
+    that was found, or an error message.
 
     Each yield is a sequence of file operations, and is sent back the data that they have read.
     `outcome.head` is the header of the existing log, or None if the directory has no log yet. The
@@ -54,14 +55,11 @@ def boot(
     outcome = recovery.outcome
     assert outcome is not None, "recovery has an outcome after its last read"
     if isinstance(outcome, Corrupt):
-        return f"the data directory is damaged: {outcome}"
+        return outcome
     if outcome.dropped_tail is not None:
         turn.log_warning("unsynced tail dropped", what=outcome.dropped_tail)
-    if outcome.head is not None and (owner := outcome.head.identity.name) != settings.name:
-        return (
-            f"the data directory belongs to node {owner!r}, not to {settings.name!r}:"
-            f" start it with -id {owner}, or give another -raftdir"
-        )
+    if outcome.head is not None and (wrong_owner := check_owner(outcome.head, settings)):
+        return wrong_owner
     opened = _open_or_create_log(outcome, settings, rng)
     restored, log = opened.restored, opened.log
     if not has_configuration(restored) and settings.join is None:
@@ -73,6 +71,17 @@ def boot(
     yield opened.steps
     log.synced(log.end)
     return opened, NodeIdentity(settings, restored.node_id, restored.incarnation, log.cluster_id)
+
+
+def check_owner(head: SegmentHead, settings: Settings) -> str | None:
+    """Return an error message if the log with this head belongs to a node of another name."""
+    owner = head.identity.name
+    if owner == settings.name:
+        return None
+    return (
+        f"the data directory belongs to node {owner!r}, not to {settings.name!r}:"
+        f" start it with -id {owner}, or give another -raftdir"
+    )
 
 
 def _open_or_create_log(recovered: Recovered, settings: Settings, rng: Rng) -> Opened:

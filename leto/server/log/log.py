@@ -14,6 +14,7 @@ from leto.server.log.commit_latency import CommitLatency
 from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.log_clock import LogClock
 from leto.server.log.reads import ReadBatcher
+from leto.server.log.repair.state import RepairState
 from leto.server.log.upgrade import Upgrade
 from leto.server.settings import ReadMode
 
@@ -38,6 +39,7 @@ class ReplicatedLog:
     deadlines: ReplyDeadlines
     admission: AdmissionControl
     upgrade: Upgrade
+    repair_state: RepairState
 
     @classmethod
     def create(
@@ -72,4 +74,5 @@ class ReplicatedLog:
             deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches),
             admission=admission,
             upgrade=Upgrade(machine, batches, admission),
+            repair_state=RepairState(),
         )

@@ -40,6 +40,7 @@ from leto.server.log.members.membership import Membership
 from leto.server.log.members.own_membership import OwnMembership
 from leto.server.log.proposer import Proposer
 from leto.server.log.raft_driver import RaftDriver
+from leto.server.log.repair.repairer import Repairer
 from leto.server.log.storage import Storage
 from leto.wal import Opened
 from leto.wire import (
@@ -116,6 +117,17 @@ class LocalMember(LinkListener):
         self._events: deque[Event] = deque()
         self.identity = identity
         self.links = links
+        node = Node(host.settings.raft, opened.restored, host.rng)
+        self.repairer = repairer = Repairer(
+            host,
+            log.repair_state,
+            identity,
+            opened.log,
+            node.status,
+            links,
+            log.admission,
+            self._events.append,
+        )
         self.storage = Storage(
             host.disk_queue,
             opened.log,
@@ -125,15 +137,23 @@ class LocalMember(LinkListener):
             disk_space=host.disk_space,
             limits=host.settings.limits,
             emit_event=self._events.append,
-            on_corruption=lambda text: host.stop(
+            on_read_failed=repairer.on_read_failed,
+            on_restore_failed=lambda damage: repairer.replace_self(damage.finding),
+            on_unreadable=lambda text: host.stop(
                 EXIT_BAD_DATA, f"the data directory is damaged: {text}"
             ),
             on_restored=self._on_restored,
         )
-        node = Node(host.settings.raft, opened.restored, host.rng)
 
         def start_joiner() -> Joiner:
-            return Joiner(host, identity, opened.log, node.status, self._events.append)
+            return Joiner(
+                host,
+                identity,
+                opened.log,
+                node.status,
+                self._events.append,
+                is_replacement=bool(log.repair_state.damaged_files),
+            )
 
         self.own_membership = OwnMembership(
             host,
@@ -219,6 +239,7 @@ class LocalMember(LinkListener):
                 # A leadership transfer for a full disk starts and ends on the core's timer.
                 if driver.has_timer_fired:
                     self._warn_of_full_disk_transfer()
+                    self.repairer.refuse_followers_with_lost_entries()
                 is_state_partial = storage.is_restoring or applier.is_mid_entry
                 if is_state_partial != reads.is_suspended:
                     reads.set_suspended(is_suspended=is_state_partial)
@@ -493,6 +514,10 @@ class LocalMember(LinkListener):
     def on_removal_notice(self, sender: Hello, text: str) -> None:
         """Exit or rejoin, because a peer reports that this node is not a member."""
         self.own_membership.on_removal_notice(sender, text)
+
+    def on_data_loss_notice(self, sender: Hello, text: str) -> None:
+        """Have this node replaced, because a leader has found that it has lost entries."""
+        self.repairer.replace_self(f"{sender.name} says: {text}")
 
     def on_cluster_mismatch(self, hello: Hello, address: str, reason: str) -> None:
         """Report a node of another cluster at a member's address, as explained by `reason`.

@@ -92,7 +92,9 @@ class Storage:
     _disk_space: DiskSpace
     _limits: Limits
     _emit_event: Callable[[Event], None]
-    _on_corruption: Callable[[str], None]
+    _on_read_failed: Callable[[Corrupt, int], None]  # called with the id of the core's read
+    _on_restore_failed: Callable[[Corrupt], None]  # the snapshot's checksum does not match
+    _on_unreadable: Callable[[str], None]  # it matches, but the state machine rejects the content
     _on_restored: Callable[[EntryId], None]
     writes_in_flight: int = 0
     is_restoring: bool = False
@@ -274,7 +276,7 @@ class Storage:
             assert metadata is not None, "a snapshot is kept while it is being sent"
             corruption = self._verifier.check(action, metadata, data[0])
             if corruption is not None:
-                self._on_corruption(str(corruption))
+                self._on_read_failed(corruption, action.transfer)
                 return
             self._emit_event(
                 SnapshotChunkRead(transfer=action.transfer, offset=action.offset, data=data[0])
@@ -289,7 +291,7 @@ class Storage:
         def on_read(data: tuple[bytes, ...]) -> None:
             entries = extract_entries(data[0], step, action)
             if isinstance(entries, Corrupt):
-                self._on_corruption(str(entries))
+                self._on_read_failed(entries, action.read)
             else:
                 self._emit_event(EntriesRead(action.read, entries))
 
@@ -310,7 +312,7 @@ class Storage:
             file,
             snapshot,
             lambda: self._finish_restore(snapshot.last_included),
-            lambda: self._on_corruption(str(damage)),
+            lambda: self._on_restore_failed(damage),
         )
 
     def _restore(self, metadata: SnapshotMark) -> RestoreSteps:
@@ -330,7 +332,7 @@ class Storage:
                 chunk = yield reader.step
                 corruption = reader.feed(chunk)
                 if corruption is not None:
-                    self._on_corruption(str(corruption))
+                    self._on_restore_failed(corruption)
                     return
                 for offset in range(0, len(chunk), RESTORED_BYTES_PER_TURN):
                     yield None
@@ -342,11 +344,12 @@ class Storage:
             # Read the rest of the file: its checksum shows whether this is corruption or a bug.
             while corruption is None and reader.step is not None:
                 corruption = reader.feed((yield reader.step))
-            if corruption is None and not isinstance(failure, SnapshotUnreadable):
+            if corruption is not None:
+                self._on_restore_failed(corruption)
+            elif isinstance(failure, SnapshotUnreadable):
+                self._on_unreadable(f"{reader.file}: {failure}")
+            else:
                 raise failure
-            self._on_corruption(
-                f"{reader.file}: {failure}" if corruption is None else str(corruption)
-            )
             return
         self._finish_restore(metadata.last_included)
 

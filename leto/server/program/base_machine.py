@@ -5,17 +5,22 @@ It implements the parts of `leto.server.log.machine.LoggedMachine` that such mac
 clients do not read them, nothing in them expires, and their memory use is unknown.
 """
 
-from typing import TYPE_CHECKING, NoReturn
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from leto.levels import PROGRAMS_LEVEL
 from leto.resp import Request
 from leto.server.program.consistency_check import ResultChecksum
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from leto.raft.types import Index
 
+_FIRST_STATE_CHUNK_BYTES: Final = 1 << 20
 
-class ProgramMachine:
+
+class ProgramMachine(ABC):
     """The defaults that all state machines of embedding programs share."""
 
     summary = "an object of a program"
@@ -31,11 +36,40 @@ class ProgramMachine:
 
     def __init__(self, command_level: int) -> None:
         """Start at the given command level, with a log time of 0 and an empty result checksum."""
-        self.command_level = command_level
+        self.command_level = self._first_command_level = command_level
+        self._first_snapshot = b""
         self.stamp_ms = 0
         self.result_checksum = ResultChecksum()
 
-    def begin_entry(self, index: "Index") -> None:
+    def save_first_state(self) -> None:
+        """Keep a copy of the state before any entry is applied, for `return_to_first_state`."""
+        self._first_snapshot = b"".join(self.snapshot(_FIRST_STATE_CHUNK_BYTES))
+
+    def return_to_first_state(self) -> None:
+        """Restore the saved state, so that a node with an empty log can use this machine."""
+        self.begin_restore()
+        self.restore_chunk(self._first_snapshot)
+        self.finish_restore()
+        self.command_level, self.stamp_ms = self._first_command_level, 0
+        self.result_checksum = ResultChecksum()
+
+    @abstractmethod
+    def snapshot(self, chunk_bytes: int, /) -> "Iterator[bytes]":
+        """Freeze the state now, and return an iterator over its chunks."""
+
+    @abstractmethod
+    def begin_restore(self) -> None:
+        """Prepare to receive the chunks of a snapshot."""
+
+    @abstractmethod
+    def restore_chunk(self, chunk: bytes, /) -> None:
+        """Consume the next bytes of a snapshot."""
+
+    @abstractmethod
+    def finish_restore(self) -> None:
+        """Complete the restore after the last chunk."""
+
+    def begin_entry(self, index: "Index") -> None:  # noqa: B027 - a default, not a stub
         """Do nothing: a program's state machine does not use the log index."""
 
     def prepare(self, _stamp_ms: int, _bytes_max: int) -> NoReturn:

@@ -122,6 +122,7 @@ _DISPLAY_CHARS_MAX: Final = 100
 
 _DISK_OP_NAMES: Final[Mapping[type[disk_ops.Step], str]] = {
     disk_ops.ReadAt: "read",
+    disk_ops.VerifyAt: "verify",
     disk_ops.WriteAt: "write",
     disk_ops.SyncFile: "sync",
     disk_ops.SyncDirectory: "sync directory",
@@ -133,6 +134,7 @@ _DISK_OP_NAMES: Final[Mapping[type[disk_ops.Step], str]] = {
 _FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] = {
     world.Started: lambda e: f"starts with {pluralize(len(e.files), 'file')}",
     world.ClockTicked: lambda _: "timer",
+    world.FilesDeleted: lambda e: f"finds that {pluralize(len(e.names), 'file')} were deleted",
     world.FilesRead: lambda _: "reads the operator's files again",
     world.StopRequested: lambda e: f"is asked to stop: {e.reason}",
     world.DiskSpaceMeasured: lambda e: f"{e.free_bytes / 1_000_000:,.0f} MB free on the disk",

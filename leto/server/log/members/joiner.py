@@ -72,8 +72,15 @@ class Joiner:
         log: WriteAheadLog,
         status: Status,
         emit_event: Callable[[Event], None],
+        *,
+        is_replacement: bool,
     ) -> None:
-        """Set up the retry and logging state, and start probing the first target."""
+        """Set up the retry and logging state, and start probing the first target.
+
+        `is_replacement` means that a leader has already admitted this node in place of a damaged
+        one. It then keeps its cluster id, and never takes part in a bootstrap.
+        """
+        self._is_replacement = is_replacement
         self._host = host
         self._turn = host.turn
         self._limits = host.settings.limits
@@ -269,7 +276,11 @@ class Joiner:
         node. Before JOIN is sent, this node must have stored the target's cluster id durably.
         """
         is_self = result.node_id == self._identity.node_id
-        if result.is_blank and self._current_target not in self._targets:
+        if self._is_replacement and result.is_blank:
+            self._try_next_target("" if is_self else "it belongs to no cluster yet")
+        elif self._is_replacement:
+            self._send_join()  # another shard redirects it, and another cluster cannot admit it
+        elif result.is_blank and self._current_target not in self._targets:
             # A redirect has led to this blank node, which may even be this node itself, if it was
             # the leader before it lost its data.
             self._try_next_target("the leader that it names has no data")

@@ -1,4 +1,4 @@
-"""The leader's handling of JOIN, LEAVE and all other configuration changes.
+"""The leader's handling of JOIN, LEAVE, RAFT REPLACE and all other configuration changes.
 Each request is a generator (`ChangeSteps`) that yields the changes to propose, and returns the
 reply. `Turn` (the current iteration of the event loop) provides the clock and the logger.
 
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import attrs
 
-from leto.raft.actions import Committed, Outcome, Refusal, Refused
+from leto.raft.actions import Committed, Outcome, Readable, Refusal, Refused
 from leto.raft.configuration import (
     AddMember,
     ChangeAddress,
@@ -49,13 +49,19 @@ _PROMOTION_WAIT_US: Final = 3_000_000  # how long JOIN waits for the new node to
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
-ChangeSteps: TypeAlias = Generator[ConfigurationChange | None, bool | None, Reply]
+ChangeSteps: TypeAlias = Generator[
+    ConfigurationChange | tuple[RemoveMember, AddMember] | None, bool | None, Reply
+]
 """A generator that yields each change to propose, or None to wait briefly, and returns the reply.
+
+A removal and an addition that it yields together go into one entry.
 
 It is sent True if its change was committed. Otherwise another change was in progress, and the
 configuration may now be different.
 """
 
+NOTHING_TO_REPLACE: Final = ErrorReply("ERR neither id is a member; nothing was changed")
+_NO_MAJORITY: Final = ErrorReply("CLUSTERDOWN no majority answers the leader; nothing was changed")
 _TIMED_OUT: Final = ErrorReply("CLUSTERDOWN it took too long; nothing was changed")
 
 _TRANSIENT_REFUSALS: Final = frozenset(
@@ -247,6 +253,62 @@ class Membership:
         ]
         return f"; no link to {', '.join(names)}" if names else ""
 
+    # --- RAFT REPLACE ------------------------------------------------------------
+
+    def replace(self, old_id: NodeId, new_id: NodeId, on_reply: ReplyCallback) -> None:
+        """Handle RAFT REPLACE: let a blank node take the place of a member that has lost data.
+
+        A read barrier comes first. It proves that a majority is healthy without the old member, and
+        that this leader's configuration is not outdated.
+        """
+        request = self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN)
+
+        def on_barrier(outcome: Outcome) -> None:
+            if isinstance(outcome, Readable):
+                self._advance(request, self._replace(old_id, new_id))
+            elif not request.is_done:
+                request.finish(_NO_MAJORITY)
+
+        self._raft_driver.request_read(on_barrier)
+
+    def _replace(self, old_id: NodeId, new_id: NodeId) -> ChangeSteps:
+        """Yield the entry that replaces the member `old_id`, until `new_id` is committed.
+
+        The new member inherits the name, the address and the priority. It gets no vote until it has
+        caught up, and a learner stays a learner.
+        """
+        status = self._status
+        while status.committed_configuration.member(new_id) is None:
+            configuration = status.configuration
+            old_member = configuration.member(old_id)
+            if not self._raft_driver.is_leading:
+                return errors.CHANGE_UNKNOWN
+            if not status.is_ready or configuration != status.committed_configuration:
+                yield None
+            elif old_member is None:
+                return NOTHING_TO_REPLACE
+            elif (obstacle := self._find_replacement_obstacle(old_member)) is not None:
+                return ErrorReply(f"BUSY {obstacle}; nothing was changed")
+            else:
+                is_learner = old_member.role is MemberRole.LEARNER
+                role = MemberRole.LEARNER if is_learner else MemberRole.JOINING
+                new_member = attrs.evolve(old_member, node_id=new_id, role=role)
+                if (yield RemoveMember(old_id), AddMember(new_member)):
+                    self._turn.log_warning(
+                        "repair: a damaged member was replaced", peer=old_member.name
+                    )
+        return OK
+
+    def _find_replacement_obstacle(self, old_member: Member) -> str | None:
+        """Return why a member cannot be replaced for now, or None if it can."""
+        old_id = old_member.node_id
+        if old_id == self._identity.node_id or self._links.is_up(old_id):
+            return f"{old_member.name} is running, so the request comes from a copy of its data"
+        for member in self._status.configuration.members:
+            if member.role is MemberRole.JOINING and member.node_id != old_id:
+                return f"{member.name} is still catching up"
+        return None
+
     # --- other changes -----------------------------------------------------------
 
     def change_member(
@@ -332,11 +394,15 @@ class Membership:
 
         if change is None:
             self._timers.call_in(_RETRY_US, retry)
-        elif (rejection := self._check_no_split_pending(change)) is not None:
+            return
+        proposed: tuple[ConfigurationChange, ...] = (
+            change if isinstance(change, tuple) else (change,)
+        )
+        if (rejection := self._check_no_split_pending(proposed[-1])) is not None:
             request.finish(rejection)
         else:
             request.is_proposed = True
-            self._raft_driver.request_changes((change,), on_outcome)
+            self._raft_driver.request_changes(proposed, on_outcome)
 
     def _check_no_split_pending(self, change: ConfigurationChange) -> ErrorReply | None:
         """Return an error if a shard split in progress forbids the change, otherwise None.

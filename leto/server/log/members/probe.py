@@ -128,6 +128,7 @@ class ProbeResult:
     node_id: NodeId | None = None  # None while the node is booting
     peer_address: str = ""  # empty if the node runs version 0.1
     leader_address: str = ""  # the leader's client address
+    is_leader: bool = False
     is_blank: bool = True  # true if the node has no Raft configuration
     excluded_targets: tuple[str, ...] = ()  # the addresses that its operator has declared dead
     key_count: int | None = None  # None if the node runs version 0.2
@@ -157,25 +158,26 @@ def parse_probe_result(reply: Reply) -> ProbeResult | None:
     if not isinstance(text, bytes):
         return None
     fields = dict(line.partition(b":")[::2] for line in text.split(b"\r\n"))
-    node_id, key_count = _parse_hex_id(fields.get(b"node_id", b"")), fields.get(b"keys", b"")
+    node_id, key_count = parse_hex_id(fields.get(b"node_id", b"")), fields.get(b"keys", b"")
     excluded = fields.get(b"founds_without", b"").decode("utf-8", "replace")
     shard_ids = fields.get(b"other_groups", b"")
     return ProbeResult(
-        cluster_id=ClusterId(_parse_hex_id(fields.get(b"cluster_id", b"")) or NO_CLUSTER),
+        cluster_id=ClusterId(parse_hex_id(fields.get(b"cluster_id", b"")) or NO_CLUSTER),
         node_id=None if node_id is None else NodeId(node_id),
         peer_address=fields.get(b"peer_address", b"").decode("utf-8", "replace"),
         leader_address=fields.get(b"leader_address", b"").decode("utf-8", "replace"),
+        is_leader=fields.get(b"raft_role") == b"leader",
         is_blank=b"member0" not in fields,
         excluded_targets=tuple(excluded.split(",")) if excluded else (),
         key_count=int(key_count) if key_count.isdigit() else None,
         is_held=b"held" in fields,
         known_shard_ids=tuple(
-            [_parse_hex_id(text) or NO_CLUSTER for text in shard_ids.split(b",") if text]
+            [parse_hex_id(text) or NO_CLUSTER for text in shard_ids.split(b",") if text]
         ),
     )
 
 
-def _parse_hex_id(text: bytes) -> int | None:
+def parse_hex_id(text: bytes) -> int | None:
     """Parse a 64-bit id in hexadecimal; return None if it is invalid."""
     try:
         value = int(text, 16)

@@ -330,7 +330,9 @@ class Alone:
             disk_space=DiskSpace(self.turn, 0),
             limits=limits,
             emit_event=self.told.append,
-            on_corruption=self.corrupt.append,
+            on_read_failed=lambda damage, _read_id: self.corrupt.append(str(damage)),
+            on_restore_failed=lambda damage: self.corrupt.append(str(damage)),
+            on_unreadable=self.corrupt.append,
             on_restored=lambda _: None,
         )
 

@@ -1,0 +1,186 @@
+"""The repair of a running node, and the periodic work that lets damage be detected.
+
+If the node finds damaged or deleted files, its memory is still intact. It then begins a new
+segment, whose head repeats the term and the vote, and has the Raft core take a snapshot that makes
+all older files obsolete. It must not stop instead, because its memory may be the last intact copy.
+
+If its memory lacks data too, the node records that it is to be replaced, and restarts; see
+`startup`. That happens if its snapshot cannot be restored, or if the leader finds that it has lost
+entries that it had acknowledged.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from leto.raft.configuration import MemberRole
+from leto.raft.events import Event, ReadFailed
+from leto.raft.status import Status
+from leto.raft.types import NodeId
+from leto.server.host.host import EXIT_BAD_DATA, EXIT_RESTART, Host
+from leto.server.host.identity import NodeIdentity
+from leto.server.host.links import Links
+from leto.server.host.randomness import generate_id
+from leto.server.host.timers import Timer
+from leto.server.log.admission import AdmissionControl
+from leto.server.log.repair.file_check import FileCheck
+from leto.server.log.repair.state import LAST_REPAIR_FILE, REPLACING_FILE, RepairState
+from leto.server.world import FilesDeleted
+from leto.wal import Corrupt, Delete, Step, SyncDirectory, WriteAheadLog, segment_number
+from leto.wal.corruption import REJOIN_REMEDY
+from leto.wal.recovery import is_wal_or_snapshot_file
+
+REPAIR_POLL_INTERVAL_US: Final = 500_000
+"""The log counts as quiet if it has not grown between two polls, so within a second."""
+
+
+class Repairer:
+    """The handler of all damage that is found after the node has booted."""
+
+    def __init__(
+        self,
+        host: Host,
+        state: RepairState,
+        identity: NodeIdentity,
+        log: WriteAheadLog,
+        status: Status,
+        links: Links,
+        admission: AdmissionControl,
+        emit_event: Callable[[Event], None],
+    ) -> None:
+        """Start the periodic work, if the settings enable automatic repair."""
+        self._host = host
+        self._state = state
+        self._identity = identity
+        self._log = log
+        self._status = status
+        self._links = links
+        self._admission = admission
+        self._emit_event = emit_event
+        self._is_restarting = False
+        self._end_at_last_poll = self._confirmed_end = log.end
+        self._poll_timer = Timer(host.timers, self._poll)
+        if host.settings.repairs:
+            self._poll_timer.set_in(REPAIR_POLL_INTERVAL_US)
+            FileCheck(host, state, log, self.on_read_failed).start()
+
+    # --- rewriting files from memory ---------------------------------------------
+
+    def on_read_failed(self, damage: Corrupt, read_id: int = 0) -> None:
+        """Rewrite a damaged file. `read_id` is the Raft core's read that found it, if any."""
+        if not self._host.settings.repairs:
+            self._host.stop(EXIT_BAD_DATA, f"the data directory is damaged: {damage}")
+            return
+        is_log_damaged = segment_number(damage.file) is not None
+        self._begin_rewrite(damage.finding, abandons_segments=is_log_damaged)
+        if read_id or not is_log_damaged:
+            self._emit_event(ReadFailed(read_id))
+
+    def on_files_deleted(self, deleted: FilesDeleted) -> None:
+        """Rewrite the files that another program has deleted, if the directory still exists."""
+        state = self._state
+        # Deleting a file once more makes the I/O layer close it, which frees its space.
+        unused_names = [name for name in deleted.names if not is_wal_or_snapshot_file(name)]
+        self._submit(tuple(map(Delete, unused_names)))
+        state.damaged_files = tuple(n for n in state.damaged_files if n not in deleted.names)
+        if deleted.is_directory_deleted and not state.is_directory_deleted:
+            state.is_directory_deleted = True
+            self._host.turn.log_error("repair: the data directory was deleted; writes are refused")
+        elif used_names := [name for name in deleted.names if name not in unused_names]:
+            self._begin_rewrite(f"{used_names[0]} was deleted", abandons_segments=True)
+
+    def _begin_rewrite(self, reason: str, *, abandons_segments: bool) -> None:
+        """Record a rewrite, and begin a new segment if the existing ones cannot be trusted."""
+        state, identity, turn = self._state, self._identity, self._host.turn
+        if state.is_directory_deleted or self._admission.is_stopping:
+            return
+        if not state.is_rewriting:
+            state.is_rewriting = True
+            turn.log_error("repair: rewriting this node's files from memory", reason=reason)
+            node_id = identity.node_id
+            record = state.begin(turn.unix_ms, reason, identity.cluster_id, node_id, node_id)
+            self._submit(record.steps_to_store(LAST_REPAIR_FILE))
+        if abandons_segments:
+            self._submit(self._log.steps_to_abandon_segments())
+        self._poll_timer.set_in(1)  # in a later turn, when the core knows of the damage
+
+    def _continue_rewrite(self) -> None:
+        """Order the snapshot once it would cover the abandoned segments, or end the rewrite."""
+        if self._status.is_storage_damaged:
+            return  # the core is already taking a snapshot
+        abandoned_index = self._log.abandoned_until_index
+        if abandoned_index is None:
+            self._state.is_rewriting = False
+            self._host.turn.log_info("repair: complete")
+        elif self._status.last_applied >= abandoned_index:
+            self._emit_event(ReadFailed(0))
+
+    # --- replacing nodes ---------------------------------------------------------
+
+    def replace_self(self, reason: str) -> None:
+        """Stop taking part in the cluster at once, and restart in order to be replaced."""
+        host, identity = self._host, self._identity
+        if self._is_restarting:
+            return
+        obstacle = self._state.explain_no_replacement(host.settings)
+        if obstacle is not None:
+            message = f"the data directory is damaged: {reason}. {REJOIN_REMEDY} ({obstacle})"
+            host.stop(EXIT_BAD_DATA, message)
+            return
+        self._is_restarting = True
+        self._links.close("this node has lost data")
+        new_id = NodeId(generate_id(host.rng))
+        record = self._state.begin(
+            host.turn.unix_ms, reason, identity.cluster_id, identity.node_id, new_id
+        )
+        host.disk_queue.submit(
+            record.steps_to_store(REPLACING_FILE),
+            lambda _: host.stop(EXIT_RESTART, f"this node restarts to repair itself: {reason}"),
+        )
+
+    def refuse_followers_with_lost_entries(self) -> None:
+        """Disconnect each follower that has lost acknowledged entries, and tell it why."""
+        if self._host.settings.repairs:
+            for follower in self._status.followers:
+                if follower.has_lost_entries:
+                    self._links.refuse_for_lost_data(follower.node_id)
+
+    def _finish_replacement(self) -> None:
+        """Delete the damaged files once this node has its old role again, and has caught up."""
+        status, state = self._status, self._state
+        member = status.committed_configuration.member(self._identity.node_id)
+        is_promoted = member is not None and member.role is not MemberRole.JOINING
+        if is_promoted and status.last_applied >= status.configuration_index:
+            self._submit((*map(Delete, state.damaged_files), SyncDirectory()))
+            state.damaged_files = ()
+            self._host.turn.log_info("repair: complete")
+
+    # --- periodic work -----------------------------------------------------------
+
+    def _poll(self) -> None:
+        """Advance a repair that is under way, and confirm the end of a quiet log."""
+        state = self._state
+        if self._admission.is_stopping or self._is_restarting or state.is_directory_deleted:
+            return
+        if state.is_rewriting:
+            self._continue_rewrite()
+        if state.damaged_files:
+            self._finish_replacement()
+        if self._host.settings.repairs:
+            self._confirm_quiet_log()
+        if self._host.settings.repairs or state.is_rewriting:
+            self._poll_timer.set_in(REPAIR_POLL_INTERVAL_US)
+
+    def _confirm_quiet_log(self) -> None:
+        """Append an empty frame to a quiet log, so that damage to its last entry is detected."""
+        log = self._log
+        is_quiet = log.end == self._end_at_last_poll and log.is_synced
+        if is_quiet and log.end != self._confirmed_end and self._host.disk_space.has_space:
+            self._submit(log.steps_to_confirm_end())
+            self._confirmed_end = log.end
+        self._end_at_last_poll = log.end
+
+    def _submit(self, steps: tuple[Step, ...]) -> None:
+        """Submit disk operations, if there are any. All earlier log writes finish before them."""
+        if steps:
+            end = self._log.end
+            self._host.disk_queue.submit(steps, lambda _: self._log.synced(end))

@@ -1,0 +1,133 @@
+"""The request with which a damaged node asks its leader to replace it by a new member.
+
+The node sends `INFO raft` and then `RAFT REPLACE` to the addresses in -join in turn, and follows
+redirects. The leader agrees only while a majority is healthy without the old member, so the node
+may have to wait for a long time. It gives up only if waiting cannot help.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from leto.resp import OK, ErrorReply, Reply
+from leto.server.addresses import parse_address
+from leto.server.host.host import EXIT_BAD_DATA, EXIT_NOT_A_MEMBER, Host
+from leto.server.host.randomness import with_jitter
+from leto.server.host.secret import SECRET_REMEDY
+from leto.server.host.timers import Timer
+from leto.server.log import errors
+from leto.server.log.members.membership import NOTHING_TO_REPLACE
+from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
+from leto.server.log.repair.state import RepairRecord, RepairState
+from leto.wal.corruption import REJOIN_REMEDY
+from leto.wire import NO_CLUSTER, ClusterId
+
+_REDIRECTS_MAX: Final = (
+    3  # to another shard, and to its leader; nodes may also redirect in a circle
+)
+
+
+class ReplaceRequest:
+    """The task that repeats RAFT REPLACE until it has succeeded, or the node must stop.
+
+    Args:
+        on_replaced: Called with `record` and the cluster's id when the replacement is committed.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        state: RepairState,
+        record: RepairRecord,
+        on_replaced: Callable[[RepairRecord, ClusterId], None],
+    ) -> None:
+        self._host = host
+        self._state = state
+        self._record = record
+        self._on_replaced = on_replaced
+        self._targets = host.settings.join_addresses
+        self._target_index = 0
+        self._redirect_count = 0
+        self._target_info = ProbeResult()  # the current target's reply to `INFO raft`
+        self._failure_by_target: dict[str, str] = {}  # in the current round
+        self._backoff_us = host.settings.limits.dial_backoff_min_us
+        self._timer = Timer(host.timers, lambda: self._ask(self._targets[self._target_index]))
+
+    def send(self) -> None:
+        """Log the damage, and ask the first target."""
+        record = self._record
+        self._host.turn.log_error(
+            "repair: this node has lost data, and asks to rejoin under a new id",
+            reason=record.reason,
+            old=f"{record.old_id:016x}",
+            new=f"{record.new_id:016x}",
+        )
+        self._state.wait_reason = f"it asks {', '.join(self._targets)}"
+        self._timer.set_in(0)
+
+    def _ask(self, address: str) -> None:
+        """Connect to the client port at `address`, and send `INFO raft`."""
+        self._probe = Probe(self._host, address, self._on_reply, self._try_next_target)
+
+    def _on_reply(self, reply: Reply) -> None:
+        """Handle the target's reply to `INFO raft` or to RAFT REPLACE."""
+        record, target_info = self._record, parse_probe_result(reply)
+        if target_info is not None and target_info.is_blank:
+            self._try_next_target("it is not serving")
+        elif target_info is not None:
+            self._target_info = target_info
+            self._probe.send_request(
+                b"RAFT", b"REPLACE", b"%016x" % record.old_id, b"%016x" % record.new_id
+            )
+        elif reply == OK:
+            self._probe.close()
+            self._host.turn.log_info("repair: replaced, catching up", node=f"{record.new_id:016x}")
+            self._on_replaced(record, self._target_info.cluster_id)
+        elif isinstance(reply, ErrorReply):
+            self._on_error(reply)
+        else:
+            self._try_next_target("that is not a Leto")
+
+    def _on_error(self, error: ErrorReply) -> None:
+        """Follow a redirect, stop the node if the refusal is final, or try the next target."""
+        leader, target_info = errors.parse_leader_address(error), self._target_info
+        is_own_cluster = self._record.cluster_id in {NO_CLUSTER, target_info.cluster_id}
+        damage = f"the data directory is damaged: {self._record.reason}"
+        if leader and parse_address(leader) and self._redirect_count < _REDIRECTS_MAX:
+            self._redirect_count += 1
+            self._probe.close()
+            self._ask(leader)
+        elif error == NOTHING_TO_REPLACE and is_own_cluster:
+            self._host.stop(
+                EXIT_NOT_A_MEMBER,
+                f"{damage}, and this node is not a member of the cluster; to come back, move its"
+                f" data directory away and start {self._host.settings.name} with -join",
+            )
+        elif "unknown subcommand" in error.message and target_info.is_leader and is_own_cluster:
+            self._host.stop(
+                EXIT_BAD_DATA,
+                f"{damage}. {REJOIN_REMEDY} (the leader's release is too old to repair a node)",
+            )
+        elif error.message.startswith("NOAUTH"):
+            self._try_next_target(f"it asks for a password: {SECRET_REMEDY}")
+        else:
+            self._try_next_target(error.message)
+
+    def _try_next_target(self, reason: str) -> None:
+        """Record why this target has failed, and ask the next, with a pause after each round."""
+        self._probe.close()
+        self._failure_by_target[self._probe.address] = reason
+        self._redirect_count, self._target_info = 0, ProbeResult()
+        self._target_index = (self._target_index + 1) % len(self._targets)
+        if self._target_index:
+            self._timer.set_in(0)
+            return
+        failures = self._failure_by_target.items()
+        wait_reason = "; ".join(f"{target}: {failure}" for target, failure in failures)
+        self._failure_by_target = {}
+        if wait_reason != self._state.wait_reason:
+            self._state.wait_reason = wait_reason
+            self._host.turn.log_warning(
+                "repair: not replaced yet, trying again", reason=wait_reason
+            )
+        self._timer.set_in(with_jitter(self._host.rng, self._backoff_us))
+        self._backoff_us = min(self._backoff_us * 2, self._host.settings.limits.dial_backoff_max_us)

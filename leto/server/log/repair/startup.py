@@ -1,0 +1,204 @@
+"""The start of a node, including its replacement if its data is damaged.
+
+A replacement has three steps:
+
+    1. Store the old and the new id in the file `replacing`.
+    2. Send RAFT REPLACE until the leader has committed it; see `replace_request`.
+    3. Rename the old files to `damaged-*`, create an empty log with the new id, and rename
+       `replacing` to `last-repair`. The node then catches up like any new member.
+
+After a crash, the node repeats steps 2 and 3.
+
+Invariants:
+    1. While `replacing` exists, the node starts no Raft core and opens no link.
+    2. The log and the snapshot stay untouched until the replacement is committed. If nodes emptied
+       themselves first, three damaged nodes would bootstrap an empty cluster.
+    3. A log with the new id is never emptied.
+"""
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+import attrs
+
+from leto.raft.types import NodeId
+from leto.server.host.disk_queue import DiskJobs
+from leto.server.host.host import EXIT_BAD_DATA, Host
+from leto.server.host.identity import NodeIdentity
+from leto.server.host.randomness import generate_id
+from leto.server.log.boot import boot, check_owner
+from leto.server.log.repair.replace_request import ReplaceRequest
+from leto.server.log.repair.state import (
+    DAMAGED_PREFIX,
+    LAST_REPAIR_FILE,
+    REPLACING_FILE,
+    RepairRecord,
+    RepairState,
+    parse_record,
+)
+from leto.server.world import FileFound
+from leto.wal import (
+    Corrupt,
+    Delete,
+    Opened,
+    Owner,
+    ReadAt,
+    Recovered,
+    Rename,
+    SegmentHead,
+    SegmentReader,
+    Step,
+    SyncDirectory,
+    create_log,
+    segment_name,
+    segment_number,
+)
+from leto.wal.corruption import UPGRADE_REMEDY
+from leto.wal.recovery import is_wal_or_snapshot_file
+from leto.wire import ClusterId
+
+_HEAD_READ_BYTES: Final = 4096  # enough for most segment heads
+
+_Outcome: TypeAlias = tuple[Opened, NodeIdentity] | RepairRecord | str
+"""The opened log, a replacement to request first, or the reason why the node cannot start."""
+
+
+@attrs.define(eq=False)
+class Startup:
+    """The task that takes a node from the files in its directory to an open log."""
+
+    _host: Host
+    _state: RepairState
+    _files: tuple[FileFound, ...]
+    _on_opened: Callable[[Opened, NodeIdentity], None]
+
+    def run(self) -> None:
+        """Read the data directory, and then call `on_opened` or stop the node."""
+        self._host.disk_queue.submit_all(self._open_log(), self._on_outcome)
+
+    def _on_outcome(self, outcome: _Outcome) -> None:
+        """Start the node, stop it with an error, or request its replacement."""
+        if isinstance(outcome, str):
+            self._host.stop(EXIT_BAD_DATA, outcome)
+        elif isinstance(outcome, RepairRecord):
+            ReplaceRequest(self._host, self._state, outcome, self._on_replaced).send()
+        else:
+            self._on_opened(*outcome)
+
+    def _open_log(self) -> DiskJobs[_Outcome]:
+        """Boot from the files, unless they are damaged or a replacement has already begun."""
+        if any(file.name == REPLACING_FILE for file in self._files):
+            return (yield from self._resume_replacement())
+        self._state.last = yield from self._read_record(LAST_REPAIR_FILE)
+        return (yield from self._boot())
+
+    def _boot(self) -> DiskJobs[_Outcome]:
+        """Recover the log, and begin a replacement if it is damaged."""
+        host = self._host
+        self._state.damaged_files = self._find_damaged_files()
+        outcome = yield from boot(host.turn, host.settings, host.rng, self._files)
+        if isinstance(outcome, Corrupt):
+            return (yield from self._begin_replacement(outcome))
+        return outcome
+
+    def _begin_replacement(self, damage: Corrupt) -> DiskJobs[_Outcome]:
+        """Take step 1, if the damage is of a kind that a replacement repairs."""
+        host, settings = self._host, self._host.settings
+        message = f"the data directory is damaged: {damage}"
+        if damage.remedy == UPGRADE_REMEDY or not settings.repairs:
+            return message
+        obstacle = self._state.explain_no_replacement(settings)
+        if obstacle is not None:
+            return f"{message} ({obstacle})"
+        head = yield from self._read_newest_head()
+        if head is None:
+            return f"{message} (its node id cannot be read, so it cannot repair itself)"
+        if (wrong_owner := check_owner(head, settings)) is not None:
+            return wrong_owner
+        old_id, new_id = head.identity.node_id, NodeId(generate_id(host.rng))
+        record = self._state.begin(
+            host.turn.unix_ms, damage.finding, head.cluster_id, old_id, new_id
+        )
+        yield record.steps_to_store(REPLACING_FILE)
+        return record
+
+    def _resume_replacement(self) -> DiskJobs[_Outcome]:
+        """Continue the replacement that the file `replacing` describes."""
+        settings = self._host.settings
+        record = yield from self._read_record(REPLACING_FILE)
+        if record is None:
+            damage = Corrupt(REPLACING_FILE, 0, "its checksum does not match")
+            return f"the data directory is damaged: {damage}"
+        obstacle = self._state.explain_no_replacement(settings)
+        if obstacle is not None:
+            return f"the data directory is damaged: {record.reason} ({obstacle})"
+        self._state.last = record
+        yield (SyncDirectory(),)  # the last process may have ended before the file was durable
+        head = yield from self._read_newest_head()
+        if head is not None and (wrong_owner := check_owner(head, settings)) is not None:
+            return wrong_owner
+        if head is None or head.identity.node_id != record.new_id:
+            return record
+        # A crash has interrupted step 3 after the new log was created.
+        yield (Rename(REPLACING_FILE, LAST_REPAIR_FILE), SyncDirectory())
+        return (yield from self._boot())
+
+    def _on_replaced(self, record: RepairRecord, cluster_id: ClusterId) -> None:
+        """Take step 3, because the cluster `cluster_id` has committed the replacement."""
+        self._host.disk_queue.submit_all(self._create_log(record, cluster_id), self._on_outcome)
+
+    def _create_log(self, record: RepairRecord, cluster_id: ClusterId) -> DiskJobs[_Outcome]:
+        """Set the old files aside, and create the empty log of the new member."""
+        settings, state = self._host.settings, self._state
+        kept_names = [*self._find_damaged_files()]
+        steps: list[Step] = []
+        for name in filter(is_wal_or_snapshot_file, [file.name for file in self._files]):
+            if DAMAGED_PREFIX + name in kept_names:
+                steps.append(Delete(name))  # a remnant of an interrupted attempt at the new log
+            else:
+                steps.append(Rename(name, DAMAGED_PREFIX + name))
+                kept_names.append(DAMAGED_PREFIX + name)
+        yield (*steps, SyncDirectory())
+        opened = create_log(
+            Recovered(),
+            Owner(record.new_id, settings.name),
+            cluster_id=cluster_id,
+            segment_bytes=settings.limits.segment_bytes,
+        )
+        yield opened.steps
+        opened.log.synced(opened.log.end)
+        yield (Rename(REPLACING_FILE, LAST_REPAIR_FILE), SyncDirectory())
+        state.wait_reason, state.damaged_files = "", tuple(kept_names)
+        return opened, NodeIdentity(settings, record.new_id, opened.log.incarnation, cluster_id)
+
+    def _find_damaged_files(self) -> tuple[str, ...]:
+        """Return the names of the files that a replacement had set aside before this start."""
+        return tuple(file.name for file in self._files if file.name.startswith(DAMAGED_PREFIX))
+
+    def _read_record(self, name: str) -> DiskJobs[RepairRecord | None]:
+        """Read the record in the file `name`; return None if it is missing or damaged."""
+        for file in self._files:
+            if file.name == name:
+                (content,) = yield (ReadAt(name, 0, file.size_bytes),)
+                return parse_record(content)
+        return None
+
+    def _read_newest_head(self) -> DiskJobs[SegmentHead | None]:
+        """Read the head of the newest segment that has an intact one. It identifies the node.
+
+        Return None if there is none, or if a newer release has written a later segment.
+        """
+        numbers = [segment_number(file.name) for file in self._files]
+        for number in sorted((number for number in numbers if number is not None), reverse=True):
+            reader, offset = SegmentReader(number), 0
+            while reader.error is None:
+                (piece,) = yield (ReadAt(segment_name(number), offset, _HEAD_READ_BYTES),)
+                frames = reader.feed(piece)
+                if frames and isinstance(frames[0].record, SegmentHead):
+                    return frames[0].record
+                if frames or not piece:
+                    break
+                offset += len(piece)
+            if reader.is_unknown_format:
+                return None
+        return None
