@@ -9,6 +9,7 @@ from leto.server import Limits
 from leto.server.admin.progress_history import SAMPLES_MAX
 from leto.server.host.timers import CANCELLED_ENTRIES_MAX
 from leto.server.log.deadlines import COMPLETED_KEPT_MAX
+from leto.server.log.repair.state import LAST_REPAIR_FILE
 from leto.wal import SegmentReader, has_file, parse_received_name, segment_number, snapshot_name
 from leto.wal.snapshot_verifier import TRANSFERS_MAX
 from leto.wire import FRAME_BYTES_MAX
@@ -243,7 +244,7 @@ def obsolete_files(machine: ServerMachine) -> Iterator[str]:
             is_needed = received_id > snapshot.last_included
         else:
             is_needed = has_file(snapshot) and file.name == snapshot_name(snapshot.last_included)
-        if segment_number(file.name) is None and not is_needed:
+        if segment_number(file.name) is None and not is_needed and file.name != LAST_REPAIR_FILE:
             yield file.name
 
 

@@ -21,7 +21,7 @@ from leto_sim.checkers import Checkers
 from leto_sim.reports.trace import DOWN, Journal, StateLabels, format_state_label
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.server_level.damage import InjectedDamage
+from leto_sim.server_level.damage import InjectedDamage, InjectedDeletion, replacement_files
 from leto_sim.server_level.disk import DiskQueue, FreeSpace, SimulatedDirectory
 from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.server_level.network import StreamNetwork
@@ -65,11 +65,31 @@ class ServerMachine:
     failing_startup_count: int = 0  # how many more starts fail with a read error
     disk_space: FreeSpace = FreeSpace.ENOUGH  # persists across restarts
     damages: list[InjectedDamage] = attrs.field(factory=list[InjectedDamage])  # to the disk
+    deletions: list[InjectedDeletion] = attrs.field(factory=list[InjectedDeletion])
 
     @property
     def is_damaged(self) -> bool:
-        """True if injected corruption is still present on the disk."""
-        return any(damage.is_present_in(self.directory) for damage in self.damages)
+        """True if injected corruption is still present on the disk, or a deleted file is needed."""
+        return any(damage.is_present_in(self.directory) for damage in self.damages) or any(
+            deletion.is_present_in(self.directory) for deletion in self.deletions
+        )
+
+    @property
+    def is_under_repair(self) -> bool:
+        """True if the server is rewriting its files, or its node is being replaced."""
+        incarnation = self.incarnation
+        is_rewriting = bool(incarnation and incarnation.server.status.repair_state.is_rewriting)
+        return is_rewriting or bool(replacement_files(self.directory))
+
+    @property
+    def needs_repair(self) -> bool:
+        """True from the injection of damage until the end of its repair."""
+        return self.is_damaged or self.is_under_repair
+
+    @property
+    def has_started(self) -> bool:
+        """True if the server is running, and has started its Raft node."""
+        return self.incarnation is not None and self.incarnation.has_started
 
     @property
     def client_address(self) -> str:
@@ -323,6 +343,8 @@ class ServerCluster:
         if machine.process is not None or machine.is_gone:
             return
         self.network.restore_power(machine.host)
+        for deletion in machine.deletions:
+            deletion.take_effect(machine.directory)
         machine.incarnation_count += 1
         runs_old_release = (
             self._older_level
@@ -399,6 +421,7 @@ class ServerCluster:
         machine.directory = SimulatedDirectory()
         machine.disk = DurableLog(machine.name, machine.directory)
         machine.damages.clear()
+        machine.deletions.clear()
         machine.disk_space = FreeSpace.ENOUGH
         if not self.scenario.joins_all:
             machine.join = join
@@ -487,11 +510,15 @@ class ServerCluster:
         is_old = (
             machine.command_level < COMMAND_LEVEL
         )  # it only pretends to be an old release, so it must not forward writes
+        join = machine.join
+        if self.scenario.repairs and machine.node_id is not None:
+            join = ",".join(self.addresses)  # as the manual advises, once the node has data
         return Settings(
             name=machine.name,
             listen=f"{host}:{CLIENT_PORT}",
             peer_bind=f"{host}:{machine.peer_port}",
-            join=machine.join,
+            join=join,
+            repairs=self.scenario.repairs,
             reads=self.scenario.reads,
             writes=WriteMode.REFUSE if is_old else self.scenario.writes,
             limits=self.scenario.limits,

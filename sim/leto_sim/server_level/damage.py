@@ -6,7 +6,9 @@ from typing import Final, Protocol
 import attrs
 
 from leto.raft.status import Status
+from leto.server.log.repair.state import DAMAGED_PREFIX, REPLACING_FILE
 from leto.wal import SegmentReader, has_file, segment_number, snapshot_name
+from leto.wal.recovery import is_wal_or_snapshot_file
 from leto_sim.faults import DiskDamage
 from leto_sim.server_level.disk import SECTOR_BYTES, SimulatedDirectory, SimulatedFile
 from leto_sim.server_level.server_log import DurableLog
@@ -37,6 +39,28 @@ class InjectedDamage:
         return f"{len(self.damaged_bytes)} bytes of {self.name} at offset {self.offset}"
 
 
+@attrs.define(eq=False)
+class InjectedDeletion:
+    """A record of a file that the nemesis has deleted.
+
+    A running server can use it until it exits, as with an open file. So the file stays in the
+    simulated directory until the next start.
+    """
+
+    file: SimulatedFile
+    is_missing: bool = False  # it was removed at a start, and no Raft node has started since
+
+    def is_present_in(self, directory: SimulatedDirectory) -> bool:
+        """Return whether the server may still depend on the file."""
+        return self.is_missing or bool(directory.names_of(self.file))
+
+    def take_effect(self, directory: SimulatedDirectory) -> None:
+        """Remove the file before a server starts, unless the last one has deleted it too."""
+        if directory.names_of(self.file):
+            directory.remove_durably(self.file)
+            self.is_missing = True
+
+
 class DamageableMachine(Protocol):
     """The parts of a simulated machine that are needed to corrupt its files."""
 
@@ -44,7 +68,11 @@ class DamageableMachine(Protocol):
     directory: SimulatedDirectory
     disk: DurableLog
     damages: list[InjectedDamage]
+    deletions: list[InjectedDeletion]
     incarnation_count: int
+
+    @property
+    def has_started(self) -> bool: ...
 
 
 def inject_damage(
@@ -85,6 +113,21 @@ def inject_damage(
     return machine.damages[-1]
 
 
+def inject_deletion(machine: DamageableMachine, rng: Random) -> InjectedDeletion | None:
+    """Delete a random segment or the snapshot; return None if there is no such file."""
+    names = [name for name, _ in _damageable_files(machine) if is_wal_or_snapshot_file(name)]
+    if not names:
+        return None
+    machine.deletions.append(InjectedDeletion(machine.directory.durable_files[rng.choice(names)]))
+    return machine.deletions[-1]
+
+
+def replacement_files(directory: SimulatedDirectory) -> list[str]:
+    """Return the durable files that exist only during a node's replacement, in sorted order."""
+    prefixes = (REPLACING_FILE, DAMAGED_PREFIX)
+    return sorted(name for name in directory.durable_files if name.startswith(prefixes))
+
+
 def check_damage_detected(machine: DamageableMachine, status: Status) -> None:
     """Check that a running server has not loaded a file that was damaged before it started."""
     snapshot = machine.disk.durable_state.snapshot
@@ -108,6 +151,9 @@ def _damageable_files(machine: DamageableMachine) -> list[tuple[str, int]]:
     # Exclude the frames after the last sync marker: damage there looks like a torn write.
     candidates: list[tuple[str, int]] = []
     synced_position, files = machine.disk.reader.furthest_synced, machine.directory.durable_files
+    if not machine.has_started and (names := replacement_files(machine.directory)):
+        # The log may be a new one, which the checkers have not read yet.
+        return [(name, files[name].synced_size) for name in names if files[name].synced_size]
     for name in sorted(files):
         segment = segment_number(name)
         if segment is not None and segment <= synced_position.segment:

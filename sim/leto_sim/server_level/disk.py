@@ -122,6 +122,19 @@ class SimulatedDirectory:
             world.FileFound(name, len(file.content)) for name, file in sorted(self._names.items())
         )
 
+    def names_of(self, file: SimulatedFile) -> list[str]:
+        """Return the name that a file has now and its durable name, as far as it has them."""
+        entries = (*self._names.items(), *self.durable_files.items())
+        return list(dict.fromkeys(name for name, named_file in entries if named_file is file))
+
+    def remove_durably(self, file: SimulatedFile) -> None:
+        """Remove a file, as another program might, so that no power cut brings it back."""
+        for names in (self._names, self.durable_files):
+            for name in [name for name, named_file in names.items() if named_file is file]:
+                del names[name]
+        self._unsynced = [change for change in self._unsynced if change[1] is not file]
+        self.durable_changes += 1
+
     def read(self, name: str) -> bytes:
         return bytes(self._file(name).content)
 

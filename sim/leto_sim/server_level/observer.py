@@ -31,7 +31,7 @@ from leto_sim.server_level.old_versions import CommandLevelChecker
 from leto_sim.server_level.process import HostClock, Process
 from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ServerScenario
-from leto_sim.server_level.server_log import read_record
+from leto_sim.server_level.server_log import DURABLE_IS_RECOVERED, DurableLog, read_record
 from leto_sim.server_level.trace import EventRecorder
 from leto_sim.server_level.user_machine import UserMachine
 from leto_sim.world.durable_log import DurableState, ImpossibleWrite, LogImage
@@ -41,6 +41,7 @@ WIPED_NODE_REJECTED: Final = (
     "a server that has lost its data joins only after the old member has left"
 )
 ONE_CLUSTER: Final = "empty machines found no second cluster"
+NO_NEEDLESS_REPAIR: Final = "a server repairs only data that was damaged"
 _UNKNOWN_NODE_ID: Final = NodeId(0)
 
 
@@ -172,19 +173,29 @@ class ServerIncarnation:
         if type(fact) is world.BytesReceived:
             return  # a shortcut, since these are half of all facts
         if isinstance(fact, world.DiskJobDone):
-            try:
-                self._disk.catch_up(self._on_write_durable)
-            except ImpossibleWrite as violation:
-                violation.node = self.name
-                raise
-            snapshot, self._new_snapshot = self._new_snapshot, None
-            if snapshot is not None and has_file(snapshot):
-                # A recorded snapshot, local or received, must match the committed log up to its
-                # index.
-                content = self.durable_state.snapshot_content(snapshot)
-                self._checkers.safety.check_content(self, snapshot.last_included.index, content)
+            if self.has_started or not self._may_be_replaced:
+                self._check_durable_writes()
         elif isinstance(fact, world.StopRequested):
             self._is_stopping = True
+
+    @property
+    def _may_be_replaced(self) -> bool:
+        """True if the server may start with a new log, because its disk has ever been damaged."""
+        machine = self._machine
+        return self._cluster.scenario.repairs and bool(machine.damages or machine.deletions)
+
+    def _check_durable_writes(self) -> None:
+        """Read the log records that have become durable, and check them and any new snapshot."""
+        try:
+            self._disk.catch_up(self._on_write_durable)
+        except ImpossibleWrite as violation:
+            violation.node = self.name
+            raise
+        snapshot, self._new_snapshot = self._new_snapshot, None
+        if snapshot is not None and has_file(snapshot):
+            # A recorded snapshot, local or received, must match the committed log up to its index.
+            content = self.durable_state.snapshot_content(snapshot)
+            self._checkers.safety.check_content(self, snapshot.last_included.index, content)
 
     def on_order(self, process: Process, order: world.Order) -> None:
         """Report the replies, Raft messages and log writes in a server's order to the checkers."""
@@ -198,6 +209,8 @@ class ServerIncarnation:
                     if isinstance(send.message, InstallSnapshotResponse):
                         is_in_progress = send.message.next_offset and not send.message.match_index
                         self.chunks_received = self.chunks_received + 1 if is_in_progress else 0
+            case world.DiskJob(steps=(disk_ops.VerifyAt(),)):
+                pass
             case world.DiskJob(steps=(disk_ops.ReadAt(file=file),)) if self.has_started:
                 if segment_number(file) is not None:
                     self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
@@ -209,6 +222,10 @@ class ServerIncarnation:
                 self.connection_checker.on_close(connection)
             case world.LogLine(event="peer refused", fields=fields) if "upgrade it" in str(fields):
                 self._cluster.scheduler.after(0, self._cluster.upgrade)  # as an operator would
+            case world.LogLine(level=world.LogLevel.ERROR, event=event) if (
+                event.startswith("repair:") and not self._may_be_replaced
+            ):
+                raise node_violation(NO_NEEDLESS_REPAIR, self, f"logs {order}")
             case world.Stop(message=message):
                 self._is_stopping = True
                 if "the data directory is damaged" in message:
@@ -256,6 +273,8 @@ class ServerIncarnation:
     def _register_if_started(self) -> None:
         """Register the node with the checkers when its Raft node first appears."""
         if self._status is None and (cluster_view := self.server.status.cluster_view) is not None:
+            if self._may_be_replaced:
+                self._read_log_after_damage(cluster_view.identity.node_id)
             self._status = cluster_view.raft
             self.node_id = self._disk.node_id or _UNKNOWN_NODE_ID
             self._disk.begin_incarnation()
@@ -263,6 +282,22 @@ class ServerIncarnation:
                 self.durable_state.log.before_log, self.durable_state.log.entries
             )
             self._checkers.on_node_started(self)
+
+    def _read_log_after_damage(self, running_id: NodeId) -> None:
+        """Read the log with which the node `running_id` has started. It may be a new node's log.
+
+        The name then passes to the new id. The checkers keep the old id's durable state, since to
+        Raft that node has only crashed.
+        """
+        machine = self._machine
+        if running_id != self._disk.node_id:
+            machine.lost_id = self._replaced_node_id = self._disk.node_id
+            machine.disk = self._disk = DurableLog(self.name, machine.directory)
+        self._check_durable_writes()
+        if running_id != self._disk.node_id:
+            raise node_violation(DURABLE_IS_RECOVERED, self, "runs with the log of another id")
+        for deletion in machine.deletions:
+            deletion.is_missing = False
 
     def _messages_in(self, order: world.Transmit, process: Process) -> Iterator[Send]:
         """Yield the Raft messages in data that is sent to another server."""

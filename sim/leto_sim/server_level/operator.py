@@ -21,13 +21,14 @@ from leto.raft.configuration import Configuration
 from leto.raft.events import ConfigurationForced
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId
 from leto.resp import OK, ErrorReply, Reply
-from leto.server.world import Stop
+from leto.server.host.host import EXIT_BAD_DATA, EXIT_RESTART
+from leto.server.world import FilesDeleted, Stop
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.faults import DiskDamage
 from leto_sim.nemesis.operator import Operator, Survivor
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
-from leto_sim.server_level.damage import inject_damage
+from leto_sim.server_level.damage import inject_damage, inject_deletion
 from leto_sim.server_level.redis_client import ClientBehaviour, ClientRequest, request_outcome_of
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.world.randomness import stream
@@ -45,6 +46,8 @@ REMOVED_MESSAGE: Final = "move its data directory away"
 _TOO_OLD_MESSAGE: Final = "upgrade it first"
 _NAME_TAKEN_MESSAGE: Final = "belongs to a member with other data"
 _DAMAGED_MESSAGE: Final = "the data directory is damaged"
+# The reasons for which a server with automatic repair may still exit because of damage.
+_UNREPAIRABLE_MESSAGES: Final = ("id cannot be read", "damaged again", "replacing at offset")
 _BEHAVIOUR: Final = ClientBehaviour(think_us=50 * MS, retry_us=100 * MS)
 
 
@@ -171,11 +174,39 @@ class ServerOperator(Operator[ServerMachine]):
 
     def damage_disk(self, machine: ServerMachine, damage: DiskDamage) -> bool:
         """Try to corrupt synced data on the machine's disk; return False if that is unsafe."""
-        if not self.may_lose_disk(machine):
+        if not self._may_damage(machine):
             return False
         if injected := inject_damage(damage, machine, self._rng):
             self._cluster.log_event(f"{machine.name}: {injected}: {damage.value}")
         return True
+
+    def delete_file(self, machine: ServerMachine, notice_after_us: Micros) -> None:
+        """Delete one of the machine's files if that is safe. A running server notices it later."""
+        process, directory = machine.process, machine.directory
+        is_starting = process is not None and not machine.has_started
+        if is_starting or machine.is_damaged or not self._may_damage(machine):
+            return
+        deletion = inject_deletion(machine, self._rng)
+        if deletion is None:
+            return
+
+        def report() -> None:
+            if process is not None and (names := directory.names_of(deletion.file)):
+                process.deliver(FilesDeleted((names[0],)))
+
+        self._cluster.log_event(
+            f"{machine.name}: {directory.names_of(deletion.file)[0]} is deleted"
+        )
+        self._cluster.scheduler.after(notice_after_us, report)
+
+    def _may_damage(self, machine: ServerMachine) -> bool:
+        """Return whether the cluster can afford damage to this disk, which may be in repair."""
+        if self.may_lose_disk(machine):
+            return True
+        damaged = [other for other in self._cluster.machines if other.needs_repair]
+        return (
+            self._cluster.scenario.repairs and damaged == [machine] and self.has_no_pending_change
+        )
 
     def replace_node(self, machine: ServerMachine) -> None:
         """Remove a node if that is safe, then wipe its machine and let it join as a new node."""
@@ -269,7 +300,10 @@ class ServerOperator(Operator[ServerMachine]):
         ):
             # The empty machine joined automatically just before the operator wiped it again.
             self._request_leave(machine, self._start_replacement)
-        elif machine.is_damaged and _DAMAGED_MESSAGE in stop.message:
+        elif stop.exit_code == EXIT_RESTART and (machine.damages or machine.deletions):
+            self._cluster.start(machine)
+        elif machine.needs_repair and _DAMAGED_MESSAGE in stop.message:
+            self._check_unrepairable(machine, stop)
             if not is_leaving:
                 self._request_leave(machine, self._wipe_and_restart)
         elif not (is_leaving and REMOVED_MESSAGE in stop.message):
@@ -279,6 +313,13 @@ class ServerOperator(Operator[ServerMachine]):
                 raise PropertyViolated(NO_UNEXPECTED_EXIT, message, node=machine.name)
             delay_us = int(self._rng.expovariate(1.0) * RESTART_US)
             self._cluster.scheduler.after(delay_us, self._cluster.start, machine)
+
+    def _check_unrepairable(self, machine: ServerMachine, stop: Stop) -> None:
+        """Fail the run if a server exits because of damage that it should have repaired."""
+        is_excused = any(text in stop.message for text in _UNREPAIRABLE_MESSAGES)
+        if self._cluster.scenario.repairs and stop.exit_code == EXIT_BAD_DATA and not is_excused:
+            message = f"{machine.name} does not repair itself: {stop.message}"
+            raise PropertyViolated(NO_UNEXPECTED_EXIT, message, node=machine.name)
 
     def _start_replacement(self, machine: ServerMachine) -> None:
         """Start a wiped machine, now that its old member has been removed."""

@@ -138,6 +138,7 @@ class ServerScenario(AnyScenario):
     replicates_registers: bool = False  # embedded servers replicate registers instead of keys
     calls_object: bool = False  # with `replicates_registers`: replicate an object instead
     secret: str = ""  # the cluster's shared secret
+    repairs: bool = False  # the servers repair damage by themselves
     older_level: int = 0  # the second node's initial command level; 0: the current one
     older_at_us: Micros = 0  # when that node starts
     divisions: tuple[PlannedSplit, ...] = ()  # in order; see `leto_sim.server_level.sharding`

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from leto.server import world
+from leto.server.log.repair import file_check
 from leto_sim.reports.trace import Journal
 from leto_sim.runs.system_under_test import KEYS_AND_VALUES, SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
@@ -27,7 +28,7 @@ from leto_sim.world.time import SECOND
 
 NO_ERROR_LOGGED: Final = "a server logs an error only for a fault that was injected"
 _PROGRESS_TIMEOUT_US: Final = 30 * SECOND  # a hundred election timeouts
-_EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY")
+_EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY", "repair:")
 
 
 class TurnRecorder(EventRecorder):
@@ -113,8 +114,19 @@ class WalkedCluster(ServerLevelRun):
         self.run_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
 
     def settle(self) -> None:
-        """Wait until all machines are members that have applied the whole log."""
+        """Wait until all repairs have ended, and all machines have applied the whole log."""
+        self.run_until(self._have_repairs_ended, "a server does not repair its data")
         self._await_agreement()
+
+    def _have_repairs_ended(self) -> bool:
+        """Return whether no server has damage that it must have noticed by now."""
+        if not self.cluster.scenario.repairs:
+            return True
+        checks_files_soon = file_check.FILE_CHECK_INTERVAL_US < _PROGRESS_TIMEOUT_US
+        return not any(
+            machine.needs_repair if checks_files_soon else machine.is_under_repair
+            for machine in self.cluster.machines
+        )
 
     def _check_memory(self, number: int) -> None:
         """Skip the periodic memory check: it is slow, and a walk is too short to fill a node."""

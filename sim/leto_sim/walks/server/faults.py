@@ -303,6 +303,27 @@ class ClusterWalk(Walk):
         self._inject_at_victim(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
 
     @action(share=0.4, weight=0.5)
+    def delete_file(self, rng: Random) -> None:
+        """Delete a segment or the snapshot of a random server, in walks with automatic repair."""
+        if self._cluster.scenario.repairs and not self._is_fault_free:
+            self._operator.delete_file(self._choose_victim(rng), draw_duration_us(rng))
+
+    @action(share=0.5)
+    def disturb_repair(self, rng: Random) -> None:
+        """Crash a server whose data is damaged or being repaired, or hang or damage its disk."""
+        machines = self._cluster.machines
+        victims = [index for index, machine in enumerate(machines) if machine.needs_repair]
+        if victims and self._cluster.scenario.repairs:
+            victim = rng.choice(victims)
+            disturbances: Sequence[faults.ServerFault] = (
+                faults.Crash(victim, 1),
+                faults.CutPower(victim, 1),
+                faults.StallDisk(victim, draw_duration_us(rng)),
+                faults.DamageDisk(victim, faults.DiskDamage.FLIPPED, dies=False),
+            )
+            self._inject_fault(rng.choices(disturbances, weights=(2, 2, 2, 1))[0])
+
+    @action(share=0.6, weight=0.5)
     def damage_disk(self, rng: Random) -> None:
         """Corrupt the stored data of a random server, in walks that may lose data."""
         if self._may_destroy_disks:

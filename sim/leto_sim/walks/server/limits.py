@@ -107,6 +107,11 @@ _MEMBERSHIP_LIMITS: Final[_Choices] = {
     "loses_data": (None, None, 1),  # disks are destroyed, so the operator is careful
     "starts_unformed": (None, None, None, 1),
     "joins_all": (None, None, 1),
+    "repairs": (None, 1, 1, 1),  # only where disks are damaged
+    "REPAIR_POLL_INTERVAL_US": (None, 2 * HEARTBEAT_US),
+    "FILE_CHECK_INTERVAL_US": (None, 6 * HEARTBEAT_US, 20 * HEARTBEAT_US),
+    "FILE_CHECK_READ_BYTES": (None, 500),
+    "FILE_CHECK_PAUSE_US": (None, 100),
 }
 _KEY_VALUE_LIMITS: Final[_Choices] = {
     "hang_up_percent": (None, None, 15),  # of the clients that have just sent something
@@ -185,6 +190,7 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
         entry_us=walk.option("entry_us"),
         clocks=tuple(HostClock(zero=rng.randrange(10**12)) for _ in range(walk.nodes)),
         secret="secret" if walk.option("has_secret") and not older_level else "",
+        repairs=bool(walk.option("loses_data") and walk.option("repairs") and not older_level),
         older_level=older_level,
         # Only the clients of a program use these two.
         workload=Workload(clients=2, keys=2),
