@@ -102,6 +102,9 @@ WHOLE_ELEMENT_CHUNKS_LEVEL: Final = 7
 PORTABLE_PRODUCERS_LEVEL: Final = 7
 """DUMP and RESTORE keep the state of XADD IDMP and XNACK, and IDMPAUTO derives Redis's ids."""
 
+ORDERED_SCANS_LEVEL: Final = 7
+"""ZSCAN of a small sorted set, and SSCAN of a small set of integers, give one sorted reply."""
+
 
 def level_of_version(version: str) -> int:
     """Return the command level that is needed for the commands that `version` introduced.

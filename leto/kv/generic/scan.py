@@ -16,6 +16,7 @@ from leto.kv.generic.commands import type_of
 from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_and_charge
 from leto.kv.storage.collection import Scannable
 from leto.kv.storage.keyspace import Keyspace
+from leto.levels import ORDERED_SCANS_LEVEL
 from leto.resp import Reply, Request
 
 command = CommandGroup("generic")
@@ -65,7 +66,11 @@ def scan_elements(
         if error.reply == errors.SYNTAX and b"NOVALUES" in map(bytes.upper, arguments[3:]):
             return errors.NOVALUES_ONLY_IN_HSCAN
         raise
-    cursor, scanned = value.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+    scanned = value.scan_sorted() if keyspace.command_level >= ORDERED_SCANS_LEVEL else None
+    if scanned is None:
+        cursor, scanned = value.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+    else:
+        cursor = 0
     keyspace.charge_work(_WORK_PER_ELEMENT * len(scanned))
     has_names_only = "NOVALUES" in options or "NOSCORES" in options
     elements = {element[0]: element[:1] if has_names_only else element for element in scanned}

@@ -133,6 +133,14 @@ class Scannable(Collection):
         Each element is a tuple that starts with the element's name.
         """
 
+    def scan_sorted(self) -> Sequence[tuple[bytes, ...]] | None:
+        """Return all elements, as `scan` formats them, if Redis would scan them in sorted order.
+
+        Redis returns a small collection in one reply, and programs rely on its order. The default
+        returns None, which means that the collection is scanned with a cursor.
+        """
+        return None
+
 
 Value: TypeAlias = String | Collection
 """The value of a key: a string or a collection."""

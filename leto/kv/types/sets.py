@@ -22,7 +22,7 @@ from leto.kv.storage.buckets import BucketedDict
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.prng import Prng, read_sample_size
-from leto.resp import Reply, Request, SetReply, Simple
+from leto.resp import Reply, Request, SetReply, Simple, parse_integer
 from leto.steps import (
     ELEMENTS_AT_ONCE,
     ELEMENTS_PER_STEP,
@@ -116,6 +116,12 @@ class Set(Scannable):
         return next_cursor, [
             (member,) for member in (_sort_like_intset(members) if is_complete_scan else members)
         ]
+
+    def scan_sorted(self) -> Sequence[tuple[bytes, ...]] | None:
+        """Return all members in numerical order, or None unless this is a small set of integers."""
+        if len(self) > INTSET_MEMBERS_MAX or None in map(parse_integer, self.members):
+            return None
+        return [(member,) for member in sorted(self.members, key=int)]
 
 
 @command("SADD key member ...", "write denyoom fast; insert; 1.0.0", "Add members to a set")

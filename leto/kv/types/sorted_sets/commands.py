@@ -57,6 +57,7 @@ Entry: TypeAlias = tuple[float, bytes]
 SCORE: Final = struct.Struct(">d")  # the format of a score in `SortedSet.dump`
 # The tuple, its float and its slot in `order`.
 _ENTRY_OVERHEAD_BYTES: Final = ELEMENT_OVERHEAD_BYTES + 96
+_LISTPACK_MEMBERS_MAX: Final = 128  # Redis's default for `zset-max-listpack-entries`
 
 
 class SortedSet(Scannable):
@@ -183,6 +184,12 @@ class SortedSet(Scannable):
         """Return the next cursor and about `count` members with their scores, for ZSCAN."""
         cursor, items = self.entries.scan(cursor, count)
         return cursor, [(member, format_double(score)) for member, (score, _) in items]
+
+    def scan_sorted(self) -> Sequence[tuple[bytes, ...]] | None:
+        """Return all members with their scores in ascending order, or None if there are many."""
+        if len(self) > _LISTPACK_MEMBERS_MAX:
+            return None
+        return [(member, format_double(score)) for score, member in self.order]
 
 
 _member_of_entry: Final = itemgetter(1)  # returns the member of an entry

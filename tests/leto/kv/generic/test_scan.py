@@ -1,9 +1,10 @@
 import pytest
 
-from leto.kv import errors
+from leto.kv import KeyValueMachine, errors
 from leto.kv.errors import call_or_error_reply
 from leto.kv.generic.scan import scan
 from leto.kv.storage.keyspace import Keyspace
+from leto.levels import ORDERED_SCANS_LEVEL
 
 KEYS = [b"user:%d" % number for number in range(100)] + [b"", b"*"]
 
@@ -87,3 +88,38 @@ def test_an_empty_pattern_fits_the_empty_key_alone():
         keyspace.put(key, b"1")
 
     assert (b"0", (b"",)) == scan(keyspace, (b"SCAN", b"0", b"MATCH", b""), 0)
+
+
+def machine_at(level):
+    machine = KeyValueMachine()
+    machine.set_command_level(level)
+    return machine
+
+
+@pytest.mark.parametrize("size", [3, 128])
+def test_zscan_returns_a_small_sorted_set_at_once_in_score_order(size):
+    machine = machine_at(ORDERED_SCANS_LEVEL)
+    for score in reversed(range(size)):
+        machine.apply((b"ZADD", b"z", b"%d" % score, b"m%d" % score), 0)
+
+    reply = machine.read((b"ZSCAN", b"z", b"0", b"COUNT", b"1"), 0)
+
+    expected = [word for score in range(size) for word in (b"m%d" % score, b"%d" % score)]
+    assert (b"0", tuple(expected)) == reply
+
+
+def test_sscan_returns_up_to_512_integers_at_once_in_numerical_order():
+    machine = machine_at(ORDERED_SCANS_LEVEL)
+    members = tuple([b"%d" % number for number in range(-12, 500)])
+    machine.apply((b"SADD", b"s", *reversed(members)), 0)
+
+    assert (b"0", members) == machine.read((b"SSCAN", b"s", b"0"), 0)
+    machine.apply((b"SADD", b"s", b"500"), 0)
+    assert machine.read((b"SSCAN", b"s", b"0"), 0) != (b"0", (*members, b"500"))
+
+
+def test_zscan_in_an_older_log_keeps_the_order_of_insertion():
+    machine = machine_at(ORDERED_SCANS_LEVEL - 1)
+    machine.apply((b"ZADD", b"z", b"2", b"b", b"1", b"a"), 0)
+
+    assert (b"0", (b"b", b"2", b"a", b"1")) == machine.apply((b"ZSCAN", b"z", b"0"), 0)
