@@ -11,6 +11,7 @@ The subpackages, from the bottom up:
     - `wal`: the write-ahead log and the snapshot files.
     - `kv`: the key-value state machine and its commands.
     - `server`: a complete node.
+    - `archive`: the archive for point-in-time recovery.
     - `salvage`: reconstruction of a log from damaged copies.
 
 For applications that replicate their own state:

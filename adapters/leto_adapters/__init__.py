@@ -12,6 +12,7 @@ The server, in reading order:
   that it drives, and time
 - `connection`, `lingering`, `dialer` and `disk`: TCP connections and the disk thread
 - `tls`, `certificates` and `reload`: encryption, and reloading certificates and secrets
+- `archive`: backups and committed entries, for point-in-time recovery
 - `logs`, `version`, `gc_control` and `watchdog`: logging, the version string, garbage collection,
   and detection of a stalled event loop
 - `systemd`: reports to the service manager when the node serves

@@ -34,6 +34,7 @@ from leto.server import Server, Settings
 from leto.server.addresses import Address
 from leto.server.host.host import EXIT_RESTART
 from leto.server.world import LogLevel, LogLine, Port, Stop
+from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
 from leto_adapters.certificates import Tls, TlsUnusable
 from leto_adapters.clock import monotonic_us
 from leto_adapters.commands import ALIASES, COMMANDS
@@ -111,6 +112,7 @@ def run_node(
     log: tuple[str, str] = ("text", "info"),
     read_secrets: ReadSecrets | None = None,
     watchdog_s: float = 0,
+    archive: ArchiveSettings | None = None,
 ) -> Stop:
     """Bind the ports, lock the data directory, and serve until the node stops.
 
@@ -122,6 +124,7 @@ def run_node(
         log: The log's format and minimum level.
         read_secrets: A function that reads the cluster's secrets again.
         watchdog_s: How long the event loop may stall before the process exits; 0 for no limit.
+        archive: Where and how long to keep backups and the log, if at all.
 
     Returns:
         The exit code and message with which the node stopped.
@@ -150,7 +153,16 @@ def run_node(
         runner = exit_stack.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
         new_watchdog = partial(Watchdog, watchdog_s, log[0]) if watchdog_s else None
         return runner.run(
-            _serve(settings, directory, listeners, http_sockets, tls, read_secrets, new_watchdog)
+            _serve(
+                settings,
+                directory,
+                listeners,
+                http_sockets,
+                tls,
+                read_secrets,
+                new_watchdog,
+                archive,
+            )
         )
 
 
@@ -169,6 +181,7 @@ async def _serve(
     tls: Tls | None,
     read_secrets: ReadSecrets | None,
     new_watchdog: Callable[[Callable[[], int | None]], Watchdog] | None,
+    archive: ArchiveSettings | None,
 ) -> Stop:
     """Run the server until it stops, with signal handlers, file reloading and the HTTP port.
 
@@ -180,7 +193,13 @@ async def _serve(
         The exit code and message with which the server stopped.
     """
     rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys
-    server = Server(settings, rng, process_use=process_use, clock=monotonic_us)
+    archiver = None
+    if archive is not None:
+        from leto_adapters.archive.archiver import Archiver  # noqa: PLC0415 - a slow import
+
+        archiver = Archiver(archive, directory.path, lambda: server.status)
+    observer = None if archiver is None else archiver.on_applied
+    server: Server = Server(settings, rng, observer, process_use=process_use, clock=monotonic_us)
     runtime = Runtime(server, directory, listeners, tls)
     signal_handler = SignalHandler(runtime)
     loop = asyncio.get_running_loop()
@@ -202,7 +221,7 @@ async def _serve(
             exit_stack.enter_context(
                 closing(HttpPort(http_sockets, server.status, runtime.sync_latency))
             )
-        return await runtime.run()
+        return await (runtime.run() if archiver is None else archiver.run_beside(runtime.run()))
 
 
 class SignalHandler:
@@ -345,6 +364,7 @@ def main() -> int:
                 *(settings, Path(options.values["raftdir"]), http, tls, log_format_and_level),
                 read_secrets=lambda: read_cluster_secrets(options.values),
                 watchdog_s=watchdog_s(options.values),
+                archive=archive_settings_from(options.values),
             )
         )
     except (WrongOption, TlsUnusable, CannotStart) as startup_error:
@@ -390,6 +410,7 @@ def _print_settings(options: Options) -> int:
         http_address(checked_options.values)
         parse_log_format_and_level(checked_options.values)
         watchdog_s(checked_options.values)
+        archive_settings_from(checked_options.values)
     except WrongOption as error:
         print(f"leto: {error}", file=sys.stderr)
         return EXIT_WRONG_FLAGS

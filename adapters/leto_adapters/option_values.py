@@ -319,6 +319,7 @@ _TIME_UNITS_US: Final = {
     **dict.fromkeys(("s", "sec", "second", "seconds"), 1_000_000),
     **dict.fromkeys(("m", "min", "minute", "minutes"), 60_000_000),
     **dict.fromkeys(("h", "hour", "hours"), 3_600_000_000),
+    **dict.fromkeys(("d", "day", "days"), 86_400_000_000),
 }
 
 

@@ -52,6 +52,8 @@ class Flag:
 FLAGS: Final = (
     Flag("advertise", "address at which other nodes reach this node"),
     Flag("announce", "address at which clients reach this node, if it differs from -advertise"),
+    Flag("archive", "directory that keeps backups and the log, for point-in-time recovery"),
+    Flag("archive-keep", "how far back the archive can restore, such as 12h or 30d", "7d"),
     Flag("config", "file with settings (TOML); flags and LETO_* variables override it"),
     Flag("diskreserve", "disk space that writes must leave free, such as 512mb", "64mb"),
     Flag(

@@ -139,6 +139,21 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }}, or one that signs it, expires in {{ $value | humanizeDuration }}."
           remedy: "`leto certs cluster` with all addresses creates new certificates. Copy node.crt and node.key to /etc/leto; the node uses them within a minute. If the CA expires, replace ca.crt as well."
+      - alert: LetoBackupIsOld
+        # A node forgets the backups that it has served when it restarts; Prometheus remembers them.
+        expr: time() - max by (job) (max_over_time(leto_last_backup_timestamp_seconds[2d])) > 26 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had no backup for more than a day."
+          remedy: "Run `leto backup` and check its cron job, or set `-archive`."
+      - alert: LetoArchiveFails
+        expr: leto_health_condition{condition="archive_fails"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its archive, so recent moments cannot be restored from it."
+          remedy: "`leto status` shows the reason. Check the disk of `-archive`, or lower `-archive-keep`."
       - alert: LetoClockIsOff
         expr: abs(leto_clock_off_seconds) > 1
         for: 5m

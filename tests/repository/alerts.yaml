@@ -2,6 +2,20 @@
 rule_files: [../../examples/monitoring/alerts.yaml]
 evaluation_interval: 10s
 tests:
+  - name: Backups stop in one cluster; in the other, the node has only restarted
+    interval: 1m
+    input_series:
+      - {series: 'leto_last_backup_timestamp_seconds{job="leto-a", instance="a1"}', values: -93000x70}
+      - {series: 'leto_last_backup_timestamp_seconds{job="leto-b", instance="b1"}', values: -3600x5 -999999x65}
+      - {series: 'leto_health_condition{job="leto-b", instance="b1", condition="archive_fails"}', values: 1x70}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="LetoBackupIsOld", alertstate="firing"}', eval_time: 65m, exp_samples: []}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing", alertname=~".*(Backup|Archive).*"})
+        eval_time: 72m
+        exp_samples:
+          - {labels: '{alertname="LetoBackupIsOld", job="leto-a"}', value: 1}
+          - {labels: '{alertname="LetoArchiveFails", job="leto-b"}', value: 1}
+
   - name: All is well, in two clusters
     interval: 10s
     input_series:

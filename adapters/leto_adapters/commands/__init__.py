@@ -4,9 +4,10 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 0 for success, 1 for failure, and 2 for invalid arguments.
 
 - `status` reports the health of every member of a cluster.
-- `backup` saves all data to a file, and `restore` creates a new cluster from that file.
+- `backup` saves all data to a file, and `restore` creates a new cluster from that file, or from
+  a past moment (`point_in_time`).
 - `repair` creates a new cluster from the damaged data directories of stopped nodes.
-- `check` and `inspect` read the data directory of a stopped node.
+- `check` and `inspect` read the data directory of a stopped node; `inspect` also reads archives.
 - `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
 - `certs` creates TLS certificates.
 - `split` splits a shard, and `move` replaces a member.
@@ -23,14 +24,14 @@ from typing import Final
 COMMANDS: Final[Mapping[str, str]] = {
     "status": "Show the members of a cluster and their problems.",
     "backup": "Write all data of a running cluster to a file.",
-    "restore": "Create the data directory for the first node of a new cluster from a backup.",
+    "restore": "Create the first node of a new cluster from a backup, or from a past moment.",
     "repair": "Create the first node of a new cluster from the damaged directories of all voters.",
     "split": "Turn some members into a new shard, which owns half of the data.",
     "move": "Replace a member of a shard by a new node.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",
     "export": "Write all keys of a running cluster to a dump.rdb for redis-server.",
     "check": "Check the data directory of a stopped node, or a backup.",
-    "inspect": "Print the log of a stopped node.",
+    "inspect": "Print the log of a stopped node, or of an archive.",
     "certs": "Create a CA, and certificates for nodes and clients.",
 }
 """The summary of each subcommand, in the order of `leto -h`."""

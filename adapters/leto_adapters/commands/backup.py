@@ -120,6 +120,8 @@ def fetch_backup(
             if not is_local:
                 _check_slots(descriptions, may_have_gaps=bool(fetch.errors))
             exit_code = consume(descriptions, _fetch_chunks(list(sources)))
+            if not rdb_option and not fetch.errors:
+                _report_backup_done(list(sources))
         if fetch.errors:
             missing_text = " and ".join(find_missing_slots(descriptions))
             raise Failed(f"the slots {missing_text} were not saved: {'; '.join(fetch.errors)}")
@@ -261,6 +263,13 @@ def _parse_fields(reply: Reply) -> Mapping[str, str | int]:
         for name, value in zip(names, values, strict=True)
         if isinstance(name, bytes) and isinstance(value, bytes | int)
     }
+
+
+def _report_backup_done(sources: Sequence[Client]) -> None:
+    """Let the nodes record the time of a complete backup. Older releases reply with an error."""
+    for source in sources:
+        with suppress(Failed):
+            source.execute("RAFT", "BACKUP", "DONE")
 
 
 def _fetch_chunks(sources: Sequence[Client]) -> Iterator[tuple[int, bytes]]:

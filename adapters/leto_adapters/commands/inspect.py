@@ -1,61 +1,122 @@
-"""`leto inspect`: print the log entries of a stopped node.
+"""`leto inspect`: print the log entries of a stopped node, or of an archive.
 
-Client data is escaped, so it cannot inject control sequences into the terminal.
+Client data is escaped, so it cannot inject control sequences into the terminal. Times are those
+that `leto restore --before` compares with; see `leto.archive.replay`.
 """
 
 import json
+import os
+import sys
+from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import UTC, datetime
-from typing import Final
+from typing import TypeAlias
 
+from leto.archive.replay import correction_after
+from leto.kv import KeyValueMachine
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
-from leto.resp import Request, RequestParser
+from leto.raft.types import Index
+from leto.resp import Request
 from leto.resp.quoting import quote_arg
-from leto.server.log.entries import batch_spans, decode_stamp
-from leto.wal import Corrupt
+from leto.server.log.entries import decode_entry_requests, decode_stamp
+from leto.wal import Corrupt, Recovered
+from leto_adapters.archive.folders import Folder, find_folders, format_time
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.stored_node import open_stopped_directory, read_log
+from leto_adapters.commands.stored_node import open_stopped_directory, read_log, read_snapshot
 from leto_adapters.commands.subcommand import Failed
 
-_NO_LIMIT: Final = 1 << 30
+_CorrectedEntries: TypeAlias = Iterator[tuple[Entry, int]]
+"""Entries, each with the offset in milliseconds from its timestamp to Unix time."""
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run `leto inspect`; return 0 if the log is intact."""
     parser = subcommand.Parser("inspect")
-    parser.add_path("path", "data directory of a stopped node", "DIR")
-    parser.add_argument("--from", type=int, default=1, metavar="INDEX", help="first entry")
+    parser.add_path("path", "data directory of a stopped node, or an archive", "DIR")
+    parser.add_argument(
+        "--from", dest="first", type=int, default=1, metavar="INDEX", help="first entry"
+    )
     parser.add_argument("--to", type=int, metavar="INDEX", help="last entry")
+    parser.add_argument(
+        "--find",
+        type=lambda text: os.fsencode(text).lower(),
+        default=b"",
+        metavar="TEXT",
+        help="print only requests that contain this text, in upper or lower case; it is also found"
+        " in transactions, and in the writes of scripts",
+    )
     parser.add_switch("--json", "print a line of JSON for each entry")
     options = parser.parse_args(arguments)
 
-    def print_entries() -> int:
-        """Print the entries from `--from` to `--to`; then raise `Failed` if the log is corrupt."""
-        with open_stopped_directory(options.path) as directory:
-            log = read_log(directory)
-        first, last = getattr(options, "from"), options.to
-        for entry in log.entries:
-            if first <= entry.id.index and (last is None or entry.id.index <= last):
-                print(
-                    json.dumps(entry_to_json(entry))
-                    if options.json
-                    else "\n".join(format_entry(entry))
-                )
-        if isinstance(log.outcome, Corrupt):
-            raise Failed(f"{options.path} is damaged: {log.outcome}")
+    def print_logs() -> int:
+        """Print the log of each folder if the path is an archive, or else the node's log."""
+        folders = find_folders(options.path)
+        for folder in folders:
+            print(f"{folder.path}:", file=sys.stderr, flush=True)
+            _print_entries(_read_archived_entries(folder, options.first), options)
+        if not folders:
+            _print_entries(_read_stored_entries(options), options)
         return 0
 
-    return subcommand.run("inspect", print_entries)
+    return subcommand.run("inspect", print_logs)
 
 
-def entry_to_json(entry: Entry) -> Mapping[str, object]:
+def _read_archived_entries(folder: Folder, first_index: Index) -> _CorrectedEntries:
+    """Yield the entries of an archive's folder from `first_index` on, and report any gaps."""
+    last_index, correction_ms = 0, 0
+    for batch in folder.read_batches(first_index - 1):
+        batch_index = batch.entries[0].id.index
+        if batch_index != last_index + 1:
+            correction_ms = batch.correction_ms
+        if 0 < last_index < batch_index - 1:
+            gap_text = f"the entries {last_index + 1} to {batch_index - 1} are missing"
+            print(gap_text, file=sys.stderr, flush=True)
+        for entry in batch.entries:
+            if entry.id.index > last_index:
+                yield entry, correction_ms
+                last_index, correction_ms = entry.id.index, correction_after(entry, correction_ms)
+        correction_ms = batch.correction_ms
+
+
+def _read_stored_entries(options: Namespace) -> _CorrectedEntries:
+    """Yield the entries in a data directory; then raise `Failed` if the log is corrupt."""
+    with open_stopped_directory(options.path) as directory:
+        log = read_log(directory)
+        head = log.outcome.head if isinstance(log.outcome, Recovered) else None
+        snapshot = None if head is None else head.snapshot
+        machine = None if snapshot is None else read_snapshot(directory, snapshot)
+    correction_ms = machine.correction_ms if isinstance(machine, KeyValueMachine) else 0
+    for entry in log.entries:
+        yield entry, correction_ms
+        correction_ms = correction_after(entry, correction_ms)
+    if isinstance(log.outcome, Corrupt):
+        raise Failed(f"{options.path} is damaged: {log.outcome}")
+
+
+def _print_entries(entries: _CorrectedEntries, options: Namespace) -> None:
+    """Print the entries that `--from`, `--to` and `--find` select."""
+    for entry, correction_ms in entries:
+        is_in_range = options.first <= entry.id.index and (
+            options.to is None or entry.id.index <= options.to
+        )
+        if not is_in_range or (options.find and not _matching_requests(entry, options.find)):
+            continue
+        if options.json:
+            print(json.dumps(entry_to_json(entry, correction_ms)))
+        else:
+            print("\n".join(format_entry(entry, correction_ms, options.find)))
+    sys.stdout.flush()
+
+
+def entry_to_json(entry: Entry, correction_ms: int = 0) -> Mapping[str, object]:
     r"""Convert a log entry to JSON data. Bytes that are not UTF-8 are escaped, as in `\xff`."""
     fields: dict[str, object] = {"index": entry.id.index, "term": entry.id.term}
     match entry.payload:
         case Command(data=data):
-            fields["unix_ms"], requests = _decode_batch(data)
-            fields["requests"] = [[_decode_arg(arg) for arg in request] for request in requests]
+            fields["unix_ms"] = decode_stamp(data) + correction_ms
+            fields["requests"] = [
+                [_decode_arg(arg) for arg in request] for request in decode_entry_requests(data)
+            ]
         case Configuration() as configuration:
             fields["members"] = [
                 {"name": member.name, "role": member.role.value, "address": member.address}
@@ -66,19 +127,17 @@ def entry_to_json(entry: Entry) -> Mapping[str, object]:
     return fields
 
 
-def format_entry(entry: Entry) -> Iterator[str]:
-    """Format a log entry as text, with one line per request: index, term, time and arguments.
+def format_entry(entry: Entry, correction_ms: int = 0, search_text: bytes = b"") -> Iterator[str]:
+    """Format a log entry as text: index, term, time and arguments of each matching request.
 
-    An entry without requests only advances the cluster's clock, and is shown as "time passes". The
-    slice `[:-6]` removes the UTC offset `+00:00`, which `Z` replaces.
+    An entry without requests only advances the cluster's clock, and is shown as "time passes".
     """
     prefix = f"{entry.id.index} {entry.id.term}"
     match entry.payload:
         case Command(data=data):
-            unix_ms, requests = _decode_batch(data)
-            time = datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(timespec="milliseconds")
-            for request in requests or [(b"time", b"passes")]:
-                yield f"{prefix} {time[:-6]}Z {' '.join(map(quote_arg, request))}"
+            time = format_time(decode_stamp(data) + correction_ms)
+            for request in _matching_requests(entry, search_text) or [(b"time", b"passes")]:
+                yield f"{prefix} {time} {' '.join(map(quote_arg, request))}"
         case Configuration() as configuration:
             members = [
                 f"{member.name}={member.role.value}@{member.address}"
@@ -89,15 +148,15 @@ def format_entry(entry: Entry) -> Iterator[str]:
             yield f"{prefix} a leader begins its term"
 
 
-def _decode_batch(data: bytes) -> tuple[int, Sequence[Request]]:
-    """Return the timestamp (Unix milliseconds) and the requests of a command entry's data.
-
-    The data holds batches of RESP requests, and `batch_spans` yields the byte range of each.
-    """
-    parser = RequestParser()
-    for _, _, start, end, _ in batch_spans(data):
-        parser.feed(data[start:end])
-    return decode_stamp(data), parser.take(_NO_LIMIT)
+def _matching_requests(entry: Entry, search_text: bytes) -> list[Request]:
+    """Return the entry's requests that have the lower-case `search_text` in an argument."""
+    if not isinstance(entry.payload, Command) or search_text not in entry.payload.data.lower():
+        return []
+    return [
+        request
+        for request in decode_entry_requests(entry.payload.data)
+        if any(search_text in arg.lower() for arg in request)
+    ]
 
 
 def _decode_arg(arg: bytes) -> str:

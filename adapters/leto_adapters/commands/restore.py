@@ -20,9 +20,10 @@ from leto.levels import COMMAND_LEVEL
 from leto.server.sharding.restored_log import RestoredLog
 from leto.wal import SyncFile, WriteAt
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.backup_file import Backup, read_backup
+from leto_adapters.commands.backup_file import Backup
 from leto_adapters.commands.disk_backup import restore_for_program
 from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
+from leto_adapters.commands.point_in_time import add_cutoff_flags, open_backups
 from leto_adapters.commands.shards import ALL_SLOTS, parse_slot_range
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.disk import Files
@@ -32,8 +33,14 @@ def main(arguments: Sequence[str]) -> int:
     """Run `leto restore`; return 0 once the data directory is ready."""
     parser = subcommand.Parser("restore")
     parser.add_argument(
-        "file", nargs="?", type=Path, metavar="FILE", help="a file from `leto backup`"
+        "sources",
+        type=Path,
+        nargs="*",
+        metavar="PATH",
+        help="a file from `leto backup`; or an archive or a stopped node's data directory, whose"
+        " log is replayed, and any backup files to start from",
     )
+    add_cutoff_flags(parser)
     add_new_node_flags(parser)
     parser.add_argument(
         "--slot", type=int, metavar="N", help="restore only the shard that owns this slot"
@@ -49,9 +56,9 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     if options.slot is not None and options.slots is not None:
         parser.error("give either --slot or --slots")
-    if options.empty == (options.file is not None) or (options.empty and options.slots is None):
-        parser.error("give a FILE, or --empty with --slots")
-    restore = _restore_empty if options.empty else _restore_backup
+    if options.empty == bool(options.sources) or (options.empty and options.slots is None):
+        parser.error("give a PATH, or --empty with --slots")
+    restore = _restore_empty if options.empty else _restore_sources
     return subcommand.run("restore", lambda: restore(options))
 
 
@@ -73,14 +80,19 @@ def _restore_empty(options: Namespace) -> int:
     return 0
 
 
-def _restore_backup(options: Namespace) -> int:
+def _restore_sources(options: Namespace) -> int:
+    """Restore a backup file, or the result of a replay up to a past moment, and return 0."""
+    with open_backups(options) as backups:
+        return _restore_backup(options, backups)
+
+
+def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
     """Restore the chosen part of the backup, print the next steps, and return 0.
 
     Raises:
         Failed: The backup lacks the slots or needs a newer release, or the directory is not empty.
         OSError: A file cannot be read or written.
     """
-    backups = read_backup(options.file)
     backup = _select_backup(backups, options.slot, options.slots)
     description, slots = backup.description, _slots_of(backup)
     if int(description["command_level"]) > COMMAND_LEVEL:

@@ -80,24 +80,25 @@ def read_snapshot(directory: int, snapshot: SnapshotMark) -> KeyValueMachine | C
     """
     if not has_file(snapshot):
         return None
-    reader, machine, is_first_chunk = SnapshotReader(snapshot), KeyValueMachine(), True
-    is_key_value = False
+    # Verify the file first, because damaged bytes can make the machine raise anything.
+    verifier = SnapshotReader(snapshot)
+    while (read_op := verifier.step) is not None:
+        if (corruption := verifier.feed(_perform_read(directory, read_op))) is not None:
+            return corruption
+    reader, machine = SnapshotReader(snapshot), KeyValueMachine()
+    magic = _perform_read(directory, ReadAt(reader.file, 0, len(KV_SNAPSHOT_MAGIC)))
+    if magic != KV_SNAPSHOT_MAGIC:
+        return None
     machine.begin_restore()
     try:
         while (read_op := reader.step) is not None:
             chunk = _perform_read(directory, read_op)
-            corruption = reader.feed(chunk)
-            if corruption is not None:
-                return corruption
-            is_key_value |= is_first_chunk and chunk.startswith(KV_SNAPSHOT_MAGIC)
-            is_first_chunk = False
-            if is_key_value:
-                machine.restore_chunk(chunk)
-        if is_key_value:
-            machine.finish_restore()
+            reader.feed(chunk)
+            machine.restore_chunk(chunk)
+        machine.finish_restore()
     except SnapshotUnreadable as error:
         return Corrupt(snapshot_name(snapshot.last_included), 0, str(error))
-    return machine if is_key_value else None
+    return machine
 
 
 def latest_configuration(recovered: Recovered) -> Configuration:

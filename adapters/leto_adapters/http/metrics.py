@@ -55,6 +55,7 @@ _GAUGES: Final = {
     "leto_nodes_that_differ": "Nodes whose data differed in the last comparison",
     "leto_disk_full_in_seconds": "Time until the disk is full, if it keeps filling as in the last hours",
     "leto_certificate_ends_timestamp_seconds": "Unix time of the earliest expiry in the node's certificate chain",
+    "leto_last_backup_timestamp_seconds": "Unix time of the last backup from this node or in its archive; 0 if it knows none",
     "leto_clock_off_seconds": "How far the node's clock is ahead of the clocks of the majority",
     "leto_spare_voters": "Voters that the cluster can still lose without a stop of writes",
     "leto_memory_max_bytes": "Memory that the process may use",
@@ -198,6 +199,7 @@ def _gauge_values(
         "leto_certificate_ends_timestamp_seconds",
         certificate_expires_at_ms and certificate_expires_at_ms / 1000,
     )
+    yield "leto_last_backup_timestamp_seconds", server.last_backup_at_ms / 1000
     yield "leto_clock_off_seconds", clock_skew_ms(server) / 1000
     yield "leto_spare_voters", spare_voter_count(server)
     yield "leto_memory_max_bytes", usage.memory_max_bytes if usage else None

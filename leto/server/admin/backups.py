@@ -7,6 +7,9 @@ NEXT. `redis-cli --rdb` sends SYNC instead, and receives the whole dump without 
 Nothing is written to this node's disk, except by a state machine on disk. That writes a temporary
 copy first, and its chunks are empty until then.
 
+With RAFT BACKUP DONE, the client reports that it has stored and verified a backup, which sets the
+metric for the age of the last one.
+
 Invariants:
     1. The copy is the state after one log entry. Unless LOCAL is given, it contains every write
        that was acknowledged before BEGIN.
@@ -23,7 +26,7 @@ from leto.kv.errors import wrong_arity
 from leto.kv.rdb import RdbDialect
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.actions import Readable
-from leto.resp import ErrorReply, MapReply, Reply, Request
+from leto.resp import OK, ErrorReply, MapReply, Reply, Request
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.connection_state import BackupStream
 from leto.server.clients.connections import ClientConnection
@@ -70,7 +73,7 @@ class BackupCommands:
         request: Request,
         pending: PendingAdminReply,
     ) -> None:
-        """Serve RAFT BACKUP BEGIN, RAFT BACKUP NEXT, or SYNC.
+        """Serve RAFT BACKUP BEGIN, RAFT BACKUP NEXT, RAFT BACKUP DONE, or SYNC.
 
         Except with LOCAL, a backup starts after a read barrier, so that it is up to date. `member`
         is this node's Raft side. `pending` is the placeholder for the reply; its `transform`
@@ -121,6 +124,9 @@ class BackupCommands:
                 start_backup()
             case [_, _, b"NEXT"]:
                 self._send_next_chunk(connection, pending)
+            case [_, _, b"DONE"]:
+                self._status.record_backup(self._status.turn.unix_ms)
+                pending.reply(OK)
             case _:
                 pending.reply(wrong_arity("raft|backup"))
 

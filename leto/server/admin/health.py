@@ -153,6 +153,17 @@ def _check_certificate(server: ServerStatus) -> Iterator[Condition]:
     )
 
 
+def _check_archive(server: ServerStatus) -> Iterator[Condition]:
+    """Check that the archive for point-in-time recovery, if there is one, can be written."""
+    if server.archive_error is not None:
+        yield Condition(
+            "archive_fails",
+            Severity.WARNING,
+            f"{server.settings.name} cannot write its archive, so recent moments cannot be restored"
+            f" from it: {server.archive_error}. Check the disk of -archive, or lower -archive-keep",
+        )
+
+
 def _check_clock(server: ServerStatus) -> Iterator[Condition]:
     """Check that this node's wall clock agrees with those of the majority."""
     skew_ms = clock_skew_ms(server)
@@ -207,6 +218,7 @@ _NODE_CHECKS: Final[tuple[Callable[[ServerStatus], Iterator[Condition]], ...]] =
     _check_disk_space,
     _check_admission,
     _check_certificate,
+    _check_archive,
     _check_clock,
     check_memory,
 )

@@ -48,7 +48,7 @@ command(
     "Use all features of this release, once all nodes run it; after that no node can go back",
 )
 command(
-    "RAFT BACKUP (BEGIN [LOCAL | RDB | RDB-REDIS-7 | RDB-REDIS-8.8 | RDB-VALKEY] | NEXT)",
+    "RAFT BACKUP (BEGIN [LOCAL | RDB | RDB-REDIS-7 | RDB-REDIS-8.8 | RDB-VALKEY] | NEXT | DONE)",
     "0.2.0",
     "Freeze all data, then return it in parts; `leto backup` uses this command",
 )

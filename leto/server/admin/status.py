@@ -60,6 +60,9 @@ class ServerStatus:
     process_usage: Callable[[], ProcessUsage] | None = None
     member: LocalMember | None = None
     certificate_expires_at_ms: int | None = None  # Unix time; None without TLS
+    # The Unix time of the newest backup that this process has served, or has found in its archive.
+    last_backup_at_ms: int = 0
+    archive_error: str | None = None  # why the archive cannot be written; the archiver sets it
     started_at: Micros | None = None
     # The key-value frontend sets the remaining fields.
     store: KeyValueMachine | None = None
@@ -123,6 +126,10 @@ class ServerStatus:
     def eviction_parameters(self) -> dict[bytes, bytes]:
         """The values of `maxmemory-policy` and of the parameters that limit eviction."""
         return eviction_parameters({} if self.store is None else self.store.settings)
+
+    def record_backup(self, unix_ms: int) -> None:
+        """Record that a backup of the state at this time is complete."""
+        self.last_backup_at_ms = max(self.last_backup_at_ms, unix_ms)
 
     def reset_stats(self) -> None:
         """Reset the statistics in INFO, for CONFIG RESETSTAT."""

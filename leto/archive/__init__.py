@@ -1,0 +1,12 @@
+"""The archive for point-in-time recovery: periodic backups, and the committed entries since.
+
+A node archives entries when it has applied them. So an archive never has an entry that is truncated
+later, and it does not depend on the files of the write-ahead log, which are recycled. It has a gap
+where the node has installed a leader's snapshot, or could not write the archive. A new backup
+follows each gap.
+
+The package does no I/O; `leto_adapters.archive` reads and writes the files.
+    - `log_files`: the format of the files with entries.
+    - `catalog`: when a backup is due, which files have expired, and which are needed for a replay.
+    - `replay`: applying entries to a backup, up to a time or an index.
+"""

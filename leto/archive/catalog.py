@@ -1,0 +1,84 @@
+"""The list of an archive's files, and the decisions that follow from it.
+
+Invariants:
+    1. No file expires that is needed to restore a moment within the retention period.
+    2. The newest backup never expires.
+"""
+
+from typing import Final
+
+import attrs
+
+from leto.raft.types import Index
+
+BACKUP_INTERVAL_MS: Final = 24 * 3_600_000
+
+# A backup is also due after much log, which bounds the time of a replay. The factor keeps such
+# backups below a fifth of the archive.
+_LOG_BYTES_PER_BACKUP_BYTE: Final = 4
+_LOG_BYTES_PER_BACKUP_MIN: Final = 256 << 20
+
+
+@attrs.frozen(kw_only=True)
+class ArchivedBackup:
+    """A backup of the state after entry `index`, which was taken at the time `unix_ms`."""
+
+    file_name: str
+    index: Index
+    unix_ms: int
+    size_bytes: int
+
+
+@attrs.frozen(kw_only=True)
+class ArchivedLog:
+    """A file with consecutive entries from `first_index` on."""
+
+    file_name: str
+    first_index: Index
+    size_bytes: int
+
+
+@attrs.frozen
+class Catalog:
+    """The files that one node has archived for one cluster.
+
+    Attributes:
+        backups: The backups, sorted by index and time.
+        logs: The log files, sorted by index.
+    """
+
+    backups: tuple[ArchivedBackup, ...]
+    logs: tuple[ArchivedLog, ...]
+
+    def logs_after(self, index: Index) -> tuple[ArchivedLog, ...]:
+        """Return the log files that may have entries after `index`."""
+        starting_count = sum([log.first_index <= index + 1 for log in self.logs])
+        return self.logs[max(starting_count - 1, 0) :]
+
+    def is_backup_due(self, *, gap_end_index: Index, unix_ms: int, retention_ms: int) -> bool:
+        """Return whether a new backup is needed at the time `unix_ms`.
+
+        `gap_end_index` is the last entry that the log files lack. An older backup cannot be
+        replayed up to the present.
+        """
+        if not self.backups or self.backups[-1].index < gap_end_index:
+            return True
+        newest = self.backups[-1]
+        log_bytes = sum([log.size_bytes for log in self.logs if log.first_index > newest.index])
+        log_bytes_max = max(
+            _LOG_BYTES_PER_BACKUP_MIN, _LOG_BYTES_PER_BACKUP_BYTE * newest.size_bytes
+        )
+        age_ms = unix_ms - newest.unix_ms
+        return log_bytes >= log_bytes_max or age_ms >= min(BACKUP_INTERVAL_MS, retention_ms)
+
+    def expired_file_names(self, oldest_needed_ms: int) -> list[str]:
+        """Return the files that no restore of a moment from `oldest_needed_ms` on would read."""
+        old_backups = [backup for backup in self.backups if backup.unix_ms < oldest_needed_ms]
+        if not old_backups:
+            return []
+        oldest_kept = old_backups[-1]
+        expired_log_count = len(self.logs) - len(self.logs_after(oldest_kept.index))
+        return [
+            *[backup.file_name for backup in old_backups[:-1]],
+            *[log.file_name for log in self.logs[:expired_log_count]],
+        ]

@@ -1,0 +1,44 @@
+"""When a backup is due, and which files expire."""
+
+import pytest
+
+from leto.archive.catalog import BACKUP_INTERVAL_MS, ArchivedBackup, ArchivedLog, Catalog
+
+WEEK_MS = 7 * BACKUP_INTERVAL_MS
+
+
+def catalog(log_bytes=1):
+    """Backups of the entries 10, 20 and 30 at the times 100, 200 and 300."""
+    backups = [
+        ArchivedBackup(file_name=f"b{index}", index=index, unix_ms=10 * index, size_bytes=1)
+        for index in (10, 20, 30)
+    ]
+    logs = [
+        ArchivedLog(file_name=f"l{index}", first_index=index, size_bytes=log_bytes)
+        for index in (5, 15, 25, 31)
+    ]
+    return Catalog(tuple(backups), tuple(logs))
+
+
+@pytest.mark.parametrize(
+    "oldest_needed_ms, expired",
+    [
+        (100, []),
+        (200, []),
+        (201, ["b10", "l5"]),
+        (WEEK_MS, ["b10", "b20", "l5", "l15", "l25"]),
+    ],
+)
+def test_the_last_backup_before_the_retention_period_and_its_log_stay(oldest_needed_ms, expired):
+    assert expired == catalog().expired_file_names(oldest_needed_ms)
+
+
+def test_a_backup_is_due_at_first_after_a_gap_after_a_day_and_after_much_log():
+    calm = {"gap_end_index": 30, "unix_ms": 400, "retention_ms": WEEK_MS}
+
+    assert not catalog().is_backup_due(**calm)
+    assert Catalog((), ()).is_backup_due(**calm)
+    assert catalog().is_backup_due(**calm | {"gap_end_index": 31})
+    assert catalog().is_backup_due(**calm | {"unix_ms": 300 + BACKUP_INTERVAL_MS})
+    assert catalog().is_backup_due(**calm | {"retention_ms": 100})
+    assert catalog(log_bytes=1 << 30).is_backup_due(**calm)
