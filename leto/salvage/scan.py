@@ -6,7 +6,6 @@ in `5@1, damaged frame, 6@3` nothing seems to be missing, but the damaged frame 
 """
 
 from collections.abc import Iterator
-from typing import Final
 
 import attrs
 
@@ -15,10 +14,8 @@ from leto.raft.entries import Entry, SnapshotMark
 from leto.raft.errors import LetoError
 from leto.raft.types import EntryId, Index
 from leto.wal import LOG_READ_BYTES, Frame, Owner, Position, SegmentHead, SegmentReader
-from leto.wal.frames import HEADER_BYTES
+from leto.wal.frames import FRAME_MAGIC, HEADER_BYTES
 from leto.wire.values import NO_CLUSTER, U32
-
-_FRAME_MAGIC: Final = b"\x1eLeW"  # starts each frame header; the size of the record follows
 
 
 class CannotSalvage(LetoError):
@@ -197,7 +194,7 @@ def _offsets_to_resume_at(segment: _Segment, content: bytes) -> Iterator[int]:
     offset = 0
     while True:
         parsed_bytes = segment.frames[-1][1] if segment.frames else 0
-        offset = content.find(_FRAME_MAGIC, max(offset, parsed_bytes))
+        offset = content.find(FRAME_MAGIC, max(offset, parsed_bytes))
         if offset < 0 or offset + HEADER_BYTES > len(content):
             return
         probe = SegmentReader(segment.number, begin=offset)
@@ -206,4 +203,4 @@ def _offsets_to_resume_at(segment: _Segment, content: bytes) -> Iterator[int]:
             offset += 1
             continue
         yield offset
-        offset += HEADER_BYTES + U32.unpack_from(content, offset + len(_FRAME_MAGIC))[0]
+        offset += HEADER_BYTES + U32.unpack_from(content, offset + len(FRAME_MAGIC))[0]

@@ -9,7 +9,8 @@ import attrs
 
 REJOIN_REMEDY: Final = (
     "Check the disk. Then LEAVE this node's name on a live member, move the data directory "
-    "away, and start the node again with -join: it fetches everything from the others."
+    "away, and start the node again with -join: it fetches everything from the others. "
+    "If all nodes are damaged, change nothing, and use `leto repair`."
 )
 UPGRADE_REMEDY: Final = "Start a Leto at least as new as the one that wrote this directory."
 

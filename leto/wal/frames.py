@@ -35,13 +35,13 @@ from leto.ropes import LONG_BYTES, Body, Rope
 from leto.wal.records import NOWHERE, Position, Record, decode_record, encode_record
 from leto.wire.values import U32, U64, MalformedError
 
-_MAGIC: Final = b"\x1eLeW"
+FRAME_MAGIC: Final = b"\x1eLeW"
 # Magic, record size, sequence number, sync mark (segment, offset), record checksum.
 _CHECKSUMMED_HEADER: Final = Struct(">4sIQQQI")
 _HEADER: Final = Struct(_CHECKSUMMED_HEADER.format + "I")  # followed by the header's checksum
 HEADER_BYTES: Final = _HEADER.size
 
-END_MARKER: Final = bytes(len(_MAGIC))
+END_MARKER: Final = bytes(len(FRAME_MAGIC))
 """The zeros written after the last frame, which the next frame overwrites."""
 
 _PREFIX: Final = "wal-"
@@ -97,7 +97,7 @@ def _encode_header(
 ) -> bytes:
     """Encode a frame header, and append its checksum, which is seeded with the segment number."""
     fields = body_bytes, sequence, synced.segment, synced.offset, body_checksum
-    header = _CHECKSUMMED_HEADER.pack(_MAGIC, *fields)
+    header = _CHECKSUMMED_HEADER.pack(FRAME_MAGIC, *fields)
     return header + U32.pack(crc32(header, _checksum_seed(segment)))
 
 
@@ -230,8 +230,10 @@ class SegmentReader:
         zeros.
         """
         self.error = error
-        first_bytes = bytes(self._buffer[offset : offset + len(_MAGIC)])
-        torn_prefixes = (_MAGIC[:count] + END_MARKER for count in range(1, len(_MAGIC) + 1))
+        first_bytes = bytes(self._buffer[offset : offset + len(FRAME_MAGIC)])
+        torn_prefixes = (
+            FRAME_MAGIC[:count] + END_MARKER for count in range(1, len(FRAME_MAGIC) + 1)
+        )
         self.is_not_a_log = self._good_end_offset == 0 and not any(
             prefix.startswith(first_bytes) for prefix in torn_prefixes
         )
@@ -243,7 +245,7 @@ class SegmentReader:
             _HEADER.unpack_from(buffer, offset)
         )
         covered = buffer[offset : offset + _CHECKSUMMED_HEADER.size]
-        if magic != _MAGIC or crc32(covered, self._segment_checksum) != checksum:
+        if magic != FRAME_MAGIC or crc32(covered, self._segment_checksum) != checksum:
             return None
         return _Header(body_bytes, sequence, Position(synced_segment, synced_offset), body_checksum)
 
@@ -271,7 +273,7 @@ class SegmentReader:
         offset = min(self._skip_bytes, len(self._buffer))
         self._seen_sequence = max(self._seen_sequence, self.last_sequence)
         self._skip_bytes -= offset
-        while (magic_offset := self._buffer.find(_MAGIC, offset)) >= 0:
+        while (magic_offset := self._buffer.find(FRAME_MAGIC, offset)) >= 0:
             if len(self._buffer) - magic_offset < HEADER_BYTES:
                 self._discard_bytes(magic_offset)
                 return
@@ -288,7 +290,7 @@ class SegmentReader:
         self._skip_bytes += max(0, offset - len(self._buffer))
         # Keep the last bytes, which may be the start of the magic.
         self._discard_bytes(
-            min(len(self._buffer), max(offset, len(self._buffer) - len(_MAGIC) + 1))
+            min(len(self._buffer), max(offset, len(self._buffer) - len(FRAME_MAGIC) + 1))
         )
 
     def _discard_bytes(self, count: int) -> None:
