@@ -109,8 +109,13 @@ def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
 
 
 def role(server: ServerStatus) -> Reply:
-    """Build the reply to ROLE. The leader appears as the master, and followers as its replicas."""
+    """Build the reply to ROLE. The leader appears as the master, and followers as its replicas.
+
+    With `-standalone`, every node appears as a master without replicas.
+    """
     cluster_view = server.cluster_view
+    if server.settings.standalone:
+        return (b"master", 0 if cluster_view is None else cluster_view.raft.commit_index, ())
     if cluster_view is None:
         return (b"slave", b"", 0, b"connect", 0)
     status = cluster_view.raft
@@ -363,10 +368,13 @@ def _replication_fields(server: ServerStatus) -> InfoFields:
     """Yield the fields of INFO's Replication section. Offsets are Raft log indexes."""
     cluster_view = server.cluster_view
     if cluster_view is None:
-        yield "role", "slave"
+        yield "role", "master" if server.settings.standalone else "slave"
         return
     status = cluster_view.raft
-    if cluster_view.is_master:
+    if server.settings.standalone:
+        yield "role", "master"
+        yield "connected_slaves", 0  # a client that looked them up would find more masters
+    elif cluster_view.is_master:
         yield "role", "master"
         replicas = list(_replica_rows(cluster_view))
         yield "connected_slaves", sum(cluster_view.links.is_up(node_id) for node_id, *_ in replicas)
@@ -521,7 +529,7 @@ _SECTIONS: Final[dict[str, Callable[[ServerStatus], InfoFields]]] = {
     "Errorstats": _error_stats_fields,
     "Latencystats": _latency_stats_fields,
     # `redis-cli --cluster` requires this field.
-    "Cluster": lambda _: iter([("cluster_enabled", 1)]),
+    "Cluster": lambda server: iter([("cluster_enabled", int(not server.settings.standalone))]),
     "Health": _health_fields,
     "Raft": _raft_fields,
     "Groups": lambda _: iter(()),  # `leto.server.sharding.info` adds these fields
