@@ -87,6 +87,9 @@ PARTIAL_BATCHES_LEVEL: Final = 6
 
 # Level 7.
 
+SHARED_STATE_LEVEL: Final = 7
+"""Shards share their users, functions and settings; see `leto.kv.sharding.shared_state`."""
+
 STORE_ID_LEVEL: Final = 7
 """All shards store one common id; see `leto.kv.sharding.changes`."""
 

@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 from leto.control_commands import CLOCK, LEVEL
 from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, EVICT, RELAYED
 from leto.kv.sharding.changes import CHANGE_SHARD_MAP
+from leto.kv.sharding.shared_state import CHANGE_SHARED_STATE, STAMP, decode_shared_state
 from leto.kv.state import KeyValueState
 from leto.resp import OK, Reply, Request
 from leto.steps import Incremental, Steps
@@ -39,6 +40,17 @@ def _change_settings(state: KeyValueState, args: Request) -> Reply:
 
 def _change_shard_map(state: KeyValueState, args: Request) -> Reply:
     state.change_shard_map(args)
+    return OK
+
+
+def _change_shared_state(state: KeyValueState, args: Request) -> Reply:
+    """Stamp the state that the shards share and return it, or adopt the one in `args[1]`."""
+    if args[0] == STAMP:
+        state.stamp_shared_state()
+        return state.stored_shared_state.load().encode()
+    shared_state = decode_shared_state(args[1])
+    assert shared_state is not None, "a node checks the state before it proposes to adopt it"
+    state.adopt_shared_state(shared_state)
     return OK
 
 
@@ -76,6 +88,7 @@ CONTROL_HANDLERS: Final[dict[bytes, ControlHandler]] = {
     CHANGE_USERS: _change_users,
     CHANGE_SETTINGS: _change_settings,
     CHANGE_SHARD_MAP: _change_shard_map,
+    CHANGE_SHARED_STATE: _change_shared_state,
     CLOCK: _correct_clock,
     COMPARE: _check_consistency,
     EVICT: _evict,

@@ -17,7 +17,8 @@ from leto.kv.eviction import EvictionRules, parse_eviction_rules
 from leto.kv.generic import commands as keys
 from leto.kv.rdb import RdbDialect, write_dump
 from leto.kv.requests.transactions import watch_token_of
-from leto.kv.sharding.changes import BEGIN, StoredShardMap
+from leto.kv.sharding.changes import BEGIN, SPLIT, StoredShardMap
+from leto.kv.sharding.shared_state import SharedState, StoredSharedState
 from leto.kv.sharding.slots import first_session_id
 from leto.kv.storage.databases import LIBRARIES_DB, SETTINGS_DB, Databases, release_databases
 from leto.kv.storage.frozen_state import FrozenState
@@ -25,6 +26,7 @@ from leto.kv.storage.keyspace import DirtyKeys, Keyspace
 from leto.kv.storage.meter import Headroom
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
+from leto.levels import SHARED_STATE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.resp import Reply, Request, Simple
 from leto.sessions import SessionTable
@@ -140,6 +142,25 @@ class KeyValueState:
         return self.users.fingerprint, functions, settings
 
     @property
+    def stored_shared_state(self) -> StoredSharedState:
+        """The users, functions and settings as one value, with the version that shards compare."""
+        return StoredSharedState(self._databases)
+
+    def stamp_shared_state(self) -> None:
+        """Give the shared state a new version, in the name of the shard that owns slot 0."""
+        if self.shard_map is not None:
+            self.stored_shared_state.stamp(self.shard_map.owner_of(0).shard_id, self.unix_ms)
+
+    def adopt_shared_state(self, state: SharedState) -> None:
+        """Replace the users, functions and settings if `state` is newer, and call the hooks."""
+        stored = self.stored_shared_state
+        if state.version.number > stored.version.number:
+            stored.replace(state)
+            self.users.on_restored()
+            self._on_users_changed(state.version.number)  # the time of the original change
+            self.change_settings({})  # reloads what is derived from the settings
+
+    @property
     def stored_shard_map(self) -> StoredShardMap:
         """The stored form of the shard map, with the progress of the last split."""
         return StoredShardMap(self._databases)
@@ -147,13 +168,16 @@ class KeyValueState:
     def change_shard_map(self, args: Request) -> None:
         """Apply the arguments of a `CHANGE_SHARD_MAP` request, reload the map, and call the hook.
 
-        A new shard also starts its own range of session ids.
+        A new shard also starts its own range of session ids. At the first split, both shards have
+        the same users, functions and settings, so these get their first version.
         """
-        stored = self.stored_shard_map
+        stored, is_first_split = self.stored_shard_map, args[0] == SPLIT and self.shard_map is None
         stored.apply(self.shard_map, args)
         self.shard_map = shard_map = stored.load()
         if args[0] == BEGIN and shard_map is not None:
             self.session_table().number_from(first_session_id(shard_map.own_slots.start))
+        if is_first_split and self.command_level >= SHARED_STATE_LEVEL:
+            self.stamp_shared_state()
         self.on_shard_map_changed(args)
 
     @property

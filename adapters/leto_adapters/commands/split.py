@@ -34,6 +34,10 @@ _CROSSSLOT_CAVEAT: Final = (
     "note: no command has used keys of several slots in the last day, or since the nodes started."
     " Check your rarer jobs yourself: after the split, such commands get CROSSSLOT"
 )
+_STANDALONE_NOTE: Final = (
+    "note: after the split, DBSIZE, KEYS, SCAN, FLUSHALL, PUBSUB and keyspace events concern only"
+    " one shard. Unless your clients are Redis Cluster clients, start the nodes with -standalone yes"
+)
 _FAULT_TOLERANT_VOTERS_MIN: Final = 3
 
 
@@ -147,7 +151,8 @@ class _Split:
             raise Failed(
                 f"applications have used keys of several slots in one command in the last day: {crossslot_commands}."
                 " After a split, these commands get CROSSSLOT. Give their keys a common {hash tag}, or"
-                " repeat with --anyway"
+                " repeat with --anyway. For MGET, DEL, UNLINK, EXISTS and TOUCH, CONFIG SET"
+                " cross-shard-commands yes is enough"
             )
         self.is_checked = True
         print(_CROSSSLOT_CAVEAT, file=sys.stderr)
@@ -157,6 +162,8 @@ class _Split:
                 " All other clients need -writes forward",
                 file=sys.stderr,
             )
+        if any(info.get("cluster_enabled") == "1" for info in infos):
+            print(_STANDALONE_NOTE, file=sys.stderr)
 
     def _confirm_shard_sizes(self, leader: Leader) -> None:
         """Warn if a shard would not survive the loss of a node. On a terminal, ask to go on."""

@@ -7,4 +7,6 @@ Reading order:
 - `changes`: the log requests that change the shard map.
 
 `leto.server.sharding` decides when to write these requests.
+
+`shared_state` stores the users, functions and settings that all shards share.
 """

@@ -970,3 +970,8 @@ class Keyspace:
             return False
         self._expiry.remove_key(expires_at_ms, key, self.stamp_ms)
         return True
+
+
+def bucket_index_of(key: bytes) -> int:
+    """Return the index of a key's bucket, which is its position in a SCAN."""
+    return crc32(key) & _BUCKET_MASK

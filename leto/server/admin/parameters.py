@@ -5,7 +5,7 @@ Clients and tools adapt their behaviour to these parameters, so Leto offers thos
 meaning here. There are four kinds:
 
 - Adjustable parameters are stored in `RuntimeConfig`, and accept any valid value.
-- The parameters of eviction are part of the replicated state; see `leto.kv.eviction`.
+- The parameters of eviction and `cross-shard-commands` are read from the replicated state.
 - Tuning parameters control how Redis stores and replicates values. Leto accepts and reports them,
   so that programs that set them keep working, but they have no effect.
 - All others are fixed by the node's flags or by design, and accept only their current value.
@@ -27,6 +27,10 @@ from leto.resp import ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
 from leto.server.world import KeepAlive
 
+CROSS_SHARD_COMMANDS: Final = b"cross-shard-commands"
+"""The setting that allows MGET, DEL and others across slots; see `leto.server.sharding.scatter`."""
+
+_STORED_PARAMETERS: Final = (CROSS_SHARD_COMMANDS, *EVICTION_DEFAULTS)  # only in the state machine
 _KEYSPACE_EVENTS: Final = b"notify-keyspace-events"
 _MAXMEMORY: Final = b"maxmemory"
 _AUTO: Final = b"auto"  # each node derives `maxmemory` from its available memory
@@ -127,7 +131,7 @@ class ConfigChanges:
     @property
     def must_persist(self) -> bool:
         """True if the changes must go through the log; tuning parameters may be lost on restart."""
-        return not {_KEYSPACE_EVENTS, _MAXMEMORY, *EVICTION_DEFAULTS}.isdisjoint(self.cluster_wide)
+        return not {_KEYSPACE_EVENTS, _MAXMEMORY, *_STORED_PARAMETERS}.isdisjoint(self.cluster_wide)
 
     def apply(self, status: ServerStatus) -> None:
         """Apply the new values to this node's runtime configuration.
@@ -200,8 +204,8 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
             if isinstance(parsed, str):
                 return _config_set_error(display_name, parsed)
             changes.numeric_values[_NUMERIC_PARAMETERS[name].field] = parsed
-        elif name in EVICTION_DEFAULTS and status.store is not None:
-            stored_value = parse_eviction_parameter(name, value)
+        elif name in _STORED_PARAMETERS and status.store is not None:
+            stored_value = _parse_stored_parameter(name, value)
             if isinstance(stored_value, str):
                 return _config_set_error(display_name, stored_value)
             changes.cluster_wide[name] = stored_value
@@ -218,6 +222,13 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
             changes.cluster_wide[canonical_name] = value
     _omit_defaults_before_upgrade(status, changes.cluster_wide)
     return changes
+
+
+def _parse_stored_parameter(name: bytes, value: bytes) -> bytes | str:
+    """Return the value to store for one of the `_STORED_PARAMETERS`, or why it is invalid."""
+    if name != CROSS_SHARD_COMMANDS:
+        return parse_eviction_parameter(name, value)
+    return value.lower() if value.lower() in _YES_OR_NO else "argument must be 'yes' or 'no'"
 
 
 def _omit_defaults_before_upgrade(status: ServerStatus, settings: dict[bytes, bytes]) -> None:
@@ -306,12 +317,14 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
     is_replica = is_follower and not settings.standalone
     leader_address = (status.leader_address or "") if is_replica else ""
     has_password = not status.access_control.default_user.needs_no_password
+    stored_settings = {} if status.store is None else status.store.settings
     tuning = {**TUNING_DEFAULTS, **runtime_config.tuning}
     parameters = {
         b"appendfsync": b"always",
         b"appendonly": b"yes",
         b"bind": settings.listen_address.host.encode() or b"*",
         b"cluster-enabled": b"no" if settings.standalone else b"yes",
+        CROSS_SHARD_COMMANDS: stored_settings.get(CROSS_SHARD_COMMANDS, b"no"),
         b"daemonize": b"no",
         b"databases": b"%d" % DATABASE_COUNT,
         b"io-threads": b"1",

@@ -3,6 +3,7 @@
 
 The node queries the other members and merges their responses (scatter-gather), because applications
 use PUBSUB to count their own processes. A node that does not respond in time is left out.
+Redis Cluster clients ask every node and add up the replies, so they get only this node's.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,6 +13,7 @@ from typing import Final, TypeAlias
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.admin.leader_commands import LeaderCommands
 from leto.server.admin.status import ServerStatus
+from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.clients.pubsub import PATTERNS_SUBCOMMAND, PUBSUB_COMMAND
 from leto.server.host.timers import Timers
@@ -40,6 +42,7 @@ class PubSubCommand:
         local_reply, subcommand = pubsub.pubsub_reply(request), request[1].upper()
         if (
             local_member is None
+            or connection.client_mode is ClientMode.CLUSTER
             or isinstance(local_reply, ErrorReply)
             or subcommand not in _MERGE_FUNCTIONS
         ):

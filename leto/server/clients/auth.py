@@ -44,7 +44,7 @@ from leto.server.clients.connection_state import (
     SubscriptionKind,
 )
 from leto.server.log.errors import LOADING, LOADING_DISK_FULL
-from leto.server.log.pending import PendingReply, PendingWrite
+from leto.server.log.pending import PendingBlocked, PendingReply, PendingWrite
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -312,7 +312,7 @@ class AccessControl:
         for connection in list(self._connected.values()):
             identity = connection.identity
             user = self.users.get(identity.name)
-            if user == old_users.get(identity.name):
+            if user == old_users.get(identity.name) or _is_node_itself(connection):
                 continue
             if user is None or not _may_stay_connected(connection, identity, user, changed_at_ms):
                 self._close_client(connection)
@@ -404,6 +404,12 @@ def _is_raft_prove(request: Request) -> bool:
     return [arg.upper() for arg in request[:2]] == [b"RAFT", b"PROVE"]
 
 
+def _is_node_itself(connection: ClientState) -> bool:
+    """Return whether the client is another node that does not act as a user."""
+    identity = connection.identity
+    return identity.is_node and identity.name == DEFAULT_USER and connection.guard is None
+
+
 def _may_stay_connected(
     connection: ClientState, identity: ClientIdentity, user: User, changed_at_ms: int | None
 ) -> bool:
@@ -417,6 +423,7 @@ def _may_stay_connected(
     )
     if (
         identity.is_authenticated
+        and not identity.is_node  # it has shown the cluster secret, and needs no password
         and not logged_in_before_change
         and not user.accepts_password_hash(identity.password_hash)
     ):
@@ -431,6 +438,9 @@ def _may_stay_connected(
 def _is_acl_write(pending: PendingReply | bytes) -> bool:
     """Return whether an item of a connection's reply queue is a pending change of ACL users.
 
-    Such a write is an internal command, whose name follows a prefix of two words.
+    Such a write is an internal command, whose name follows a prefix of two words. In a sharded
+    cluster, it is an ACL command that waits for the other shards.
     """
+    if isinstance(pending, PendingBlocked):
+        return pending.requests[0][0].upper() == b"ACL"
     return isinstance(pending, PendingWrite) and pending.requests[0][2:3] == (CHANGE_USERS,)

@@ -27,6 +27,11 @@ class ClientMode(enum.Enum):
     CLUSTER = "cluster"  # has sent CLUSTER SLOTS, SHARDS or NODES
     SENTINEL = "sentinel"  # has sent SENTINEL
     NODE = "node"  # a node of an earlier release, which forwards commands as a client
+    SHARD = "shard"  # another node's proxy: see `leto.server.sharding.inbound`
+
+
+REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE, ClientMode.SHARD)
+"""The clients that get redirects, even from a node that forwards the requests of others."""
 
 
 def error_for_client(client_mode: ClientMode, error: ErrorReply, request: Request) -> ErrorReply:

@@ -416,7 +416,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self._has_more_requests = True
         else:
             requests = self._current_requests = self._parser.take(capacity)
-            self._has_more_requests = len(requests) == capacity
+            self._has_more_requests = (request_count := len(requests)) == capacity
+            self._owner.statistics.request_count += request_count
         if requests:
             self.last_command = requests[-1][:2]
             self._owner.serve(self, requests)

@@ -8,7 +8,7 @@ its reply. A large reply is sent in chunks, one per turn.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from leto.server.clients.command_stats import CommandStats
@@ -74,6 +74,7 @@ class ReplyQueue:
         self._just_sent_bytes = 0
         self._sent_in_turn = 0
         self._filter: ReplyFilter | None = None
+        self._head_callbacks: dict[PendingReply, Callable[[], None]] = {}  # see `call_at_head`
 
     @property
     def buffered_bytes(self) -> int:
@@ -115,6 +116,13 @@ class ReplyQueue:
     def insert_pending(self, pending: PendingReply, successor: PendingReply) -> None:
         """Queue `pending` just before `successor`, from which it has taken its requests."""
         self.items.insert(self.items.index(successor), pending)
+
+    def call_at_head(self, pending: PendingReply, callback: Callable[[], None]) -> None:
+        """Call `callback` once all replies before the unresolved `pending` have left the queue."""
+        if self.items[0] is pending:
+            callback()
+        else:
+            self._head_callbacks[pending] = callback
 
     def push(self, message: bytes) -> None:
         """Queue a push message ahead of the unresolved replies at the end of the queue.
@@ -159,6 +167,7 @@ class ReplyQueue:
             if isinstance(item, PendingReply):
                 item.drop()
         self.items.clear()
+        self._head_callbacks.clear()
         self.unbatched_reads.clear()
         self.partly_sent = None
 
@@ -223,6 +232,8 @@ class ReplyQueue:
                 blocked.on_head_of_queue()
             elif isinstance(head, DeferredReply):
                 head.on_head_of_queue()
+            elif head in self._head_callbacks:
+                self._head_callbacks.pop(head)()
             return head.encoded_reply is not None
         if not self.unbatched_reads or self.unbatched_reads[0] is not head:
             # A later write has taken these reads into its batch, so all must execute before it.

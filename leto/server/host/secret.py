@@ -49,7 +49,9 @@ LinkHandshake: TypeAlias = "Generator[Hello | Proof, PeerMessage, Hello | str]"
 """A generator that yields messages and is sent the peer's. It returns a `Hello` or an error text.
 """
 
-_INTER_NODE_SUBCOMMANDS: Final = frozenset([b"PROVE", b"AS", b"GROUP", b"TELL", b"RELAY"])
+_INTER_NODE_SUBCOMMANDS: Final = frozenset(
+    [b"PROVE", b"AS", b"GROUP", b"TELL", b"RELAY", b"PROXY", b"SHARED"]
+)
 
 
 def is_inter_node_command(request: Request) -> bool:

@@ -48,6 +48,7 @@ from leto.server.log.pending import (
     PendingReply,
 )
 from leto.server.sharding.manager import ShardManager
+from leto.server.sharding.request_router import Destination
 
 _BASIC_SET_ARGS: Final = 3  # the length of `SET key value`, too short for any newer option
 _BARRIER_SUBCOMMANDS: Final = {  # these show users or settings, or depend on them
@@ -70,6 +71,13 @@ class Detour(enum.Enum):
 
     READ_BARRIER = enum.auto()  # serve it again once this node has the latest users and settings
     PROXY = enum.auto()  # send it to the shard that owns its keys
+    SEVERAL_SHARDS = enum.auto()  # let several shards execute it
+
+
+_DETOURS: Final = {
+    Destination.ONE_SHARD: Detour.PROXY,
+    Destination.SEVERAL_SHARDS: Detour.SEVERAL_SHARDS,
+}
 
 
 Verdict: TypeAlias = Command | ErrorReply | Detour
@@ -119,8 +127,7 @@ class RequestAdmission:
         self._log = log
         self._machine = machine
         self._pubsub = pubsub
-        self._redirector = shard_manager.redirector
-        self._proxy = shard_manager.proxy
+        self._shard_router = shard_manager.router
 
     def can_skip_checks(
         self, connection: ClientConnection, command: Command, requests: list[Request]
@@ -138,8 +145,8 @@ class RequestAdmission:
             command, requests[0]
         ):
             return False
-        return command.name not in self._redirector.checked_commands or (
-            self._redirector.are_served_here(command.name, requests)
+        return command.name not in self._shard_router.checked_commands or (
+            self._shard_router.can_skip_routing(connection, command.name, requests)
         )
 
     def admit(self, connection: ClientConnection, request: Request) -> tuple[Verdict, Request]:
@@ -250,16 +257,11 @@ class RequestAdmission:
     def _check_shard(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> ErrorReply | Detour | None:
-        """Redirect or proxy a request whose keys belong to another shard.
-
-        Inside MULTI a command to be proxied is queued, because EXEC proxies the whole transaction.
-        """
-        if command.name not in self._redirector.checked_commands:
+        """Redirect or proxy a request that other shards must execute."""
+        if command.name not in self._shard_router.checked_commands:
             return None
-        rejection = self._redirector.check_request(command.name, request)
-        if rejection is None or not self._proxy.should_proxy(connection, rejection):
-            return rejection
-        return Detour.PROXY if connection.transaction is None else None
+        outcome = self._shard_router.route(connection, command, request)
+        return _DETOURS[outcome] if isinstance(outcome, Destination) else outcome
 
     def _prefix_user_if_needed(
         self, connection: ClientConnection, command: Command, request: Request

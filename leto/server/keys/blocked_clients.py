@@ -291,7 +291,7 @@ class BlockedClients:
         """Remove a client from all queues, send it the reply, and resume its requests."""
         self.remove(blocked)
         blocked.resolve([reply])
-        if blocked.encoded_reply is not None:  # otherwise it was proxied to another shard
+        if blocked.client.blocked is None:  # otherwise it was proxied to another shard
             blocked.client.resume_requests()
 
     def remove(self, blocked: BlockedClient) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto.kv import CHANGE_USERS, unwrap_envelope
 from leto.kv.acl import Users
+from leto.kv.sharding.shared_state import ADOPT, CHANGE_SHARED_STATE, decode_shared_state
 from leto.raft.entries import Command, Entry, Restored
 from leto.resp import Request
 from leto.server.clients.auth import AccessControl
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL_US: Final = 10_000
 _CHANGE_USERS_MARKER: Final = b"\r\n" + CHANGE_USERS + b"\r\n"
+_ADOPT_MARKER: Final = b"\r\n" + ADOPT + b"\r\n"
 _BYTES_PER_STEP: Final = 4 << 20  # scanning this much takes about a millisecond
 
 
@@ -63,7 +65,7 @@ class BootAcl:
         for entry in entries:
             if isinstance(entry.payload, Command):
                 data = entry.payload.data
-                if _CHANGE_USERS_MARKER in data:
+                if _CHANGE_USERS_MARKER in data or _ADOPT_MARKER in data:
                     self._changes += [(entry.id.index, change) for change in _user_changes_in(data)]
                 searched_bytes += len(data)
             if searched_bytes > _BYTES_PER_STEP:
@@ -99,7 +101,7 @@ class BootAcl:
         if unapplied_changes and not self._is_caught_up:
             users = self._users.copy()
             for change in unapplied_changes:
-                users.change(change)
+                _apply_change(users, change)
             self._access_control.use_users(users, is_boot_acl=True)
             self._poll_timer.set_in(_POLL_INTERVAL_US)
         self._access_control.start_admitting_clients()
@@ -125,7 +127,7 @@ class BootAcl:
 
 
 def _user_changes_in(data: bytes) -> Iterator[Request]:
-    """Yield the user changes in a log entry's data, in the form that `Users.change` accepts.
+    """Yield the user changes in a log entry's data, for `_apply_change`.
 
     An entry holds batches of encoded requests. A user change is an internal command, so it counts
     only if it had an *envelope*, the prefix that only the server can add.
@@ -133,5 +135,17 @@ def _user_changes_in(data: bytes) -> Iterator[Request]:
     for _incarnation, _batch_id, start, end, _partial_count in batch_spans(data):
         for request in decode_requests(data, start, end):
             command = unwrap_envelope(request)
-            if request is not command and command[0] == CHANGE_USERS:
+            is_change = command[0] == CHANGE_USERS or command[:2] == (CHANGE_SHARED_STATE, ADOPT)
+            if request is not command and is_change:
                 yield command[1:]
+
+
+def _apply_change(users: Users, change: Request) -> None:
+    """Apply an ACL change, or replace all users by those that were adopted from another shard."""
+    adopted = decode_shared_state(change[1]) if change[0] == ADOPT else None
+    if adopted is None:
+        users.change(change)
+        return
+    users.change((b"DELUSER", *[name for name, _ in users]))
+    for name, rules in adopted.users.items():
+        users.change((b"SETUSER", name, b"reset", *rules.split(b" ")))

@@ -29,6 +29,7 @@ from leto.server.keys.admission import is_config_set
 from leto.server.keys.submission import Submitter
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.upgrade import Upgrade
+from leto.server.sharding.shared_changes import NOT_IN_TRANSACTION, SharedChanges
 
 _REQUIREPASS: Final = b"requirepass"
 
@@ -44,6 +45,7 @@ class ClusterConfig:
     _upgrade: Upgrade
     _submitter: Submitter
     _acl: AclCommands
+    _shared_changes: SharedChanges
 
     def on_settings_changed(self) -> None:
         """Schedule applying the replicated settings, which have changed in the state machine."""
@@ -79,6 +81,8 @@ class ClusterConfig:
             changes = parse_config_changes(self._status, request[2:])
             if isinstance(changes, ErrorReply) or not changes.cluster_wide:
                 continue
+            if changes.must_persist and self._shared_changes.would_undo_local_changes:
+                return NOT_IN_TRANSACTION
             rejection = self._check_can_replicate(changes)
             if rejection is None:
                 control_commands.append(_to_control_command(changes))
@@ -89,10 +93,7 @@ class ClusterConfig:
     def _serve_config_set(self, connection: ClientConnection, args: Request) -> None:
         """Serve CONFIG SET: replicate cluster-wide settings, and apply the others locally.
 
-        `requirepass` is split off and becomes an ACL change, whose result is then the reply. If the
-        log cannot be written now, a change that must survive a restart is rejected, and any other
-        is applied only locally. `force_forward` makes a follower forward the write even if it
-        normally redirects clients.
+        `requirepass` is split off and becomes an ACL change, whose result is then the reply.
         """
         pairs = list(zip(args[::2], args[1::2], strict=False))
         passwords = [value for name, value in pairs if name.lower() == _REQUIREPASS]
@@ -102,6 +103,39 @@ class ClusterConfig:
         if isinstance(changes, ErrorReply):
             connection.reply(changes)
             return
+        if (changes.cluster_wide or passwords) and self._shared_changes.applies_to(connection):
+            self._change_all_shards(connection, changes, passwords)
+        else:
+            self._change_this_shard(connection, changes, passwords)
+
+    def _change_all_shards(
+        self, connection: ClientConnection, changes: ConfigChanges, passwords: list[bytes]
+    ) -> None:
+        """Send the cluster-wide changes and a new password to all shards, and apply the others."""
+        settings = [arg for setting in changes.cluster_wide.items() for arg in setting]
+        for password in filter(None, passwords):
+            if rejection := self._shared_changes.check_default_user((b">" + password,)):
+                connection.reply(rejection)
+                return
+        settings += [arg for password in passwords for arg in (_REQUIREPASS, password)]
+
+        def apply_on_success(reply: Reply) -> Reply:
+            if isinstance(reply, ErrorReply) and (changes.must_persist or passwords):
+                return reply
+            changes.apply(self._status)
+            return OK
+
+        self._shared_changes.submit(connection, (b"CONFIG", b"SET", *settings), apply_on_success)
+
+    def _change_this_shard(
+        self, connection: ClientConnection, changes: ConfigChanges, passwords: list[bytes]
+    ) -> None:
+        """Write the cluster-wide changes and a new password to the log, and apply the others.
+
+        If the log cannot be written now, a change that must survive a restart is rejected, and any
+        other is applied only locally. `force_forward` makes a follower forward the write even if it
+        normally redirects clients.
+        """
         rejection = self._check_can_replicate(changes) if changes.cluster_wide else None
         if rejection is not None and changes.must_persist:
             connection.reply(rejection)

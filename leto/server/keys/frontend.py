@@ -118,7 +118,14 @@ class KeyValueFrontend(AdminFrontend):
         self.status.can_evict = self._eviction.can_free_memory
         self._acl = AclCommands(self.status, timers, submitter, log.upgrade, host.secure_random)
         cluster_config = ClusterConfig(
-            self.status, machine, timers, log.admission, log.upgrade, submitter, self._acl
+            self.status,
+            machine,
+            timers,
+            log.admission,
+            log.upgrade,
+            submitter,
+            self._acl,
+            shard_manager.shared_changes,
         )
         router.handlers.update(
             Transactions(
@@ -198,6 +205,7 @@ class KeyValueFrontend(AdminFrontend):
         self._health_monitor.start()
         self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
         member.start_consistency_check = self._consistency_check.start
+        self._shard_manager.router.clients = self.clients.connected.values()
         self._shard_manager.on_boot(member, restored.entries)
         users = self._machine.users
         self._boot_acl = BootAcl(host, self.access_control, users, member.cluster_view, restored)

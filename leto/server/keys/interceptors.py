@@ -29,7 +29,7 @@ _ESCAPE_TABLE: Final = {
 # Commands that may contain a password, and the index of the first argument to redact.
 _FIRST_SECRET_ARG: Final = {"acl": 2, "auth": 1, "hello": 2}
 # Commands that do not run in the state machine, but whose replies depend on the shard.
-_SHARD_DEPENDENT_COMMANDS: Final = frozenset({"cluster", "exec", "watch"})
+_SHARD_DEPENDENT_COMMANDS: Final = frozenset({"acl", "cluster", "config", "exec", "watch"})
 
 
 class Interceptors:
@@ -75,7 +75,7 @@ class Interceptors:
         self._timer.set_in(0)
 
     def set_split_pause(self, is_splitting: bool) -> None:  # noqa: FBT001 - see `ShardManager.set_clients_paused`
-        """Start or end the pause of key commands while this node moves to a new shard.
+        """Start or end the pause of key commands while this node's shard is being split.
 
         The pause ends by itself before the clients' reply deadline.
         """
@@ -135,7 +135,6 @@ class Interceptors:
         `_is_bypassed` is true. SLOWLOG omits rejected requests, which are recognised by a rise in
         the router's `rejected_calls` counter.
         """
-        self.router.statistics.request_count += len(requests)
         if self._is_bypassed:
             self.router.serve(connection, requests)
             return
@@ -190,7 +189,7 @@ class Interceptors:
     def _is_paused_for(self, connection: ClientConnection, request: Request) -> bool:
         """Return whether a pause applies to this request.
 
-        While this node moves to a new shard, the commands that use keys or depend on the shard are
+        While the shard is being split, the commands that use keys or depend on the shard are
         paused. CLIENT PAUSE applies to writes, and also to all other commands if `_pauses_reads`.
         """
         command = command_for(request)

@@ -54,12 +54,12 @@ class KeyValueClientTable(ClientTable):
     def try_proxy(
         self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
-        """Proxy the requests that this shard has rejected as MOVED; return whether any was."""
-        return self._proxy.proxy_rejected(connection, pending, replies)
+        """Offer replies with errors to the shard proxy; return whether it resolves `pending`."""
+        return self._proxy.take_over(connection, pending, replies)
 
     def unsubscribe(self, connection: ClientConnection) -> None:
         """Cancel the client's MONITOR, tracking, proxy connections and subscriptions."""
         self.interceptors.stop_monitor(connection)
         self.tracking.disable(connection)
-        self._proxy.close_session(connection)
+        self._proxy.forget(connection)
         super().unsubscribe(connection)

@@ -8,6 +8,7 @@ requests of one kind (read or write), which share one pending reply. It passes t
 """
 
 from collections.abc import Iterator
+from itertools import islice
 from operator import itemgetter
 from typing import Final
 
@@ -106,6 +107,7 @@ class Router(CommandDispatcher):
         super().__init__(log, pubsub, statistics)
         self._deadlines = log.deadlines
         self._proxy = shard_manager.proxy
+        self._shard_router = shard_manager.router
         self._submitter = submitter
         self._checks = RequestAdmission(host, log, machine, pubsub, shard_manager)
         self._queuer = TransactionQueuer(
@@ -141,9 +143,8 @@ class Router(CommandDispatcher):
         request suspends the connection, or the connection has spent its CPU allowance for this
         event loop iteration (`is_step_full`), the remaining ones are deferred.
 
-        The checks yield a command, an error, or a `Detour`: the request is proxied to another
-        shard, or is served again after a read barrier has refreshed the ACL. `barrier_request` is
-        the request that has waited for that barrier, so a denial of it is final.
+        The checks yield a command, an error, or a `Detour`. `barrier_request` is the request that
+        has waited for a read barrier to refresh the ACL, so a denial of it is final.
         """
         run = _RunBuilder(self._submitter, connection)
         # A request that is proxied to the leader suspends the later ones.
@@ -157,11 +158,7 @@ class Router(CommandDispatcher):
             verdict, request = self._checks.admit(connection, original)
             if isinstance(verdict, Detour):
                 run.submit()
-                if verdict is Detour.PROXY:
-                    self._proxy.submit(connection, in_database(connection.db_index, request))
-                    connection.defer(list(remaining))
-                else:
-                    self._checks.retry_after_barrier(connection, [original, *remaining])
+                self._take_detour(connection, verdict, request, [original, *remaining])
                 return
             if isinstance(verdict, Command):
                 self._record_call(connection, verdict, request)
@@ -190,6 +187,40 @@ class Router(CommandDispatcher):
                 connection.defer(list(remaining))
                 return
         run.submit()
+
+    def _take_detour(
+        self,
+        connection: ClientConnection,
+        detour: Detour,
+        request: Request,
+        pipeline: list[Request],
+    ) -> None:
+        """Send a request on its detour, and defer the rest of the pipeline that it begins.
+
+        `request` is the first request of `pipeline` as the checks have rewritten it.
+        """
+        if detour is Detour.READ_BARRIER:
+            self._checks.retry_after_barrier(connection, pipeline)
+        elif detour is Detour.SEVERAL_SHARDS:
+            self._shard_router.submit_to_several_shards(connection, request)
+            connection.defer(pipeline[1:])
+        else:
+            followers = self._admit_while_proxied(connection, islice(pipeline, 1, None))
+            follower_count = self._proxy.submit(
+                connection, in_database(connection.db_index, request), followers
+            )
+            connection.defer(pipeline[1 + follower_count :])
+
+    def _admit_while_proxied(
+        self, connection: ClientConnection, requests: Iterator[Request]
+    ) -> Iterator[Request]:
+        """Check requests, and yield them for as long as they must be proxied too."""
+        connection.has_passed_barrier = False  # a denied request will be checked again
+        for original in requests:
+            verdict, request = self._checks.admit(connection, original)
+            if verdict is not Detour.PROXY:
+                return
+            yield request
 
     def _try_serve_outside_run(
         self, connection: ClientConnection, command: Command, request: Request

@@ -39,7 +39,7 @@ from leto.resp import (
     encode_long_requests,
 )
 from leto.ropes import Body
-from leto.server.clients.client_modes import READ_ONLY, ClientMode
+from leto.server.clients.client_modes import READ_ONLY, REDIRECTABLE_MODES, ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
 from leto.server.keys.blocked_clients import BlockedClients
@@ -60,7 +60,6 @@ SCRIPT_COMMANDS: Final = frozenset({"eval", "evalsha", "fcall"})
 
 _PUBLISH_COMMANDS: Final = frozenset({"publish", "spublish"})
 _SCRIPT_WRITE_ERRORS: Final = ("not allowed from read-only scripts", "with write flag using *_ro")
-_REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)  # get redirects, not forwarding
 
 
 class Submitter:
@@ -235,7 +234,7 @@ class Submitter:
         leader, even if it forwards the writes of other clients.
         """
         client_mode = connection.client_mode
-        if client_mode in _REDIRECTABLE_MODES and self._admission.is_not_leader:
+        if client_mode in REDIRECTABLE_MODES and self._admission.is_not_leader:
             redirect = self._admission.not_leader_error()
             # Cluster clients follow MOVED, so redirect them instead of forwarding, if a leader is
             # known.

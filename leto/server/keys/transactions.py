@@ -125,7 +125,7 @@ class Transactions:
     ) -> None:
         self._router = router
         self._submitter = submitter
-        self._redirector = shard_manager.redirector
+        self._shard_router = shard_manager.router
         self._proxy = shard_manager.proxy
         self._background = background
         self._cluster_config = cluster_config
@@ -180,14 +180,16 @@ class Transactions:
             return OK
 
         watch_request = (DATABASE, b"%d" % db_index, WATCH, *keys)
-        rejection = self._redirector.check_transaction([(db_index, key) for key in keys], ())
-        if rejection is None:
+        outcome = self._shard_router.route_transaction(
+            connection, [(db_index, key) for key in keys], ()
+        )
+        if outcome is None:
             connection.suspend_requests()
             self._submitter.submit_read(connection, watch_request, store_tokens)
-        elif self._proxy.should_proxy(connection, rejection):
-            self._proxy.submit(connection, watch_request)
+        elif isinstance(outcome, ErrorReply):
+            connection.reply(outcome)
         else:
-            connection.reply(rejection)
+            self._proxy.submit(connection, watch_request)
 
     def _serve_exec(self, connection: ClientConnection, _request: Request) -> None:
         """Serve EXEC: recheck the queued commands, and submit them as one atomic request.
@@ -256,14 +258,16 @@ class Transactions:
 
         A transaction with commands that must run here, such as SELECT, is never proxied.
         """
-        rejection = self._redirector.check_transaction(plan.watched, plan.requests)
-        if rejection is None:
+        outcome = self._shard_router.route_transaction(
+            connection, plan.watched, plan.requests, has_local_commands=plan.has_local_replies
+        )
+        if outcome is None:
             return False
-        if not plan.has_local_replies and self._proxy.should_proxy(connection, rejection):
+        if isinstance(outcome, ErrorReply):
+            connection.reply(outcome)
+        else:
             arguments = encode_transaction(plan.watched, plan.requests)
             self._proxy.submit(connection, control_command(TRANSACTION, *arguments))
-        else:
-            connection.reply(rejection)
         return True
 
     def _encode_and_submit(self, connection: ClientConnection, plan: ExecPlan) -> None:

@@ -45,6 +45,8 @@ class AdmissionControl:
         """Start in the booting state, in which all reads and writes are rejected."""
         self.cluster_view: ClusterView | None = None  # None while the node is booting
         self.is_stopping = False
+        # True while this leader waits for the requests under way, before it proposes a split.
+        self.is_draining_for_split = False
         self.forwards_writes = forwards_writes
         self._turn = turn
         self._machine = machine

@@ -277,6 +277,8 @@ class PendingReply:
         """
         if self.is_tracked:
             self._track_reads()
+        if self._is_taken_by_proxy(replies):
+            return
         # Clear the transform now, so that a timeout between two steps cannot run it again.
         transform, self.transform = (
             self.transform,
@@ -297,6 +299,18 @@ class PendingReply:
             else:
                 bytes_max = bytes_left
         self._store_chunks(chunks)
+
+    def _is_taken_by_proxy(self, replies: Sequence[Reply]) -> bool:
+        """Offer replies with errors to the shard proxy, and return whether it resolves them."""
+        client = self.connection.as_client()
+        has_error = any(isinstance(reply, ErrorReply) for reply in replies)
+        if client is None or not has_error or self.encoded_reply is not None:
+            return False
+        return client.try_proxy(self, replies)
+
+    def resolve_encoded(self, replies: list[bytes]) -> None:
+        """Resolve with replies that are already encoded, unless already resolved."""
+        self._store_chunks(replies)
 
     def resolve_with_parts(self, parts: Iterable[Reply], bytes_max: int) -> Steps[None]:
         """Resolve a single request with an array that is produced and encoded in parts.

@@ -197,16 +197,18 @@ class Proposer:
     def _reject_overdue(self) -> None:
         """Reject the queued batches that are past their deadline or come from splitting members.
 
-        A splitting member is leaving for a new shard, and will resend its writes there.
+        A splitting member is leaving for a new shard, and will resend its writes there. Its
+        batches are accepted only while it is certain that they precede the split entry.
         """
         now_ms = self._log_clock.stamp_ms()
         splitting = self._raft_driver.status.configuration.splitting
+        is_draining = self._admission.is_draining_for_split
         if splitting or any(
             _append_deadline_ms(batch) < now_ms for _, batch in self._forwarded_queue
         ):
             queued, self._forwarded_queue = self._forwarded_queue, deque()
             for sender, batch in queued:
-                if _append_deadline_ms(batch) < now_ms or sender in splitting:
+                if _append_deadline_ms(batch) < now_ms or (sender in splitting and not is_draining):
                     self._reject_forwarded(sender, batch, _too_late_rejection(batch))
                 else:
                     self._forwarded_queue.append((sender, batch))

@@ -13,6 +13,11 @@ Reading order:
 - `foreign_nodes` notices other clusters at a shard's addresses, and `fence` keeps this node from
   serving keys that another shard may own.
 - `redirect` decides which shard serves a request, and `proxy` relays requests to that shard.
+- `request_router` chooses between this shard, the proxy and several shards.
+- `proxy` runs on `calls` (and `blocking_call`), which retry along `routes`. `inbound` is its other
+  end. `scatter` merges the replies of several shards.
+- `shared_state` keeps users, functions and settings equal in all shards, and `shared_changes`
+  serves the commands that change them.
 - `manager` wires these parts together and serves their commands. `info` provides INFO fields and
   health warnings.
 """

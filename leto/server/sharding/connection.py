@@ -25,6 +25,10 @@ from leto.server.world import ConnectionDialled, ConnectionId
 ANY_SHARD: Final = 0
 """The shard id that matches every shard, for an address that an operator has given."""
 
+CLIENT_ID: Final = (b"CLIENT", b"ID")
+RAFT_PROXY: Final = (b"RAFT", b"PROXY")
+"""The start of the setup request of a proxy: see `leto.server.sharding.inbound`."""
+
 _HANDSHAKE_TIMEOUT_US: Final = 2_000_000
 
 
@@ -34,6 +38,7 @@ class ConnectionFailure:
 
     reason: str
     was_sent: bool  # the other node may have executed the requests
+    replies: Sequence[bytes] = ()  # those to the first requests, which had arrived by then
 
 
 ResponseCallback: TypeAlias = Callable[[list[bytes] | ConnectionFailure], None]
@@ -59,7 +64,8 @@ def parse_reply(reply: bytes) -> Reply:
 class ShardConnection(Endpoint):
     """A pipelined RESP connection to a node of another shard, which is dialled on creation.
 
-    `setup_requests`, such as SELECT, are sent as part of the handshake.
+    `setup_requests`, such as SELECT, are sent as part of the handshake. They must succeed, except
+    for `RAFT PROXY`, which nodes of older releases do not know.
     """
 
     def __init__(
@@ -72,6 +78,8 @@ class ShardConnection(Endpoint):
         self.address = address
         self.is_ready = False
         self.is_closed = False
+        self.client_id = 0  # this connection's id at the other node, if the setup has asked for it
+        self._is_retired = False
         self._host = host
         self._handshake: list[Request] = [(b"RAFT", b"GROUP", b"%x" % shard_id), *setup_requests]
         self._connection: ConnectionId | None = None
@@ -97,6 +105,15 @@ class ShardConnection(Endpoint):
         else:
             self._unsent.append(_PendingRequest(requests, on_response, []))
 
+    def retire(self) -> None:
+        """Close the connection as soon as all its requests have their replies."""
+        self._is_retired = True
+        self._close_if_retired()
+
+    def _close_if_retired(self) -> None:
+        if self._is_retired and not (self._unsent or (self.is_ready and self._sent)):
+            self.fail("the connection is no longer needed")
+
     def fail(self, reason: str) -> None:
         """Abort the connection, and report a `ConnectionFailure` to all pending requests.
 
@@ -110,7 +127,7 @@ class ShardConnection(Endpoint):
         if self._connection is not None:
             self._host.connection_table.close(self._connection, abort=True)
         for pending in self._sent if self.is_ready else ():
-            pending.on_response(ConnectionFailure(reason, was_sent=True))
+            pending.on_response(ConnectionFailure(reason, was_sent=True, replies=pending.replies))
         for pending in self._unsent:
             pending.on_response(ConnectionFailure(reason, was_sent=False))
 
@@ -151,10 +168,12 @@ class ShardConnection(Endpoint):
         assert not isinstance(replies, ConnectionFailure), (
             "`fail` does not call the handshake callbacks"
         )
-        for reply in map(parse_reply, replies):
-            if isinstance(reply, ErrorReply):
+        for request, reply in zip(self._handshake, map(parse_reply, replies), strict=True):
+            if isinstance(reply, ErrorReply) and request[:2] != RAFT_PROXY:
                 self.fail(reply.message)
                 return
+            if request == CLIENT_ID and isinstance(reply, int):
+                self.client_id = reply
         self.is_ready = True
         self._timer.set(None)
         unsent, self._unsent = self._unsent, []
@@ -185,6 +204,7 @@ class ShardConnection(Endpoint):
                 pending.on_response(pending.replies)
         if self._splitter.error is not None:
             self.fail("that is not the client port of a Leto")
+        self._close_if_retired()
 
     def on_backlog(self, unsent_bytes: int) -> None:
         """Ignore the output backlog: the callers already limit their pending requests."""

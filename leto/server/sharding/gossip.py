@@ -383,8 +383,3 @@ class ShardGossip:
             store_id=self._machine.stored_shard_map.store_id,
             pending_split_slot=self._machine.stored_shard_map.pending_split_slot or 0,
         )
-
-    def relay(self, request: Request) -> None:
-        """Relay a PUBLISH or SPUBLISH to all other shards."""
-        for remote in self.remote_shards.values():
-            remote.relay(request)

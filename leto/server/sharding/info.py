@@ -234,7 +234,8 @@ class ShardInfo:
                 Severity.WARNING,
                 (
                     f"the {' and '.join(differences)} of the slots {slots_text} differ from those of the slots"
-                    f" {format_slot_range(self.own_slots)}: send ACL SETUSER, FUNCTION LOAD and CONFIG SET to each shard"
+                    f" {format_slot_range(self.own_slots)}: compare ACL LIST, FUNCTION LIST and CONFIG GET in both shards."
+                    " Then set or delete what differs, through any node"
                 ),
                 slots_text,
             )

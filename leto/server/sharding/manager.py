@@ -7,6 +7,7 @@ send:
 
 - `RAFT GROUP id`, to verify the shard when they open a connection;
 - `RAFT TELL id [rows]`, to gossip their shard map and get this node's report;
+- `RAFT PROXY` and `RAFT SHARED`, which `inbound` and `shared_state` explain;
 - `RAFT RELAY PUBLISH channel message`, to relay a Pub/Sub message;
 - `RAFT EXPECT name slots address`, if they expect a node of those slots here, but find another one.
 
@@ -43,11 +44,15 @@ from leto.server.sharding.info import ShardInfo
 from leto.server.sharding.meet import MeetCommands
 from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
+from leto.server.sharding.request_router import ShardRouter
+from leto.server.sharding.shared_changes import SharedChanges
+from leto.server.sharding.shared_state import SharedStateSync
 from leto.server.sharding.split import ReplyCallback, ShardSplitter, admin_error
 from leto.server.sharding.split_point import find_split_point
 from leto.steps import Steps
 from leto.wire import ClusterId
 
+_USER_NOT_ADOPTED: Final = ErrorReply("CLUSTERDOWN this shard does not know that user")
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
@@ -81,14 +86,19 @@ class ShardManager:
         self.gossip = ShardGossip(host, machine)
         self.fence = Fence(host, self.gossip)
         self.redirector = Redirector(host.turn, self.gossip, self.fence)
-        self.fence.on_change = self.redirector.update_checked_commands
         self.proxy = ShardProxy(host, log, machine, self.gossip)
+        self._shared_state = SharedStateSync(log, machine, self.proxy.routes)
+        self.shared_changes = SharedChanges(log, machine, self.proxy, self._shared_state)
+        self.router = ShardRouter(machine, self.redirector, self.proxy, self.shared_changes)
         self.set_clients_paused: Callable[[bool], None] = lambda _is_paused: None
         self.on_slots_changed: Callable[[], None] = lambda: None
         self._member: LocalMember | None = None  # this and `_splitter` are set in `on_boot`
         self._splitter: ShardSplitter | None = None
         self._is_moving = False  # moving to a new shard, whose first command is not applied yet
         self._own_slots: range | None = None
+        # The index of the last split entry, and the id of the shard that it has created.
+        self._last_split: tuple[int | None, int] = (None, 0)
+        self.fence.on_change = self.router.update_checked_commands
         self.gossip.on_change = self._on_shard_map_change
         machine.on_shard_map_changed = self._on_shard_change_applied
 
@@ -128,7 +138,9 @@ class ShardManager:
         member, shard_map = self._member, self._machine.shard_map
         assert member is not None, "the node applies entries only after its boot"
         if args and args[0] == changes.SPLIT and shard_map is not None:
-            self._move_if_initial_node(member, shard_map, shard_map.owner_of(int(args[2])))
+            new_shard = shard_map.owner_of(int(args[2]))
+            self._last_split = self._log.applier.running_index, new_shard.shard_id
+            self._move_if_initial_node(member, shard_map, new_shard)
         elif self.gossip.serves_shard(member.identity.cluster_id):
             self._is_moving = False
         self.gossip.refresh()
@@ -160,27 +172,30 @@ class ShardManager:
             self.gossip.leave_shard()
 
     def _on_configuration_change(self) -> None:
-        """Pause clients while this node is moving to a new shard, and wake the split procedure.
+        """Pause clients just before a split, and wake the split procedure.
 
-        Without the pause, both shards would redirect those clients until the new one is serving.
+        Without the pause, the split could cut a pipeline in two. A node that moves to the new shard
+        pauses until that shard is serving, because both shards would redirect its clients.
         """
         member, splitter = self._member, self._splitter
         assert member is not None, "the node has booted"
         assert splitter is not None, "the node has booted"
         is_splitting = member.identity.node_id in member.raft_driver.status.configuration.splitting
-        self.set_clients_paused(is_splitting or self._is_moving)
+        self.set_clients_paused(is_splitting or self._is_moving or splitter.is_split_imminent)
         splitter.schedule_poll()
 
     def _on_shard_map_change(self) -> None:
         """Propagate a new shard map to the redirector, the relay, the split and the frontend."""
         shard_map = self.gossip.shard_map
         self.fence.on_shard_map_change()
-        self.redirector.update_checked_commands()
+        self.router.update_checked_commands()
+        self._shared_state.on_shard_map_change()
         self._machine.on_publish = None if shard_map is None else self._on_publish
         if self._splitter is not None:
             self._splitter.schedule_poll()
         if shard_map is not None and shard_map.own_slots != self._own_slots:
             self._own_slots = shard_map.own_slots
+            self.router.on_own_slots_change()
             self._host.turn.log_info(
                 "slots of this shard",
                 first=shard_map.own_slots.start,
@@ -192,9 +207,13 @@ class ShardManager:
         """Relay an applied PUBLISH to the other shards, if this node is the caught-up leader.
 
         Messages from earlier terms are not relayed, because the previous leader may have done so.
+        The nodes of a new shard apply the whole split entry, so they have the messages in it.
         """
-        if self._log.log_clock.is_leader_clock_running:
-            self.gossip.relay(request)
+        if not self._log.log_clock.is_leader_clock_running:
+            return
+        for shard_id, remote in self.gossip.remote_shards.items():
+            if (self._log.applier.running_index, shard_id) != self._last_split:
+                remote.relay(request)
 
     # --- commands from other shards ---
 
@@ -217,10 +236,25 @@ class ShardManager:
             elif subcommand == b"EXPECT" and len(args) == len(("name", "slots", "address")):
                 self._on_expected(*[decode_arg(arg) for arg in args])
                 connection.reply(OK)
+            elif subcommand == b"PROXY" and len(args) == 1:
+                connection.reply(self.proxy.inbound.register(connection, args[0]))
+            elif subcommand == b"SHARED":
+                self._shared_state.serve(connection, request)
+            elif subcommand == b"AS" and self._must_wait_for_user(connection, args):
+                connection.reply(_USER_NOT_ADOPTED)
             else:
                 serve_raft(connection, request)
 
         return serve
+
+    def _must_wait_for_user(self, connection: ClientConnection, args: Request) -> bool:
+        """Return whether RAFT AS names an unknown user, although the shards share their users.
+
+        The usual error would make the sender continue as the default user.
+        """
+        is_unknown = len(args) == 1 and self._machine.users[args[0]] is None
+        is_sharing = self.shared_changes.would_undo_local_changes
+        return is_unknown and is_sharing and connection.identity.is_node
 
     def _serves_shard(self, shard_id_hex: bytes) -> bool:
         """Return whether this node serves the shard with this hexadecimal id, or `ANY_SHARD`."""

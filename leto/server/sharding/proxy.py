@@ -1,36 +1,29 @@
 """The shard proxy: with `-writes forward`, this node relays requests for other shards' keys.
-A request's *log form* is how the state machine receives it: behind a prefix (*envelope*) with its
-database or user, and with a whole transaction as one request. `Turn` (the current iteration of the
-event loop) provides the clock.
 
-So clients that know only one address keep working after a split. Each client gets its own
-connections to the other shards, set up with its database, protocol version and user. The proxy
-sends the client's commands, and returns the reply bytes unchanged. It retries a request only if it
-is a read, or was certainly not executed.
+So clients that know only one address keep working after a split. The proxy turns each request back
+into the commands that the client has sent, has them executed by a `ShardCall`, and returns the
+reply bytes unchanged. A *run* is a list of consecutive requests for one shard, which travel
+together. A request's *log form* is how the state machine receives it: behind a prefix with its
+database or user, and with a whole transaction as one request.
 
-An unrestricted user who does not exist in the other shard is served there as the default user,
-except for SESSION commands, because a session would get the wrong owner.
+A request that was already on its way to this shard's log at a split is rejected there with MOVED,
+and is then *rerouted* through the proxy.
 
-Invariants:
-    1. A client's requests take effect in order: a request is proxied only after all earlier ones
-       have their replies, and later ones wait for its reply. The exception is a pipeline that is in
-       flight during the split: its requests for the new shard follow those for the old one.
-    2. A write that may have been executed is never sent again. Its client gets `UNKNOWN`.
-    3. A transaction runs only on the connection that watched its keys. If that connection is gone,
-       EXEC replies null.
+Invariant: a client's requests take effect in order. A request is proxied only after all earlier
+ones have their replies, and later ones wait for its reply. A request is not rerouted if this shard
+may have executed a later one; it fails instead.
 """
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final, TypeAlias
-
-import attrs
+from itertools import dropwhile
+from typing import Final
 
 from leto.control_commands import DATABASE
 from leto.kv import (
     TRANSACTION,
     WATCH,
+    BlockingCommand,
     Command,
     KeyValueMachine,
     Kind,
@@ -40,659 +33,511 @@ from leto.kv import (
     may_block,
     unwrap_envelope,
 )
-from leto.kv.acl import DEFAULT_USER
-from leto.kv.sharding.shard_map import SLOT_NOT_SERVED, ShardNode, is_moved, moved_error
+from leto.kv.acl import DEFAULT_USER, User
+from leto.kv.requests.envelope import split_database
+from leto.kv.sharding.shard_map import is_moved
 from leto.kv.sharding.slots import slot_of_request, slot_of_transaction
 from leto.kv.storage.databases import SCRIPTS_DB
 from leto.levels import SESSION_OWNERS_LEVEL
-from leto.raft.types import Micros
-from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Protocol, Reply, Request, encode_reply
-from leto.resp.quoting import quote_arg
-from leto.server.clients.auth import WRONG_PASSWORD
-from leto.server.clients.client_modes import ClientMode
+from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, decode_reply, encode_reply
+from leto.server.clients.client_modes import REDIRECTABLE_MODES, ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
-from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.pending import PendingBlocked, PendingRead, PendingReply, unchanged
-from leto.server.sharding.connection import ConnectionFailure, ShardConnection, parse_reply
-from leto.server.sharding.gossip import RemoteShard, ShardGossip
+from leto.server.log.pending import (
+    PendingBlocked,
+    PendingRead,
+    PendingReply,
+    unchanged,
+)
+from leto.server.sharding.blocking_call import BlockingCall, push_back_request
+from leto.server.sharding.calls import ProxyRequest, ShardCall
+from leto.server.sharding.connection import parse_reply
+from leto.server.sharding.gossip import ShardGossip
+from leto.server.sharding.inbound import InboundProxyConnections, is_script_result
+from leto.server.sharding.routes import ConnectionPool, Routes
 from leto.steps import run_steps
 
-RawReplyCallback: TypeAlias = Callable[[bytes], None]
-"""A callback that receives an encoded reply."""
-
-_RETRY_US: Final = 10_000
-# How often to check the other shard's leader while a client is blocked there.
-_LEADER_CHECK_INTERVAL_US: Final = 2_000_000
-_REDIRECT_PREFIXES: Final = (b"-MOVED ", b"-not leader ")
-_NOT_EXECUTED_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ")
-_SCRIPT_WAS_LOST: Final = encode_reply(errors.SCRIPT_LOST_WITH_LEADER, RESP2)
+OVERTAKEN: Final = ErrorReply(
+    "CLUSTERDOWN the key moved to a new shard while later requests were under way, not applied"
+)
+_PUSH_BACK_RETRY_US: Final = 100_000
 _EVALSHA_TO_EVAL: Final = {b"EVALSHA": b"EVAL", b"EVALSHA_RO": b"EVAL_RO"}
-_UNKNOWN_USER: Final = ConnectionFailure(WRONG_PASSWORD.message, was_sent=False)  # from RAFT AS
-_REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE)
 
 
-@attrs.define(kw_only=True)
-class _ProxyRequest:
-    """A request to be proxied to the shard that owns its hash slot."""
-
-    slot: int
-    db_index: int
-    protocol: Protocol
-    commands: list[Request]  # the commands to send; the client gets the last reply
-    watch_tokens: list[bytes]  # the WATCH tokens of a transaction
-    is_read: bool
-    is_blocking: bool
-    is_wanted: Callable[[], bool]
-    on_reply: RawReplyCallback
-    deadline: Micros = 0
-
-
-def _build_proxy_request(
-    request: Request, protocol: Protocol, is_wanted: Callable[[], bool], on_reply: RawReplyCallback
-) -> _ProxyRequest:
-    """Convert a request in its log form back into the commands that a client would send.
-
-    In log form, a transaction is `TRANSACTION watched_keys commands`, where each watched key is
-    `(database, key, token)` and the token represents the value that WATCH saw. It becomes MULTI,
-    its commands and EXEC. `is_wanted` returns whether the reply is still needed.
-    """
-    inner_request, first_request = unwrap_envelope(request), request
-    watch_tokens: list[bytes] = []
+def _slot_of_log_request(request: Request) -> int:
+    """Return the slot of a request in its log form, which may be a transaction."""
+    inner_request = unwrap_envelope(request)
     if inner_request[0] == TRANSACTION:
-        queued, watched_keys = (
-            list(decode_requests(inner_request[2])),
-            list(decode_requests(inner_request[1])),
-        )
-        slot, watch_tokens = (
-            run_steps(slot_of_transaction(inner_request[1], inner_request[2])),
-            [watched_key[2] for watched_key in watched_keys],
-        )
-        first_request = queued[0] if queued else (DATABASE, watched_keys[0][0])
-        commands = [(b"MULTI",), *map(unwrap_envelope, queued), (b"EXEC",)]
-    else:
-        slot, commands = slot_of_request(request), [inner_request]
-    command = command_for(inner_request)
-    return _ProxyRequest(
-        slot=slot,
-        db_index=int(first_request[1]) if first_request[0] == DATABASE else 0,
-        protocol=protocol,
-        commands=commands,
-        watch_tokens=watch_tokens,
-        is_read=isinstance(command, Command) and command.kind_of(inner_request) is not Kind.WRITE,
-        is_blocking=isinstance(command, Command)
-        and command.is_blocking
-        and may_block(inner_request),
-        is_wanted=is_wanted,
-        on_reply=on_reply,
-    )
+        return run_steps(slot_of_transaction(inner_request[1], inner_request[2]))
+    return slot_of_request(request)
 
 
-def _encode_unreachable_error(request: _ProxyRequest, node: ShardNode, reason: str) -> bytes:
-    """Encode the error for a request that was not executed because its shard is unreachable."""
-    text = f"CLUSTERDOWN the shard of slot {request.slot} does not answer, not applied"
-    return encode_reply(ErrorReply(f"{text} ({node.name}: {reason})"), request.protocol)
+def _database_of(request: Request) -> int:
+    """Return the database of a request in its log form; for a transaction, of its first key."""
+    inner_request = unwrap_envelope(request)
+    if inner_request[0] != TRANSACTION:
+        return split_database(request)[0]
+    for queued_request in decode_requests(inner_request[2]):
+        return split_database(queued_request)[0]
+    return int(next(iter(decode_requests(inner_request[1])))[0])
 
 
-def _encode_unknown_owner_error(request: _ProxyRequest, user: bytes) -> bytes:
-    """Encode the error for a SESSION command of a user who does not exist in the other shard.
-
-    SESSION is Leto's command for client sessions, each of which belongs to a user.
-    """
-    text = (
-        f"NOPERM user {quote_arg(user)} does not exist in the shard of slot {request.slot}, and"
-        " cannot own a session there: send ACL SETUSER to that shard"
-    )
-    return encode_reply(ErrorReply(text), request.protocol)
+def _is_blocking(request: Request) -> bool:
+    """Return whether a request without a prefix is a command that may block."""
+    command = command_for(request)
+    return isinstance(command, Command) and command.is_blocking and may_block(request)
 
 
-class _ProxySession:
-    """The proxy's queue and connections for one client, or for the node itself.
+class PendingProxied(PendingBlocked):
+    """The pending replies to requests that other nodes execute. The client waits for them.
 
-    Requests are sent one at a time.
+    `start` is called when all earlier requests of the client have their replies. It must lead to a
+    call of `finish`.
     """
 
-    def __init__(self, proxy: "ShardProxy", client: ClientConnection | None) -> None:
-        """Create an idle session for `client`, or for the node's own writes if that is None."""
-        self._proxy = proxy
-        self._host = proxy.host
-        self._client = client
-        self._queue: deque[_ProxyRequest] = deque()
-        # By shard id: the setup requests, and the connection that was opened with them.
-        self._connections: dict[int, tuple[list[Request], ShardConnection]] = {}
-        # By shard id: the client's unrestricted user, if that shard does not know it.
-        self._unknown_users: dict[int, bytes] = {}
-        self._in_flight: tuple[RemoteShard, ShardNode, ShardConnection] | None = None
-        self._sent_at: Micros = 0
-        self._check_count = 0  # timer checks since the request was sent
-        self._other_leader_count = 0  # consecutive checks at which another node was the leader
-        self._watch_connection: ShardConnection | None = None
-        self._watch_count = 0
-        self._timer = Timer(self._host.timers, self._send_or_check_first_request)
+    __slots__ = ("_log", "_start", "client", "is_read")
 
-    def add(self, request: _ProxyRequest) -> None:
-        """Queue a request, and send it now if no other is ahead of it."""
-        request.deadline = self._host.turn.now + self._proxy.retry_timeout_us
-        self._queue.append(request)
-        if len(self._queue) == 1:
-            self._send_or_check_first_request()
-
-    def disconnect(self, reason: str) -> None:
-        """Close all connections of this session, failing any request in flight."""
-        connections, self._connections = self._connections, {}
-        for _, connection in connections.values():
-            connection.fail(reason)
-
-    @property
-    def _watch_token(self) -> bytes:
-        """The local stand-in for the tokens of keys that are watched on another shard.
-
-        It changes with each new series of WATCH commands, which invalidates older tokens.
-        """
-        return b"at another group, %d" % self._watch_count
-
-    def _send_or_check_first_request(self) -> None:
-        """Send the first queued request to its shard's leader, or check on the one in flight.
-
-        Requests whose replies are no longer wanted are dropped. A SESSION command is redirected if
-        the other shard cannot be told its user, who must own the session. A transaction's
-        `watch_tokens` must all come from the latest WATCH on the connection that will run it.
-        """
-        if self._in_flight is not None:
-            self._check_in_flight(*self._in_flight)
-            return
-        while self._queue and not self._queue[0].is_wanted():
-            self._queue.popleft()
-        if not self._queue:
-            return
-        request, gossip = self._queue[0], self._proxy.gossip
-        owner = gossip.shard_map.owner_of(request.slot) if gossip.shard_map else None
-        remote = gossip.remote_shards.get(owner.shard_id) if owner else None
-        if remote is None:  # for example, this node has just moved and has no shard map yet
-            self._retry_or_fail(encode_reply(SLOT_NOT_SERVED, request.protocol))
-            return
-        if self._client is not None and self._proxy.would_lose_session_owner(
-            self._client, request.commands
-        ):
-            redirect = moved_error(request.slot, remote.likely_leader.address)
-            self._complete_first_request(encode_reply(redirect, request.protocol))
-            return
-        node, connection = remote.likely_leader, self._connection_to(remote, request)
-        is_watch_connection = connection is self._watch_connection
-        if any(
-            token != self._watch_token or not is_watch_connection for token in request.watch_tokens
-        ):
-            # The keys were watched on a connection that is gone, so EXEC must fail.
-            self._complete_first_request(encode_reply(NULL_ARRAY, request.protocol))
-            return
-        self._in_flight, self._check_count, self._other_leader_count = (
-            (remote, node, connection),
-            0,
-            0,
-        )
-        self._sent_at = self._host.turn.now
-        self._schedule_next_check(request)
-        commands = self._prepare_commands(request, connection)
-        connection.send_requests(commands, partial(self._on_response, remote, node))
-
-    def _connection_to(self, remote: RemoteShard, request: _ProxyRequest) -> ShardConnection:
-        """Return a connection to the shard's presumed leader, set up for this request.
-
-        The existing connection is reused only if its address, protocol, database and user still
-        match.
-        """
-        setup_requests: list[Request] = []
-        if request.protocol != RESP2:
-            setup_requests.append((b"HELLO", b"3"))
-        if request.db_index:
-            setup_requests.append((b"SELECT", b"%d" % request.db_index))
-        shard_id, address = remote.shard.shard_id, remote.likely_leader.inner_address
-        user = self._user_to_send(shard_id, request)
-        if user is not None:
-            setup_requests.append((b"RAFT", b"AS", user))
-        existing = self._connections.get(shard_id)
-        if existing is not None:
-            if (
-                existing[0] == setup_requests
-                and existing[1].address == address
-                and not existing[1].is_closed
-            ):
-                return existing[1]
-            existing[1].fail("the client needs another connection")
-        connection = ShardConnection(self._host, address, shard_id, setup_requests)
-        self._connections[shard_id] = setup_requests, connection
-        return connection
-
-    def _user_to_send(self, shard_id: int, request: _ProxyRequest) -> bytes | None:
-        """Return the user as whom the other shard should run a request; None for its default.
-
-        A client with ACL restrictions (a `guard`) is always named. An unrestricted user is named
-        only if there is a cluster secret, which naming requires, and if the other shard has not
-        already rejected the name (`_unknown_users`). A SESSION command tries the name again,
-        because its user owns the session.
-        """
-        client = self._client
-        if client is None:
-            return None
-        name = client.identity.name
-        if client.guard is not None:
-            return name
-        if name == DEFAULT_USER or not self._host.cluster_secret.is_set:
-            return None
-        if self._proxy.needs_session_owner(request.commands):
-            self._unknown_users.pop(shard_id, None)  # the user may have been created since
-        return None if self._unknown_users.get(shard_id) == name else name
-
-    def _on_unknown_user(self, shard_id: int, name: bytes) -> None:
-        """Handle the other shard's rejection of an unrestricted user that does not exist there.
-
-        The first queued request is repeated as the default user. A SESSION command fails instead,
-        because its session would get the wrong owner.
-        """
-        request = self._queue[0]
-        self._unknown_users[shard_id] = name
-        if self._proxy.needs_session_owner(request.commands):
-            self._complete_first_request(_encode_unknown_owner_error(request, name))
-        else:
-            self._send_or_check_first_request()
-
-    def _prepare_commands(
-        self, request: _ProxyRequest, connection: ShardConnection
-    ) -> list[Request]:
-        """Return the commands to send, after an UNWATCH if there may be stale watches.
-
-        Several commands are a transaction. For a client's first WATCH, or one on a new connection,
-        also record that connection and increment `_watch_count`, which invalidates the earlier
-        watches.
-        """
-        commands, client = request.commands, self._client
-        if commands[0][0] == WATCH and client is not None:
-            if client.watched_keys and connection is self._watch_connection:
-                return commands
-            self._watch_connection, self._watch_count = connection, self._watch_count + 1
-            return [(b"UNWATCH",), *commands]
-        if len(commands) == 1:
-            return commands
-        # An unknown EVALSHA would fail inside the transaction, which could not be retried.
-        commands = [self._proxy.expand_evalsha(command) for command in commands]
-        has_stale_watches = connection is self._watch_connection and not request.watch_tokens
-        return [(b"UNWATCH",), *commands] if has_stale_watches else commands
-
-    def _check_in_flight(
-        self, remote: RemoteShard, node: ShardNode, connection: ShardConnection
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        client: ClientConnection,
+        requests: list[Request],
+        start: Callable[["PendingProxied"], None],
+        *,
+        is_read: bool,
     ) -> None:
-        """Fail the connection if its request is overdue, or its node seems no longer to lead.
+        super().__init__(client, requests, 0)
+        self.client = client
+        self.is_read = is_read
+        self._log = log
+        self._start: Callable[[PendingProxied], None] | None = start
 
-        Otherwise schedule the next check. So a blocked client keeps waiting as long as the node
-        responds to gossip and remains the leader. `last_failure` is the node and time of the last
-        failed gossip request. `_check_count` counts only the checks after the handshake.
-        """
-        self._check_count += connection.is_ready
-        self._other_leader_count = (
-            0 if remote.likely_leader == node else self._other_leader_count + 1
-        )
-        failure = remote.last_failure  # if gossip failed, this connection may be dead too
-        has_failed = failure is not None and failure[0] == node and failure[1] > self._sent_at
-        if (
-            has_failed
-            or self._other_leader_count > 1
-            or not self._schedule_next_check(self._queue[0])
-        ):
-            connection.fail("no answer in time")
-
-    def _schedule_next_check(self, request: _ProxyRequest) -> bool:
-        """Set the timer for the next check of a sent request; return False if it is overdue.
-
-        A blocking command is checked periodically, and its own timeout extends the deadline.
-        """
-        now = self._host.turn.now
-        check_at = request.deadline
-        if request.is_blocking:
-            block_timeout_us = self._proxy.block_timeout_us(request)
-            check_at = (
-                min(check_at + block_timeout_us, now + _LEADER_CHECK_INTERVAL_US)
-                if block_timeout_us
-                else now + _LEADER_CHECK_INTERVAL_US
-            )
-        self._timer.set(check_at)
-        return check_at > now
-
-    def _on_response(
-        self, remote: RemoteShard, node: ShardNode, replies: list[bytes] | ConnectionFailure
-    ) -> None:
-        """Handle the response to the request in flight: deliver it, or retry if that is safe.
-
-        MOVED, CLUSTERDOWN and similar errors prove that nothing was executed, so another node is
-        tried. The exception is the error for a script whose leader was lost, which goes to the
-        client. After NOSCRIPT, an EVALSHA is repeated as EVAL. `_check_count` is the number of
-        periodic checks since the request was sent.
-        """
-        request, self._in_flight = self._queue[0], None
-        if request.is_blocking and self._check_count:
-            # The client was blocked on that node for seconds, so the time for retries starts only
-            # now.
-            request.deadline = self._host.turn.now + self._proxy.retry_timeout_us
-        if isinstance(replies, ConnectionFailure):
-            self._on_failure(remote, node, replies)
+    def on_head_of_queue(self) -> None:
+        """Start proxying, unless that has happened or the node is stopping."""
+        start, self._start = self._start, None
+        if start is None:
             return
-        rejection = next(
-            (reply for reply in replies if reply.startswith(_NOT_EXECUTED_PREFIXES)), None
-        )
-        if rejection is not None and rejection != _SCRIPT_WAS_LOST:
-            self._choose_next_node(remote, node, request.slot, parse_reply(rejection))
-            is_redirect = rejection.startswith(_REDIRECT_PREFIXES)  # the client cannot follow it
-            self._retry_or_fail(
-                _encode_unreachable_error(request, node, "it does not lead")
-                if is_redirect
-                else rejection
-            )
-        elif replies[-1].startswith(b"-NOSCRIPT ") and self._proxy.has_script_source(
-            request.commands[0]
-        ):
-            request.commands = [self._proxy.expand_evalsha(request.commands[0])]
-            self._send_or_check_first_request()
+        if self._log.admission.is_stopping:
+            self.reject(errors.STOPPING)
         else:
-            if request.commands[0][0] == WATCH and not replies[-1].startswith(b"-"):
-                self._record_watched_keys(request)
-            self._complete_first_request(replies[-1])
+            start(self)
 
-    def _on_failure(self, remote: RemoteShard, node: ShardNode, failure: ConnectionFailure) -> None:
-        """Handle a failed connection: retry the request in flight if that is safe.
+    def unblock(self, reply: Reply) -> None:
+        """Do nothing, because these requests do not wait for an element."""
 
-        If the handshake failed because the other shard does not know an unrestricted user (one
-        without an ACL `guard`), the request is repeated without that user.
-        """
-        request, client, shard_id = self._queue[0], self._client, remote.shard.shard_id
-        if (
-            failure == _UNKNOWN_USER
-            and client is not None
-            and client.guard is None
-            and self._unknown_users.get(shard_id) != client.identity.name
-        ):
-            self._on_unknown_user(shard_id, client.identity.name)
-            return
-        remote.on_node_failure(node)
-        if failure.was_sent and not request.is_read:
-            # A write must not run twice.
-            self._complete_first_request(encode_reply(errors.UNKNOWN, request.protocol))
-        else:
-            self._retry_or_fail(_encode_unreachable_error(request, node, failure.reason))
+    def reject(self, error: ErrorReply) -> None:
+        """Reply with an error, normally at the deadline. Reads get a timeout, not UNKNOWN."""
+        is_timed_out_read = self.is_read and error is errors.UNKNOWN
+        reply = encode_reply(errors.READ_TIMED_OUT if is_timed_out_read else error, self.protocol)
+        self.finish([reply] * len(self.requests))
 
-    def _choose_next_node(
-        self, remote: RemoteShard, node: ShardNode, slot: int, rejection: Reply
+    def finish(self, replies: list[bytes]) -> None:
+        """Store the encoded replies and resume the client, unless there already are replies."""
+        if self.encoded_reply is None:
+            self.resolve_encoded(replies)
+            self.client.blocked = None
+            self.client.resume_requests()
+
+
+class _PendingProxiedBlock(PendingProxied):
+    """The pending reply to a proxied blocking command."""
+
+    __slots__ = ("_interrupt", "_is_unblocked")
+
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        client: ClientConnection,
+        request: Request,
+        start: Callable[["_PendingProxiedBlock"], Callable[[Reply], None]],
     ) -> None:
-        """Choose the node for the next try: the target of a MOVED, or else the shard's next node.
+        """Create the pending reply. `start` returns the function that interrupts the wait."""
+        self._interrupt: Callable[[Reply], None] | None = None
 
-        Only addresses in the shard map are ever dialled, whatever the reply names.
-        """
-        targets = [
-            candidate
-            for candidate in remote.shard.nodes
-            if rejection == moved_error(slot, candidate.address)
-        ]
-        if targets:
-            remote.on_redirect(targets[0])
-        else:
-            remote.on_node_failure(node)
+        def start_and_keep_interrupt(_pending: PendingProxied) -> None:
+            self._interrupt = start(self)
 
-    def _record_watched_keys(self, request: _ProxyRequest) -> None:
-        """Mark the keys of a successful proxied WATCH as watched on the client's connection.
-
-        The other shard tracks the keys' values, so they get only a placeholder token here.
-        """
-        assert self._client is not None, "only clients watch keys"
-        for key in request.commands[0][1:]:
-            self._client.watched_keys[request.db_index, key] = self._watch_token
-
-    def _retry_or_fail(self, error: bytes) -> None:
-        """Retry the first request shortly, or finish it with `error` if time has run out."""
-        if self._host.turn.now + _RETRY_US < self._queue[0].deadline:
-            self._timer.set_in(_RETRY_US)
-        else:
-            self._complete_first_request(error)
-
-    def _complete_first_request(self, reply: bytes) -> None:
-        """Complete the first request with an encoded reply, and schedule the next request."""
-        request = self._queue.popleft()
-        self._timer.set(self._host.turn.now if self._queue else None)
-        request.on_reply(reply)
-
-
-class _PendingProxied(PendingBlocked):
-    """The pending reply of a request that is proxied when it reaches the head of the queue."""
-
-    __slots__ = ("_client", "_has_started", "_proxy", "_request")
-
-    def __init__(self, proxy: "ShardProxy", client: ClientConnection, request: Request) -> None:
-        super().__init__(client, [request], proxy.host.turn.now)
-        self._proxy = proxy
-        self._client = client
-        self._request = _build_proxy_request(
-            request, client.protocol, self.is_unresolved, self._set_encoded_reply
-        )
-        self._has_started = False
+        super().__init__(log, client, [request], start_and_keep_interrupt, is_read=False)
+        self._is_unblocked = False
 
     @property
     def may_block(self) -> bool:
-        """True if the proxied request is a blocking command, which has no reply deadline."""
-        return self._request.is_blocking
-
-    def on_head_of_queue(self) -> None:
-        """Start proxying, now that all earlier requests of the client have their replies."""
-        proxy = self._proxy
-        if self._has_started:
-            return
-        self._has_started, self.received_at = True, proxy.host.turn.now
-        if proxy.log.admission.is_stopping:
-            self._set_encoded_reply(encode_reply(errors.STOPPING, self.protocol))
-            return
-        if not self._request.is_blocking:
-            proxy.log.deadlines.add_pending(self)  # so that a shutdown waits for the reply
-        proxy.session_for(self._client).add(self._request)
+        """True until the client is unblocked, after which a reply comes in time."""
+        return not self._is_unblocked
 
     def unblock(self, reply: Reply) -> None:
-        """Unblock a blocking command with `reply`, and close the client's proxy connections.
+        """End the wait with `reply`, unless the other shard has popped an element by then."""
+        if self._interrupt is None:
+            self.finish([encode_reply(reply, self.protocol)])
+        elif not self._is_unblocked:
+            self._is_unblocked = True
+            self._interrupt(reply)
 
-        To the other shard, this looks as if the client had disconnected.
-        """
-        if self._request.is_blocking and self.encoded_reply is None:
-            self._set_encoded_reply(encode_reply(reply, self.protocol))
-            self._proxy.close_session(self._client)
+    def drop(self) -> None:
+        """End the wait of a client that has disconnected."""
+        super().drop()
+        self.unblock(NULL_ARRAY)
 
-    def reject(self, error: ErrorReply) -> None:
-        """Reply with an error, normally at the deadline. A read gets a timeout, not UNKNOWN."""
-        is_read = self._request.is_read and error is errors.UNKNOWN
-        self._set_encoded_reply(
-            encode_reply(errors.READ_TIMED_OUT if is_read else error, self.protocol)
+
+class ProxyRun:
+    """The run that is being collected from a client's pipeline."""
+
+    def __init__(self, first: ProxyRequest, slots: range, reads_max: int) -> None:
+        self.requests = [first]
+        self._slots = slots
+        self._reads_left = reads_max - first.is_read
+
+    def try_add(self, request: ProxyRequest) -> bool:
+        """Append a request if it can travel with the others, and return whether it can."""
+        first = self.requests[0]
+        can_join = (
+            request.slot in self._slots
+            and request.needs_user == first.needs_user
+            and self._reads_left >= request.is_read
+            and not _is_blocking(request.commands[0])
         )
-
-    def _set_encoded_reply(self, reply: bytes) -> None:
-        """Set the encoded reply and resume the client, unless there already is a reply."""
-        if self.encoded_reply is None:
-            self.encoded_reply, self._client.blocked = reply, None
-            self._client.resume_requests()
+        if can_join:
+            self._reads_left -= request.is_read
+            self.requests.append(request)
+        return can_join
 
 
 class ShardProxy:
-    """The proxy to other shards, with one session for each client that uses it."""
+    """The proxy to other shards, with a pool of connections for each client that uses it."""
 
     def __init__(
         self, host: Host, log: ReplicatedLog, machine: KeyValueMachine, gossip: ShardGossip
     ) -> None:
-        self.host = host
-        self.log = log
-        self.gossip = gossip
-        # Slightly shorter than the reply deadline, whose error cannot promise "not applied".
-        self.retry_timeout_us = host.settings.limits.reply_within_us * 39 // 40
+        self.routes = Routes(host, log.admission, gossip)
+        self.own_pool = ConnectionPool(self.routes, None)  # for the node's own requests
+        self.inbound = InboundProxyConnections(machine)
+        self._host = host
+        self._log = log
         self._machine = machine
-        self._sessions: dict[ClientConnection, _ProxySession] = {}
-        self._internal_session = _ProxySession(self, None)
-        # Rejected as MOVED when applied, now being proxied.
-        self._rerouted: dict[PendingReply, None] = {}
+        self._pools: dict[ClientConnection, ConnectionPool] = {}
+        # For each client with rerouted requests: their pending replies.
+        self._rerouted: dict[ClientConnection, list[PendingReply]] = {}
+
+    # --- deciding ---
+
+    def serves(self, client: ClientConnection) -> bool:
+        """Return whether this client leaves it to the node to find the right shard."""
+        return self._log.admission.forwards_writes and client.client_mode not in REDIRECTABLE_MODES
+
+    def obstacle_for(self, client: ClientConnection, requests: Sequence[Request] = ()) -> str:
+        """Return why these requests of a client cannot be proxied, or else an empty string.
+
+        A tracking client would miss invalidations. Without a cluster secret, the proxy cannot name
+        the user, who may be restricted or own a session.
+        """
+        if client.tracking is not None:
+            return "CLIENT TRACKING is on"
+        if self._host.cluster_secret.is_set:
+            return ""
+        if client.guard is not None:
+            return "the requests of a restricted user can be passed on only if the nodes have a -secret"
+        if client.identity.name != DEFAULT_USER and any(map(self._has_session_owner, requests)):
+            return "the sessions of a named user can be passed on only if the nodes have a -secret"
+        return ""
 
     def should_proxy(self, client: ClientConnection, rejection: Reply) -> bool:
-        """Return whether a request that this shard rejects with `rejection` should be proxied.
+        """Return whether a request that this shard rejects with `rejection` should be proxied."""
+        return is_moved(rejection) and self.serves(client) and not self.obstacle_for(client)
 
-        Clients that follow MOVED are redirected instead. So are tracking clients, which would miss
-        invalidations, and restricted users if there is no cluster secret with which to name them.
+    def _has_session_owner(self, request: Request) -> bool:
+        """Return whether a request is a SESSION command, whose session belongs to its user."""
+        is_session = unwrap_envelope(request)[0].upper() == b"SESSION"
+        return is_session and self._machine.command_level >= SESSION_OWNERS_LEVEL
+
+    def is_rerouting(self, client: ClientConnection) -> bool:
+        """Return whether a client has rerouted requests, which its later ones must not overtake."""
+        if client not in self._rerouted:
+            return False
+        if not any(pending.is_unresolved() for pending in self._rerouted[client]):
+            del self._rerouted[client]
+        return client in self._rerouted
+
+    # --- proxying ---
+
+    def pool_for(self, client: ClientConnection) -> ConnectionPool:
+        """Return the client's connections, creating the pool on first use."""
+        if client not in self._pools:
+            self._pools[client] = ConnectionPool(self.routes, client)
+        return self._pools[client]
+
+    def forget(self, client: ClientConnection) -> None:
+        """Close the connections of a client that has left or has sent RESET."""
+        self.inbound.forget(client)
+        self._rerouted.pop(client, None)
+        if client in self._pools:
+            self._pools.pop(client).close()
+
+    def submit(
+        self, client: ClientConnection, request: Request, followers: Iterator[Request] | None = None
+    ) -> int:
+        """Proxy a request in its log form, and suspend the client until the reply arrives.
+
+        `followers` yields the client's next requests that must be proxied. They are taken as long
+        as they can travel with the first one. Return how many were taken.
         """
-        return (
-            self.log.admission.forwards_writes
-            and is_moved(rejection)
-            and client.client_mode not in _REDIRECTABLE_MODES
-            and client.tracking is None
-            and (client.guard is None or self.host.cluster_secret.is_set)
+        first, db_index = self._to_proxy_request(client, request), _database_of(request)
+        if _is_blocking(first.commands[0]):
+            self._submit_blocking(client, first, db_index)
+            return 0
+        route = self.routes.find(first.slot)
+        run = ProxyRun(first, route.slots if route else range(0), self.pool_for(client).reads_max)
+        for follower in followers or ():
+            if not run.try_add(self._to_proxy_request(client, follower)):
+                break
+        self.suspend_for(
+            client,
+            [each.commands[-1] for each in run.requests],
+            partial(self._start_run, run.requests, db_index),
+            is_read=all(each.is_read for each in run.requests),
+        )
+        return len(run.requests) - 1
+
+    def suspend_for(
+        self,
+        client: ClientConnection,
+        requests: list[Request],
+        start: Callable[[PendingProxied], None],
+        *,
+        is_read: bool,
+    ) -> None:
+        """Suspend a client for requests that `start` executes after the earlier ones."""
+
+        def start_with_deadline(pending: PendingProxied) -> None:
+            self._start_deadline(pending)
+            start(pending)
+
+        self._enqueue(
+            PendingProxied(self._log, client, requests, start_with_deadline, is_read=is_read)
         )
 
-    def needs_session_owner(self, commands: Sequence[Request]) -> bool:
-        """Return whether these commands use a session that belongs to their user.
-
-        These are the sessions of Leto's SESSION command, not proxy sessions. They have owners once
-        the log's feature level has reached `SESSION_OWNERS_LEVEL`.
-        """
-        return self._machine.command_level >= SESSION_OWNERS_LEVEL and any(
-            command[0].upper() == b"SESSION" for command in commands
-        )
-
-    def would_lose_session_owner(
-        self, client: ClientConnection, commands: Sequence[Request]
-    ) -> bool:
-        """Return whether proxying these commands would give a SESSION the wrong owner.
-
-        A session of Leto's SESSION command belongs to its user. Without a cluster secret, the proxy
-        cannot name the user to the other shard, which would run the commands as its default user.
-        """
-        return (
-            client.identity.name != DEFAULT_USER
-            and not self.host.cluster_secret.is_set
-            and self.needs_session_owner(commands)
-        )
-
-    def submit(self, client: ClientConnection, request: Request) -> None:
-        """Proxy a request in its log form, and suspend the client until the reply arrives."""
-        pending = client.blocked = _PendingProxied(self, client, request)
+    def _enqueue(self, pending: PendingProxied) -> None:
+        """Suspend a client until `pending` is resolved, and start it if nothing is ahead of it."""
+        client = pending.client
+        pending.received_at = self._host.turn.now
+        client.blocked = pending
         client.suspend_requests()
         client.add_pending(pending)
         if client.pending[0] is pending:
             pending.on_head_of_queue()
 
-    def proxy_rejected(
-        self, client: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
-    ) -> bool:
-        """Proxy the requests that were in flight during a split, and so got MOVED when applied.
+    def _start_deadline(self, pending: PendingReply) -> None:
+        """Start the reply deadline of `pending`. A shutdown waits for such replies, too."""
+        pending.received_at = self._host.turn.now
+        self._log.deadlines.add_pending(pending)
 
-        `replies` are the local results of `pending.requests`. Return whether any request was
-        proxied; if so, `pending` is resolved when all proxied replies have arrived. Until then it
-        is listed in `_rerouted`, and empty bytes mark the missing replies. A reply that needs
-        post-processing (a `transform`) is never proxied. `mark_result_final` keeps a read from
-        being executed again here.
-        """
-        # Gossip may be ahead of the log.
-        shard_map = self.gossip.shard_map or self._machine.shard_map
-        if pending in self._rerouted:
-            return True  # a read that was executed again with a later write's batch
-        if shard_map is None or pending.transform not in {None, unchanged}:
-            return False
-        encoded_replies: list[bytes] = []
-        proxy_requests: list[_ProxyRequest] = []
-        for position, (request, reply) in enumerate(zip(pending.requests, replies, strict=True)):
-            encoded_replies.append(encode_reply(reply, pending.protocol))
-            if self.should_proxy(client, reply):
-                on_reply = partial(
-                    self._on_proxied_reply, client, pending, encoded_replies, position
-                )
-                if isinstance(
-                    pending, PendingBlocked
-                ):  # only this kind keeps the request without its database envelope
-                    request = in_database(client.db_index, request)  # noqa: PLW2901 - its log form
-                proxy_request = _build_proxy_request(
-                    request, pending.protocol, pending.is_unresolved, on_reply
-                )
-                if not shard_map.serves_slot(
-                    proxy_request.slot
-                ):  # a local script can return MOVED too
-                    encoded_replies[position] = b""
-                    proxy_requests.append(proxy_request)
-        if not proxy_requests:
-            return False
-        self._rerouted = {other: None for other in self._rerouted if other.encoded_reply is None}
-        self._rerouted[pending] = None
-        if isinstance(pending, PendingRead):
-            pending.mark_result_final()
-        for proxy_request in proxy_requests:
-            self.session_for(client).add(proxy_request)
-        return True
+    def _start_run(
+        self, requests: list[ProxyRequest], db_index: int, pending: PendingProxied
+    ) -> None:
+        """Send a run. The keys of a WATCH get a stand-in token in place of the real one."""
+        client, pool = pending.client, self.pool_for(pending.client)
+        command = requests[0].commands[0]
 
-    def _on_proxied_reply(
+        def on_replies(replies: list[bytes]) -> None:
+            if command[0] == WATCH and not replies[0].startswith(b"-") and pending.is_unresolved():
+                for key in command[1:]:
+                    client.watched_keys[db_index, key] = pool.watch_token
+            pending.finish(replies)
+
+        self._send(client, pending, requests, db_index, on_replies)
+
+    def _send(
         self,
         client: ClientConnection,
         pending: PendingReply,
-        encoded_replies: list[bytes],
-        position: int,
-        reply: bytes,
+        requests: list[ProxyRequest],
+        db_index: int,
+        on_replies: Callable[[list[bytes]], None],
     ) -> None:
-        """Store one proxied reply at its position, and resolve `pending` once none is missing."""
-        encoded_replies[position] = reply
-        if all(encoded_replies) and pending.encoded_reply is None:
-            self._rerouted.pop(pending, None)
-            pending.encoded_reply = b"".join(encoded_replies)
-            if isinstance(pending, PendingBlocked):
-                client.resume_requests()
-            client.schedule_flush()
+        """Send requests on a client's connections, and retry them while `pending` is unresolved."""
+        for request in requests:
+            request.commands = [self._expand_evalsha(client, each) for each in request.commands]
+        ShardCall(
+            self.pool_for(client),
+            requests,
+            on_replies,
+            db_index=db_index,
+            protocol=pending.protocol,
+            is_wanted=pending.is_unresolved,
+        ).send()
 
-    def submit_internal_write(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        """Proxy a write on the node's own behalf, and pass the parsed reply to `on_reply`."""
+    def _to_proxy_request(self, client: ClientConnection | None, request: Request) -> ProxyRequest:
+        """Convert a request in its log form back into the commands that a client would send.
 
-        def on_encoded_reply(reply: bytes) -> None:
-            on_reply(parse_reply(reply))
+        In log form, a transaction is `TRANSACTION watched_keys commands`, where each watched key is
+        `(database, key, token)`. It becomes MULTI, its commands and EXEC.
+        """
+        inner_request, slot = unwrap_envelope(request), _slot_of_log_request(request)
+        is_named = client is not None and client.identity.name != DEFAULT_USER
+        if inner_request[0] == TRANSACTION:
+            queued = list(map(unwrap_envelope, decode_requests(inner_request[2])))
+            return ProxyRequest(
+                slot,
+                [(b"MULTI",), *queued, (b"EXEC",)],
+                is_read=False,
+                watch_tokens=[token for _, _, token in decode_requests(inner_request[1])],
+                needs_user=is_named and any(map(self._has_session_owner, queued)),
+            )
+        command = command_for(inner_request)
+        is_read = isinstance(command, Command) and command.kind_of(inner_request) is not Kind.WRITE
+        needs_user = is_named and self._has_session_owner(inner_request)
+        return ProxyRequest(slot, [inner_request], is_read, needs_user=needs_user)
 
-        self._internal_session.add(
-            _build_proxy_request(request, RESP2, lambda: True, on_encoded_reply)
-        )
+    def _expand_evalsha(self, client: ClientConnection, command: Request) -> Request:
+        """Replace an EVALSHA with the equivalent EVAL, since the other shard may lack the script.
 
-    def session_for(self, client: ClientConnection) -> _ProxySession:
-        """Return the client's proxy session, creating it on first use."""
-        session = self._sessions.get(client)
-        if session is None:
-            session = self._sessions[client] = _ProxySession(self, client)
-        return session
-
-    def close_session(self, client: ClientConnection) -> None:
-        """Close the client's proxy session and its connections, if it has one."""
-        session = self._sessions.pop(client, None)
-        if session is not None:
-            self._rerouted = {
-                pending: None for pending in self._rerouted if pending.connection is not client
-            }
-            session.disconnect("the client has left")
-
-    def unblock_all(self, error: ErrorReply) -> None:
-        """Unblock, with this error, every client that is blocked on another shard."""
-        for client in list(self._sessions):
-            if isinstance(client.blocked, _PendingProxied):
-                client.blocked.unblock(error)
-
-    def block_timeout_us(self, request: _ProxyRequest) -> Micros:
-        """Return the timeout of a blocking command, or 0 if it has none."""
-        parsed = self._machine.parse_blocking(request.db_index, request.commands[0])
-        return 0 if isinstance(parsed, ErrorReply) else parsed[1] * 1000
-
-    def has_script_source(self, command: Request) -> bool:
-        """Return whether the command is an EVALSHA whose script is cached on this shard."""
-        return self.expand_evalsha(command) is not command
-
-    def expand_evalsha(self, command: Request) -> Request:
-        """Replace an EVALSHA with the equivalent EVAL if the script is cached here.
-
-        SCRIPT LOAD reaches only the shard to which the client is connected, so others may lack the
-        script. Any other command is returned unchanged.
+        A retry after NOSCRIPT would be too late for the requests behind it. The command is returned
+        unchanged if the script is not cached here, or if the user may not run EVAL.
         """
         eval_name = _EVALSHA_TO_EVAL.get(command[0].upper())
         source = self._machine.keyspace(SCRIPTS_DB).get(command[1].lower()) if eval_name else None
-        return (
-            (eval_name, source, *command[2:])
-            if eval_name and isinstance(source, bytes)
-            else command
+        if eval_name is None or not isinstance(source, bytes):
+            return command
+        expanded = (eval_name, source, *command[2:])
+        if client.guard is None:
+            return expanded
+        user = self._machine.users[client.identity.name] or User()
+        return expanded if user.check(expanded) is None else command
+
+    def submit_internal_write(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
+        """Proxy a write on the node's own behalf, and pass the parsed reply to `on_reply`."""
+        ShardCall(
+            self.own_pool,
+            [self._to_proxy_request(None, request)],
+            lambda replies: on_reply(parse_reply(replies[0])),
+            db_index=_database_of(request),
+        ).send()
+
+    # --- blocking commands ---
+
+    def _submit_blocking(
+        self, client: ClientConnection, request: ProxyRequest, db_index: int
+    ) -> None:
+        """Proxy a blocking command, or reply with an error if its arguments are invalid."""
+        parsed = self._machine.parse_blocking(db_index, request.commands[0])
+        if isinstance(parsed, ErrorReply):
+            client.reply(parsed)
+            return
+        start = partial(self._start_blocking, request, db_index, *parsed)
+        self._enqueue(_PendingProxiedBlock(self._log, client, request.commands[0], start))
+
+    def _start_blocking(
+        self,
+        request: ProxyRequest,
+        db_index: int,
+        command: BlockingCommand,
+        timeout_ms: int,
+        pending: PendingProxied,
+    ) -> Callable[[Reply], None]:
+        """Send a blocking command, and return the function that ends its wait with a reply."""
+
+        def on_replies(replies: list[bytes]) -> None:
+            if pending.is_unresolved():
+                pending.finish(replies)
+            elif undo := push_back_request(command, decode_reply(replies[0])):
+                self._push_back(in_database(db_index, undo))
+
+        def interrupt(reply: Reply) -> None:
+            self._start_deadline(pending)
+            call.interrupt(encode_reply(reply, pending.protocol))
+
+        call = BlockingCall(
+            self.pool_for(pending.client),
+            request,
+            on_replies,
+            db_index=db_index,
+            protocol=pending.protocol,
+            timeout_us=timeout_ms * 1000,
+        )
+        call.send()
+        return interrupt
+
+    def _push_back(self, request: Request) -> None:
+        """Put back what was popped for a client that is gone; retry while that is rejected."""
+
+        def on_reply(reply: Reply) -> None:
+            if isinstance(reply, ErrorReply) and errors.is_retriable(reply):
+                self._host.timers.call_in(_PUSH_BACK_RETRY_US, partial(self._push_back, request))
+
+        self.submit_internal_write(request, on_reply)
+
+    def unblock_all(self, error: ErrorReply) -> None:
+        """Unblock, with this error, every client that is blocked on another shard."""
+        for client in list(self._pools):
+            if isinstance(client.blocked, PendingProxied):
+                client.blocked.unblock(error)
+
+    # --- requests that were under way at a split ---
+
+    def take_over(
+        self, client: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
+    ) -> bool:
+        """Inspect the state machine's replies to `pending`, which include an error.
+
+        Return True if the proxy resolves `pending`, now or later: because it must reroute requests,
+        or because the replies go to another node's proxy.
+        """
+        if pending in self._rerouted.get(client, ()):
+            return True  # a read that was executed again with a later write's batch
+        if client.client_mode is ClientMode.SHARD and pending.transform is None:
+            self.inbound.resolve_with_marks(client, pending, replies)
+            return True
+        is_moved_away = [
+            self.should_proxy(client, reply) and not is_script_result(self._machine, request)
+            for request, reply in zip(pending.requests, replies, strict=True)
+        ]
+        if not any(is_moved_away) or pending.transform not in {None, unchanged}:
+            return False
+        if isinstance(pending, PendingBlocked):  # it is the client's last request
+            pending.resolve_encoded([])
+            self.submit(client, (DATABASE, b"%d" % client.db_index, *pending.requests[0]))
+            return True
+        final_replies = [
+            encode_reply(OVERTAKEN if is_away else reply, pending.protocol)
+            for reply, is_away in zip(replies, is_moved_away, strict=True)
+        ]
+        while final_replies and is_moved_away[len(final_replies) - 1]:
+            final_replies.pop()
+        self._reroute(client, pending, final_replies)
+        return True
+
+    def _reroute(
+        self, client: ClientConnection, pending: PendingReply, final_replies: list[bytes]
+    ) -> None:
+        """Proxy the requests of `pending` that have no final reply, unless they are overtaken."""
+        moved_requests = pending.requests[len(final_replies) :]
+        if not moved_requests or self._is_overtaken(client, pending):
+            overtaken = encode_reply(OVERTAKEN, pending.protocol)
+            pending.resolve_encoded(final_replies + [overtaken] * len(moved_requests))
+            return
+
+        def on_replies(replies: list[bytes]) -> None:
+            pending.resolve_encoded(final_replies + replies)
+
+        if isinstance(pending, PendingRead):
+            pending.mark_result_final()
+        self._rerouted.setdefault(client, []).append(pending)
+        requests = [self._to_proxy_request(client, request) for request in moved_requests]
+        db_index = _database_of(moved_requests[0])
+        client.replies.call_at_head(
+            pending, partial(self._send, client, pending, requests, db_index, on_replies)
+        )
+
+    def _is_overtaken(self, client: ClientConnection, pending: PendingReply) -> bool:
+        """Return whether this shard executes a request of the client that follows `pending`."""
+        later = list(dropwhile(lambda item: item is not pending, client.pending))[1:]
+        if isinstance(pending, PendingRead) and pending.remainder is not None:
+            later.append(pending.remainder)
+        shard_map = self._machine.shard_map
+        return shard_map is not None and any(
+            _slot_of_log_request(request) in shard_map.own_slots
+            for item in later
+            if isinstance(item, PendingReply) and not isinstance(item, PendingProxied)
+            for request in item.requests
         )

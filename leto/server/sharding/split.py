@@ -6,7 +6,8 @@ logger.
 
 Steps:
     1. An operator names some learners. The leader gives them the role `SPLITTING`, and waits until
-       each has that configuration.
+       each has that configuration. With it, all nodes pause their clients, so that no pipeline is
+       cut in two.
     2. The leader commits the split entry. The named nodes apply it, and become the new shard
        (`leto.raft.split`).
     3. The leader probes each named node, and removes it from the configuration once it serves the
@@ -68,6 +69,9 @@ The member is given up only if the new shard has a quorum.
 # up.
 _LAG_MAX: Final = 1000
 _ROLE_CHANGE_TIMEOUT_US: Final = 2_000_000  # shorter than the split pause of clients
+# The requests under way count as finished if the log has been idle for this long since the pause.
+_DRAIN_US: Final = 50_000
+_DRAIN_MAX_US: Final = 1_000_000
 _SHORT_DELAY_US: Final = 2_000
 _PROBE_INTERVAL_US: Final = 100_000
 _POLL_INTERVAL_US: Final = 1_000_000
@@ -83,6 +87,9 @@ class _SplitRequest:
     names: list[str]
     on_reply: ReplyCallback
     deadline: Micros
+    drain_deadline: Micros  # the split entry waits at most until then for requests under way
+    last_active_at: Micros  # when such requests were last seen
+    applied_count: int = 0  # the commands applied by then
 
 
 def admin_error(reason: str) -> ErrorReply:
@@ -221,10 +228,11 @@ class ShardSplitter:
         if rejection is not None:
             on_reply(rejection)
             return
+        now = self._host.turn.now
         request = _SplitRequest(
-            first_slot, names, on_reply, self._host.turn.now + _ROLE_CHANGE_TIMEOUT_US
+            first_slot, names, on_reply, now + _ROLE_CHANGE_TIMEOUT_US, now + _DRAIN_MAX_US, now
         )
-        self._request = request
+        self._request, self._log.admission.is_draining_for_split = request, True
         members = [m for m in self._raft.configuration.members if m.name in names]
         self._change_members(
             [ChangeRole(member.node_id, MemberRole.SPLITTING) for member in members]
@@ -407,7 +415,7 @@ class ShardSplitter:
     def _propose_split_if_ready(self, request: _SplitRequest) -> None:
         """Propose the split entry once all named nodes have replicated their `SPLITTING` role.
 
-        With that role they pause their clients. The request fails if a node misses the deadline.
+        The request fails if one of them misses the deadline.
         """
         raft, shard_map = self._raft, self.shard_map
         members = [m for m in raft.configuration.members if m.name in request.names]
@@ -423,6 +431,8 @@ class ShardSplitter:
                     ErrorReply(f"BUSY {lagging_names[0]} has not answered; nothing was changed")
                 )
             return
+        if not self._has_drained(request):
+            return
         nodes = tuple([node for node in map(self._to_shard_node, members) if node is not None])
         cancelled_row = shard_map.row_at(request.first_slot)  # left by a cancelled split, if any
         new_shard = Shard(
@@ -436,6 +446,7 @@ class ShardSplitter:
             initial_nodes=nodes,
         )
         self._moved_node_ids.clear()
+        self._log.admission.is_draining_for_split = False
         last_slot = shard_map.own_slots.stop - 1
         self._host.turn.log_info(
             "splitting", slots=f"{request.first_slot}-{last_slot}", to=",".join(request.names)
@@ -448,9 +459,29 @@ class ShardSplitter:
             command, self._finish_request, store_id=shard_map.own_shard_id if is_first_split else 0
         )
 
+    def _has_drained(self, request: _SplitRequest) -> bool:
+        """Return whether the requests that the nodes accepted before their pause seem finished."""
+        raft, now = self._raft, self._host.turn.now
+        applied_count = self._log.applier.commands_applied
+        has_lagging_node = any(
+            follower.match_index < raft.last_log.index
+            and self._member.links.is_up(follower.node_id)
+            for follower in raft.followers
+        )
+        if has_lagging_node or applied_count != request.applied_count:
+            request.last_active_at, request.applied_count = now, applied_count
+        return now >= min(request.last_active_at + _DRAIN_US, request.drain_deadline)
+
+    @property
+    def is_split_imminent(self) -> bool:
+        """True if there are splitting members, but their split is not known here yet."""
+        splitting_ids = self._raft.configuration.splitting
+        return any(self._shard_bootstrapped_by(node_id) is None for node_id in splitting_ids)
+
     def _finish_request(self, reply: Reply) -> None:
         """Send the reply to the operator's pending RAFT SPLIT, if there is one."""
         request, self._request = self._request, None
+        self._log.admission.is_draining_for_split = False
         if request is not None:
             request.on_reply(reply)
 

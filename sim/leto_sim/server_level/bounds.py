@@ -90,8 +90,8 @@ _FOR_EACH_NODE: Final = (  # counting the nodes of all shards
     *(
         "ShardMap._first_slots",
         "ShardGossip.remote_shards",
-        "_ProxySession._connections",
-        "_ProxySession._unknown_users",
+        "ConnectionPool._connections",
+        "ConnectionPool._unknown_users",
         "ShardSplitter._moved_node_ids",
     ),
     *("Links.rejection_reasons", "LogClock._next_warning_at"),
@@ -225,7 +225,9 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         bounds |= dict.fromkeys(_FOR_EACH_CONNECTION, connections)
         bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.incarnation_count)
         bounds |= {
-            "ShardProxy._sessions": half_open,
+            "ShardProxy._pools": half_open,
+            "ShardProxy._rerouted": half_open,
+            "InboundProxyConnections._senders": connections,
             "ShardConnection._handshake": DEFAULT_SIZE_MAX,
         }
     return bounds

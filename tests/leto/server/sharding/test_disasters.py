@@ -409,3 +409,45 @@ def test_a_node_that_has_left_one_shard_joins_another_under_its_name(operator, w
     operator.start(upper)  # its -join names id1
 
     assert ["id1", "id2"] == sorted(lower.members)
+
+
+# --- users, functions and settings ---
+
+
+@pytest.mark.parametrize("origin", ["own backup", "before the split", "empty"])
+def test_a_restored_owner_of_slot_0_adopts_the_newest_users(operator, lower, origin):
+    assert OK == operator.send(lower, "ACL SETUSER deleted on nopass")
+    backup, held = operator.back_up(lower), HeldSlots(range(8192))
+    upper = operator.split(lower, 8192)
+    if origin == "own backup":
+        backup, held = operator.back_up(lower), None
+    elif origin == "empty":
+        backup = backup_of(KeyValueMachine(), 1, 0)
+    assert 1 == operator.send(upper, "ACL DELUSER deleted")
+    assert OK == operator.send(upper, "ACL SETUSER newer on nopass")
+    operator.lose(lower)
+    restored = operator.restore(backup, held)
+
+    assert OK == operator.meet(restored, upper)
+    assert OK == operator.send(restored, "ACL SETUSER newest on nopass")
+
+    for machine in restored, upper:
+        assert (b"default", b"newer", b"newest") == operator.send(machine, "ACL USERS")
+
+
+def test_a_restored_owner_changes_nothing_until_all_shards_have_answered(operator, lower, upper):
+    third = operator.split(upper, 12288)
+    backup = operator.back_up(lower)
+    upper.kill()
+    assert "UNKNOWN" in operator.send(lower, "ACL SETUSER newer on").message
+    operator.lose(lower, third)
+    operator.start(upper)
+    restored = operator.restore(backup)
+    assert OK == operator.meet(restored, upper)
+
+    error = operator.send(restored, "ACL SETUSER newest on").message
+    operator.start(third)
+    operator.world.run(3_000)
+
+    assert error.startswith("CLUSTERDOWN this change needs the shard of slots 12288-16383 ")
+    assert (b"default", b"newer") == operator.send(restored, "ACL USERS")

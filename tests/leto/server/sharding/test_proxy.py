@@ -7,6 +7,7 @@ from leto.resp import OK, Double, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
 from leto.server.log import errors
 from leto.server.sharding.gossip import gossip_request
+from leto.server.sharding.proxy import OVERTAKEN
 from leto.server.world import DiskSpaceMeasured, Port
 
 QUEUED = Simple("QUEUED")
@@ -144,15 +145,29 @@ def test_requests_that_are_under_way_at_the_division_are_passed_on(undivided, wo
     follower.holds_disk = True  # so that it does not apply the division yet
     assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
 
-    clients[0].send("INCR d", "INCR c", "GET d", "INCR d")
-    clients[1].send("GET a", "GET b")
+    clients[0].send("INCR c", "INCR d", "GET d", "RPUSH {d}q job", "BLPOP {d}q 0", "INCR c")
+    clients[1].send("GET b", "GET a")
     clients[2].send("MULTI", "INCR {a}n", "EXEC")
     clients[3].send("EVAL return(redis.call('GET',KEYS[1])) 1 a")
     follower.release_disk()
     world.run(500)
 
-    expected = [[1, 1, b"1", 2], [b"moves", b"stays"], [OK, QUEUED, (1,)], [b"moves"]]
-    assert expected == [client.received() for client in clients]
+    expected = [[b"stays", b"moves"], [OK, QUEUED, (1,)], [b"moves"]]
+    assert [1, 1, b"1", 1, (b"{d}q", b"job"), 2] == clients[0].received()
+    assert expected == [client.received() for client in clients[1:]]
+
+
+def test_a_request_fails_rather_than_take_effect_after_a_later_one(undivided, world):
+    follower = next(machine for machine in undivided.old if machine is not undivided.leader)
+    client = world.client(follower)
+    follower.loses_all = True  # so that it does not pause its clients for the split
+    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
+
+    follower.loses_all = False
+    client.send("INCR d", "INCR c", "INCR d")
+    world.run(500)
+
+    assert [OVERTAKEN, 1, 1] == client.received()
 
 
 def test_a_write_waits_for_the_next_leader_of_the_other_group(divided, client):
@@ -301,28 +316,3 @@ def test_without_a_secret_only_the_default_users_sessions_are_passed_on(with_lea
     assert admin.execute("SESSION REGISTER FOR a").message.startswith("MOVED 15495 ")
     assert b"moves" == admin.execute("GET a")
     assert isinstance(cluster.execute(cluster.leader, "SESSION REGISTER FOR a"), int)
-
-
-def test_an_unrestricted_user_of_one_shard_is_proxied_but_gets_no_session(divided, client, world):
-    create = "ACL SETUSER admin on >pw ~* &* +@all"
-    assert OK == divided.execute(divided.leader, create)
-    assert OK == client.execute("AUTH admin pw")
-
-    assert b"moves" == client.execute("GET a")
-    assert b"moves" == client.execute("EVAL return(redis.call('GET',KEYS[1])) 1 a")
-    assert (OK,) == ask(world, client, "WATCH a", "MULTI", "SET a 1", "EXEC")[-1]
-    assert client.execute("SESSION REGISTER FOR a").message.startswith("NOPERM user admin ")
-    assert b"1" == client.execute("GET a")
-
-    assert OK == divided.execute(divided.new_leader, create)
-    session = client.execute("SESSION REGISTER FOR a")
-    close = f"SESSION CLOSE {session} FOR a"
-    assert divided.execute(divided.new_leader, close).message.startswith("NOSESSION")
-    assert OK == client.execute(close)
-
-
-def test_a_restricted_user_of_one_shard_never_runs_as_the_default_user(divided, client):
-    assert OK == divided.execute(divided.leader, "ACL SETUSER eve on >pw ~a +@all")
-    assert OK == client.execute("AUTH eve pw")
-
-    assert "WRONGPASS" in client.execute("GET a").message

@@ -83,7 +83,7 @@ def test_a_client_with_a_cache_is_told_to_empty_it(undivided, world):
         client.execute(command)
 
     undivided.order()
-    world.run(5)
+    world.run(100)
 
     assert [Push((b"invalidate", None))] == client.received()
 
@@ -155,17 +155,6 @@ def test_one_group_counts_the_commands_that_a_division_would_refuse(undivided, w
 
     assert {"crossslot_exec", "crossslot_mset", "crossslot_sunion"} == set(counted)
     assert "calls=2,seconds_ago=2" == counted["crossslot_sunion"]
-
-
-def test_a_warning_says_what_differs_between_groups(divided, world):
-    assert OK == divided.execute(divided.leader, "ACL SETUSER eve on")
-    world.run(1_100)
-    assert "the users of the slots 0-8191 differ" in divided.warnings(divided.new_leader)
-
-    assert OK == divided.execute(divided.new_leader, "ACL SETUSER eve on")
-    world.run(1_100)
-
-    assert "" == divided.warnings(divided.leader)
 
 
 def test_a_warning_names_a_group_that_does_not_answer(divided, world):

@@ -1,0 +1,145 @@
+"""A call with a blocking command such as BLPOP, which waits at the shard that owns its keys.
+
+The other node may pop an element at any moment. To end the wait, this node therefore does not
+close the connection. It sends CLIENT UNBLOCK on a second connection, and waits for the reply to the
+command, which is either an element or the confirmation that nothing was popped.
+
+Invariant: an element that was popped is passed on, unless the reply is `UNKNOWN`.
+"""
+
+from functools import partial
+from typing import Final
+
+from leto.kv import BlockingCommand
+from leto.raft.types import Micros
+from leto.resp import Double, Protocol, Reply, Request
+from leto.server.sharding.calls import InFlight, ProxyRequest, RepliesCallback, ShardCall
+from leto.server.sharding.connection import ConnectionFailure, ShardConnection
+from leto.server.sharding.routes import ConnectionPool
+
+_LEADER_CHECK_INTERVAL_US: Final = 2_000_000
+_UNBLOCK_RETRY_US: Final = 10_000
+_UNBLOCKED_PREFIX: Final = b"-UNBLOCKED "
+_WAS_BLOCKED: Final = b":1\r\n"
+_MOVED_TO_LEADER: Final = b"-CLUSTERDOWN the leader of the shard has changed, not applied\r\n"
+
+
+class BlockingCall(ShardCall):
+    """The execution of one blocking command, whose own timeout is `timeout_us` (0 for none)."""
+
+    def __init__(
+        self,
+        pool: ConnectionPool,
+        request: ProxyRequest,
+        on_replies: RepliesCallback,
+        *,
+        db_index: int,
+        protocol: Protocol,
+        timeout_us: Micros,
+    ) -> None:
+        super().__init__(pool, [request], on_replies, db_index=db_index, protocol=protocol)
+        self._timeout_us = timeout_us
+        self._fallback_reply: bytes | None = None  # set by `interrupt`
+        self._unblock_deadline: Micros | None = None  # set once CLIENT UNBLOCK has been sent
+        self._has_waited = False  # the command in flight has been waiting for seconds
+
+    def interrupt(self, fallback_reply: bytes) -> None:
+        """End the wait. The reply is `fallback_reply`, unless the command has a result by then."""
+        if self._fallback_reply is not None or self._replies:
+            return
+        self._fallback_reply = fallback_reply
+        if self._in_flight is None:
+            self._timer.set(None)
+            self._complete([fallback_reply])
+        elif self._in_flight.connection.is_ready:
+            self._begin_unblocking(self._in_flight)
+        else:
+            self._in_flight.connection.fail("the client no longer waits")  # nothing was sent
+
+    def _begin_unblocking(self, in_flight: InFlight) -> None:
+        """Ask the other node to end the wait, and limit the time for its answer."""
+        if self._unblock_deadline is None:
+            self._unblock_deadline = self._turn.now + self._routes.retry_timeout_us
+            self._timer.set(self._unblock_deadline)
+            self._send_unblock(in_flight)
+
+    def _send_unblock(self, in_flight: InFlight) -> None:
+        """Send CLIENT UNBLOCK, again and again if it arrives before the command has blocked."""
+        if in_flight is not self._in_flight:
+            return
+        host, blocked = self._routes.host, in_flight.connection
+        connection = ShardConnection(host, blocked.address, in_flight.route.shard.shard_id)
+        give_up = partial(connection.fail, "no answer in time")
+
+        def on_response(response: list[bytes] | ConnectionFailure) -> None:
+            if response != [_WAS_BLOCKED]:
+                host.timers.call_in(_UNBLOCK_RETRY_US, partial(self._send_unblock, in_flight))
+
+        unblock = (b"CLIENT", b"UNBLOCK", b"%d" % blocked.client_id, b"ERROR")
+        connection.send_requests([unblock], on_response)
+        connection.retire()
+        host.timers.call_in(self._routes.retry_timeout_us, give_up)
+
+    def _next_check_at(self) -> Micros:
+        """Return the time of the next periodic check, or the end of the command's timeout."""
+        check_at = self._turn.now + _LEADER_CHECK_INTERVAL_US
+        return min(check_at, self._deadline + self._timeout_us) if self._timeout_us else check_at
+
+    def _check_in_flight(self, in_flight: InFlight) -> None:
+        """Keep waiting while the node responds to gossip; follow the leader if it has changed."""
+        self._has_waited = in_flight.connection.is_ready
+        check_at = self._next_check_at()
+        if (
+            self._unblock_deadline is not None
+            or check_at <= self._turn.now
+            or self._routes.has_failed_since(in_flight.route, in_flight.sent_at)
+        ):
+            super()._check_in_flight(in_flight)
+            return
+        self._timer.set(check_at)
+        route = self._routes.find(in_flight.requests[0].slot)
+        if self._has_waited and route is not None and route.node != in_flight.route.node:
+            self._begin_unblocking(in_flight)
+
+    def _on_response(self, in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> None:
+        """Treat the answer to this node's own CLIENT UNBLOCK as a rejection."""
+        if self._has_waited:  # the time for retries starts only now
+            self._deadline = self._turn.now + self._routes.retry_timeout_us
+        was_unblocking = self._unblock_deadline is not None
+        self._has_waited, self._unblock_deadline = False, None
+        if was_unblocking:
+            # A late CLIENT UNBLOCK must not hit the client's next blocking command.
+            self._pool.discard(in_flight.route.shard.shard_id)
+            if isinstance(response, list) and response[0].startswith(_UNBLOCKED_PREFIX):
+                response = [_MOVED_TO_LEADER]
+        super()._on_response(in_flight, response)
+
+    def _retry_or_fail(self, error: bytes) -> None:
+        """Retry as usual, or finish with the fallback reply after `interrupt`."""
+        if self._fallback_reply is None:
+            super()._retry_or_fail(error)
+        else:
+            self._complete([self._fallback_reply])
+
+
+def push_back_request(command: BlockingCommand, reply: Reply) -> Request | None:
+    """Build the request that puts back the elements in the reply to a blocking command.
+
+    Return None if there are none, or if they are still stored, as after BLMOVE or XREADGROUP.
+    """
+    if command.is_stream_read or not isinstance(reply, tuple):
+        return None
+    key, popped = reply[0], reply[1:] if command.pops_one else reply[1]
+    assert isinstance(popped, tuple), "a pop replies with its key and elements"
+    if command.name == b"ZMPOP":
+        popped = tuple(map(_with_parsed_score, [popped] if command.pops_one else popped))
+    return command.undo_request((key, popped))
+
+
+def _with_parsed_score(member_and_score: Reply) -> Reply:
+    """Convert the score of a popped member to a `Double`, if RESP2 has sent it as a string."""
+    match member_and_score:
+        case (member, bytes(score)):
+            return member, Double(float(score))
+        case _:
+            return member_and_score

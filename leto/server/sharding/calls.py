@@ -1,0 +1,316 @@
+"""A call: requests that are sent to the shards of their slots, and retried while that is safe.
+
+Consecutive requests for one shard travel together. A *rejection* is a reply which proves that its
+request was not executed, such as MOVED or CLUSTERDOWN.
+
+Invariants:
+    1. The requests of a call take effect in order. After a rejection, the call repeats that request
+       and the reads behind it. If a later write may have been executed, it is too late for that,
+       and the rejection becomes the reply.
+    2. A write that may have been executed is never sent again. Its reply is `UNKNOWN`.
+    3. A transaction runs only on the connection that watched its keys. If that connection is gone,
+       EXEC replies null.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import takewhile
+from typing import Final, TypeAlias
+
+import attrs
+
+from leto.kv import WATCH
+from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
+from leto.raft.types import Micros
+from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Protocol, Request, encode_reply
+from leto.resp.quoting import quote_arg
+from leto.server.clients.auth import WRONG_PASSWORD
+from leto.server.host.timers import Timer
+from leto.server.log import errors
+from leto.server.sharding.connection import ConnectionFailure, ShardConnection, parse_reply
+from leto.server.sharding.inbound import EXECUTED_MARK, SLOTS_CHANGED
+from leto.server.sharding.routes import ConnectionPool, Route
+
+RepliesCallback: TypeAlias = Callable[[list[bytes]], None]
+"""A callback that receives one encoded reply for each request."""
+
+UNKNOWN_OUTCOME: Final = encode_reply(errors.UNKNOWN, RESP2)
+
+_RETRY_MIN_US: Final = 10_000
+_RETRY_MAX_US: Final = 80_000
+_REDIRECT_PREFIXES: Final = (b"-MOVED ", b"-not leader ")
+_REJECTION_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ")
+_HALT_PREFIXES: Final = (b"-MOVED ", encode_reply(SLOTS_CHANGED, RESP2))
+_MARKED_ERROR_PREFIX: Final = b"-" + EXECUTED_MARK.encode()
+# This script may have hung a leader, so only its client may decide to send it again.
+_SCRIPT_WAS_LOST: Final = encode_reply(errors.SCRIPT_LOST_WITH_LEADER, RESP2)
+_UNWATCH: Final = (b"UNWATCH",)
+
+
+@attrs.define
+class ProxyRequest:
+    """One request of a call. WATCH, transactions and blocking commands are alone in their call."""
+
+    slot: int
+    commands: list[Request]  # several for a transaction; the last one gets the request's reply
+    is_read: bool
+    watch_tokens: Sequence[bytes] = ()  # those of a transaction's watched keys
+    needs_user: bool = False  # it must not run as the default user, who would own its session
+
+
+def is_rejection(reply: bytes) -> bool:
+    """Return whether an encoded reply says that its request was not executed and may be retried."""
+    return reply.startswith(_REJECTION_PREFIXES) and reply != _SCRIPT_WAS_LOST
+
+
+def _encode_unreachable_error(slot: int, reason: str) -> bytes:
+    """Encode the error for a request that was not executed because its shard is unreachable."""
+    text = f"CLUSTERDOWN the shard of slot {slot} does not answer, not applied ({reason})"
+    return encode_reply(ErrorReply(text), RESP2)
+
+
+def _encode_unknown_owner_error(slot: int, user: bytes) -> bytes:
+    """Encode the error for a SESSION command of a user who does not exist in the other shard."""
+    text = (
+        f"NOPERM user {quote_arg(user)} does not exist in the shard of slot {slot}, and cannot own"
+        " a session there: send ACL SETUSER again"
+    )
+    return encode_reply(ErrorReply(text), RESP2)
+
+
+@attrs.frozen
+class InFlight:
+    """The requests that a call has sent and not yet got the replies to."""
+
+    route: Route
+    connection: ShardConnection
+    requests: list[ProxyRequest]
+    prelude_count: int  # the number of commands, such as UNWATCH, that precede the requests'
+    sent_at: Micros
+
+
+class ShardCall:
+    """The execution of a list of requests. Call `send` to start it.
+
+    Args:
+        pool: The connections of the sender.
+        requests: The requests, of which there is at least one.
+        on_replies: Receives the replies, unless they are no longer wanted before a retry.
+        db_index: The database of the requests.
+        protocol: The protocol version of the replies.
+        deadline: The time at which retries end, and a node that has not answered is given up. The
+            default is just before the reply deadline of a request that arrives now.
+        is_wanted: Returns whether anybody still waits for the replies.
+    """
+
+    def __init__(
+        self,
+        pool: ConnectionPool,
+        requests: list[ProxyRequest],
+        on_replies: RepliesCallback,
+        *,
+        db_index: int = 0,
+        protocol: Protocol = RESP2,
+        deadline: Micros | None = None,
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._pool = pool
+        self._routes = routes = pool.routes
+        self._turn = routes.host.turn
+        self._requests = requests
+        self._on_replies = on_replies
+        self._db_index = db_index
+        self._protocol: Protocol = protocol
+        self._deadline = self._turn.now + routes.retry_timeout_us if deadline is None else deadline
+        self._is_wanted = is_wanted
+        self._replies: list[bytes] = []  # the final replies to the first requests
+        self._in_flight: InFlight | None = None
+        self._retry_us = _RETRY_MIN_US
+        self._timer = Timer(routes.host.timers, self._on_timer)
+
+    def send(self) -> None:
+        """Send the next unanswered requests that belong to one shard."""
+        if not self._is_wanted():
+            return
+        remaining = self._requests[len(self._replies) :]
+        first = remaining[0]
+        if outage := self._routes.outage_of(first.slot):
+            self._complete([_encode_unreachable_error(each.slot, outage) for each in remaining])
+            return
+        route = self._routes.find(first.slot)
+        if route is None:  # for example, this node has just moved and has no shard map yet
+            self._retry_or_fail(encode_reply(SLOT_NOT_SERVED, RESP2))
+            return
+        slots = route.slots
+        requests = list(takewhile(lambda request: request.slot in slots, remaining))
+        connection = self._pool.connection_for(
+            route, self._db_index, self._protocol, needs_user=first.needs_user
+        )
+        if not self._has_valid_watches(first, connection):
+            self._complete([encode_reply(NULL_ARRAY, self._protocol)])
+            return
+        commands = self._prelude_for(first, connection)
+        self._in_flight = InFlight(route, connection, requests, len(commands), self._turn.now)
+        for request in requests:
+            commands += request.commands
+        self._timer.set(self._next_check_at())
+        connection.send_requests(commands, partial(self._on_response, self._in_flight))
+
+    def _has_valid_watches(self, request: ProxyRequest, connection: ShardConnection) -> bool:
+        """Return whether all keys that a transaction depends on are watched on this connection."""
+        pool = self._pool
+        return all(
+            token == pool.watch_token and pool.is_watching_on(connection)
+            for token in request.watch_tokens
+        )
+
+    def _prelude_for(self, request: ProxyRequest, connection: ShardConnection) -> list[Request]:
+        """Return UNWATCH if the connection may watch keys that the client no longer watches.
+
+        A client's first WATCH, or one on a new connection, also starts a new series of watches.
+        """
+        pool = self._pool
+        is_watching = pool.is_watching_on(connection)
+        if request.commands[0][0] == WATCH and pool.client is not None:
+            if is_watching and pool.client.watched_keys:
+                return []
+            pool.begin_watching_on(connection)
+            return [_UNWATCH]
+        is_unwatched_transaction = len(request.commands) > 1 and not request.watch_tokens
+        return [_UNWATCH] if is_watching and is_unwatched_transaction else []
+
+    def _next_check_at(self) -> Micros:
+        """Return the time at which to call `_check_in_flight`."""
+        return self._deadline
+
+    def _on_timer(self) -> None:
+        if self._in_flight is None:
+            self.send()
+        else:
+            self._check_in_flight(self._in_flight)
+
+    def _check_in_flight(self, in_flight: InFlight) -> None:
+        """Give up on the node, which has not answered by the deadline."""
+        in_flight.connection.fail("no answer in time")
+
+    def _on_response(self, in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> None:
+        """Keep the replies that are final, and retry the other requests."""
+        self._in_flight = None
+        self._timer.set(None)
+        if isinstance(response, ConnectionFailure) and self._on_unknown_user(in_flight, response):
+            return
+        replies = _match_replies(in_flight, response)
+        self._pool.on_replies(replies)
+        rejected = [position for position, reply in enumerate(replies) if is_rejection(reply)]
+        if not rejected:
+            self._complete(replies)
+            return
+        route, requests = in_flight.route, in_flight.requests
+        self._routes.on_rejection(
+            route, requests[rejected[0]].slot, parse_reply(replies[rejected[0]])
+        )
+        if any(replies[position].startswith(_HALT_PREFIXES) for position in rejected):
+            self._pool.discard(route.shard.shard_id)
+        for position in rejected:
+            if replies[position].startswith(_REDIRECT_PREFIXES):  # the client cannot follow it
+                reason = f"{route.node.name}: it does not lead that shard"
+                replies[position] = _encode_unreachable_error(requests[position].slot, reason)
+        final_count = _count_final_replies(requests, replies)
+        if final_count == len(replies):
+            self._complete(replies)
+        else:
+            self._replies += map(_remove_mark, replies[:final_count])
+            self._retry_or_fail(replies[final_count])
+
+    def _on_unknown_user(self, in_flight: InFlight, failure: ConnectionFailure) -> bool:
+        """Repeat the requests as the default user if the shard does not know the client's user.
+
+        Return False if the failure has another cause, or if the user is restricted.
+        """
+        first, client = in_flight.requests[0], self._pool.client
+        if (
+            client is None
+            or failure.reason != WRONG_PASSWORD.message
+            or not self._pool.fall_back_to_default_user(in_flight.route.shard.shard_id)
+        ):
+            return False
+        if first.needs_user:
+            self._complete([_encode_unknown_owner_error(first.slot, client.identity.name)])
+        else:
+            self.send()
+        return True
+
+    def _retry_or_fail(self, error: bytes) -> None:
+        """Retry shortly, or answer all remaining requests with `error` if time has run out."""
+        if self._turn.now + self._retry_us < self._deadline:
+            self._timer.set_in(self._retry_us)
+            self._retry_us = min(2 * self._retry_us, _RETRY_MAX_US)
+        else:
+            self._complete([error] * (len(self._requests) - len(self._replies)))
+
+    def _complete(self, replies: list[bytes]) -> None:
+        """Store the final replies to the next requests; then send the rest, or finish the call."""
+        self._replies += map(_remove_mark, replies)
+        if len(self._replies) < len(self._requests):
+            self._timer.set_in(0)
+        else:
+            self._on_replies(self._replies)
+
+
+def _remove_mark(reply: bytes) -> bytes:
+    """Return a script's error without the mark that tells it from a rejection."""
+    is_marked = reply.startswith(_MARKED_ERROR_PREFIX)
+    return b"-" + reply[len(_MARKED_ERROR_PREFIX) :] if is_marked else reply
+
+
+def _match_replies(in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> list[bytes]:
+    """Return one reply for each request in flight, also for those that a failure has cut off.
+
+    If any command of a transaction was rejected, that rejection is the transaction's reply.
+    """
+    requests = in_flight.requests
+    received = response.replies if isinstance(response, ConnectionFailure) else response
+    replies = list(received[in_flight.prelude_count :])
+    if len(requests[0].commands) > 1:
+        last_reply = replies[len(requests[0].commands) - 1 :]
+        replies = [reply for reply in replies if is_rejection(reply)][:1] or last_reply
+    if isinstance(response, ConnectionFailure):
+        reason = f"{in_flight.route.node.name}: {response.reason}"
+        replies += [
+            UNKNOWN_OUTCOME
+            if response.was_sent and not request.is_read
+            else _encode_unreachable_error(request.slot, reason)
+            for request in requests[len(replies) :]
+        ]
+    return replies
+
+
+def _count_final_replies(requests: list[ProxyRequest], replies: list[bytes]) -> int:
+    """Count the replies before the first rejection that no possibly executed write follows."""
+    final_count = len(replies)
+    for position in reversed(range(len(replies))):
+        if is_rejection(replies[position]):
+            final_count = position
+        elif not requests[position].is_read:
+            break
+    return final_count
+
+
+def call_in_parallel(
+    create_call: Callable[[list[ProxyRequest], RepliesCallback], ShardCall],
+    requests_by_call: Sequence[list[ProxyRequest]],
+    on_replies: RepliesCallback,
+) -> None:
+    """Send several calls at once, and pass on all their replies in the order of the requests.
+
+    `create_call` creates each call from its requests and its callback.
+    """
+    replies_by_call: dict[int, list[bytes]] = {}
+
+    def collect(position: int, replies: list[bytes]) -> None:
+        replies_by_call[position] = replies
+        if len(replies_by_call) == len(requests_by_call):
+            on_replies([reply for _, each in sorted(replies_by_call.items()) for reply in each])
+
+    for position, requests in enumerate(requests_by_call):
+        create_call(requests, partial(collect, position)).send()

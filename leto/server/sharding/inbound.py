@@ -1,0 +1,96 @@
+"""The receiving end of the shard proxy: the connections over which other nodes send requests.
+
+Such a connection starts with `RAFT PROXY slots-end`. `slots-end` is the slot after the last one
+that the sender believes this shard to own. This node then helps the sender to retry safely:
+
+- A script can return any error, even one that looks like a rejection. So the errors of executed
+  scripts are prefixed with `EXECUTED_MARK`, which the sender removes.
+- After one request has been redirected, the connection is *halted*: all later requests with keys
+  are rejected too, so that the sender can repeat them in their order.
+- A command that concerns the whole shard, such as KEYS, is rejected if the sender does not know of
+  a split. It would otherwise take a part of the keys for all of them.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+
+from leto.kv import KeyValueMachine, runs_script, unwrap_envelope
+from leto.kv.errors import NOT_AN_INTEGER
+from leto.resp import OK, ErrorReply, Reply, Request, encode_reply, parse_integer
+from leto.server.clients.client_modes import ClientMode
+from leto.server.clients.connections import ClientConnection
+from leto.server.log.pending import PendingReply
+
+EXECUTED_MARK: Final = "LETO-EXECUTED "
+"""The prefix of an error that a script has returned, on a connection from a proxy."""
+
+SLOTS_CHANGED: Final = ErrorReply("CLUSTERDOWN the slots of the shard have changed, not applied")
+
+
+@attrs.define
+class _Sender:
+    """What this node knows about the proxy at the other end of a connection."""
+
+    slots_end: int
+    is_halted: bool = False
+
+
+def is_script_result(machine: KeyValueMachine, request: Request) -> bool:
+    """Return whether the state machine's latest reply to a request comes from a script.
+
+    The state machine starts a script only if this shard owns its keys.
+    """
+    shard_map = machine.shard_map
+    is_served = shard_map is None or shard_map.check(request) is None
+    return is_served and runs_script(unwrap_envelope(request))
+
+
+class InboundProxyConnections:
+    """The client connections that come from the proxies of other nodes."""
+
+    def __init__(self, machine: KeyValueMachine) -> None:
+        self._machine = machine
+        self._senders: dict[ClientConnection, _Sender] = {}
+
+    def register(self, connection: ClientConnection, slots_end: bytes) -> Reply:
+        """Serve RAFT PROXY."""
+        parsed = parse_integer(slots_end)
+        if parsed is None:
+            return NOT_AN_INTEGER
+        connection.client_mode = ClientMode.SHARD
+        self._senders[connection] = _Sender(parsed)
+        return OK
+
+    def forget(self, connection: ClientConnection) -> None:
+        """Forget a connection that has been closed or reset."""
+        self._senders.pop(connection, None)
+
+    def halt(self, connection: ClientConnection) -> None:
+        """Halt a connection that has been redirected, if it comes from a proxy."""
+        if connection in self._senders:
+            self._senders[connection].is_halted = True
+
+    def is_halted(self, connection: ClientConnection) -> bool:
+        """Return whether a connection's requests with keys must be rejected."""
+        return connection in self._senders and self._senders[connection].is_halted
+
+    def has_outdated_slots(self, connection: ClientConnection, own_slots: range) -> bool:
+        """Return whether a connection comes from a proxy that expects other slots here."""
+        sender = self._senders.get(connection)
+        return sender is not None and sender.slots_end != own_slots.stop
+
+    def resolve_with_marks(
+        self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
+    ) -> None:
+        """Resolve a pending reply with the state machine's replies, and mark scripts' errors."""
+        encoded: list[bytes] = []
+        for request, reply in zip(pending.requests, replies, strict=True):
+            marked = reply
+            if isinstance(reply, ErrorReply):
+                connection.on_request_failed(request, reply)
+                if is_script_result(self._machine, request):
+                    marked = ErrorReply(EXECUTED_MARK + reply.message)
+            encoded.append(encode_reply(marked, pending.protocol))
+        pending.resolve_encoded(encoded)

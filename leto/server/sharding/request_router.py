@@ -1,0 +1,334 @@
+"""The decision of which shards execute a client's request.
+
+    Request                                         Executed by
+    with keys of this shard                         this shard
+    with keys of another shard                      that shard, through the `proxy`; or MOVED
+    MGET or DEL across slots, if that is enabled    the shards of the keys (`scatter`)
+    KEYS, FLUSHALL and others, with `-standalone`   all shards (`scatter`)
+    a change of users, functions or scripts         all shards (`shared_changes`)
+
+With `-standalone`, a client never gets MOVED, and commands that could answer only for one shard are
+rejected.
+"""
+
+import enum
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from leto.kv import (
+    CHANGE_SETTINGS,
+    CHANGE_USERS,
+    TRANSACTION,
+    Command,
+    KeyValueMachine,
+    decode_requests,
+    unwrap_envelope,
+)
+from leto.kv.acl import DEFAULT_USER
+from leto.kv.errors import too_many_arguments
+from leto.kv.requests.classify import session_inner_request
+from leto.kv.sharding.shard_map import CROSS_SLOT, is_moved
+from leto.kv.sharding.slots import slot_of_request
+from leto.resp import ErrorReply, Request
+from leto.server.admin.parameters import CROSS_SHARD_COMMANDS
+from leto.server.clients.client_modes import ClientMode
+from leto.server.clients.connections import ClientConnection
+from leto.server.log import errors
+from leto.server.log.pending import PendingRead, PendingWrite
+from leto.server.sharding.inbound import SLOTS_CHANGED
+from leto.server.sharding.proxy import ShardProxy
+from leto.server.sharding.redirect import Redirector
+from leto.server.sharding.scatter import MULTI_KEY_COMMANDS, WHOLE_CLUSTER_COMMANDS, Scatter
+from leto.server.sharding.shared_changes import (
+    NOT_IN_TRANSACTION,
+    SHARED_SUBCOMMANDS,
+    SharedChanges,
+)
+
+_SCATTERED_KEYS_MAX: Final = 10_000  # they are divided in one step
+_ONE_SHARD_COMMANDS: Final = frozenset({"client", "psubscribe", "subscribe", "swapdb", "sync"})
+_KEYLESS_COMMANDS: Final = WHOLE_CLUSTER_COMMANDS | _ONE_SHARD_COMMANDS | {*SHARED_SUBCOMMANDS}
+_KEYSPACE_CHANNEL_PREFIX: Final = b"__key"
+_PER_SHARD_REMEDY: Final = "connect to a node without -standalone in each shard"
+_NO_SWAPDB: Final = ErrorReply(
+    "ERR SWAPDB cannot be atomic across shards: let the application SELECT the other database, or"
+    f" {_PER_SHARD_REMEDY}"
+)
+_NO_SYNC: Final = ErrorReply(
+    "ERR SYNC would send the keys of only one shard: use `leto export` or `leto backup`"
+)
+_NO_TRACKING: Final = ErrorReply(
+    "ERR CLIENT TRACKING would miss the changes in other shards: turn client-side caching off, or"
+    f" {_PER_SHARD_REMEDY}"
+)
+_NO_KEYSPACE_EVENTS: Final = ErrorReply(
+    f"ERR keyspace events would come from only one shard: use PUBLISH, or {_PER_SHARD_REMEDY}"
+)
+_LOCAL_COMMANDS_OBSTACLE: Final = "the transaction has commands without keys, such as SELECT"
+
+
+class Destination(enum.Enum):
+    """The place where a request is executed, if that is not this node."""
+
+    ONE_SHARD = enum.auto()
+    SEVERAL_SHARDS = enum.auto()
+
+
+def _command_name_of(request: Request) -> str:
+    return request[0].decode("latin-1").lower()
+
+
+def _is_shared_change(request: Request) -> bool:
+    """Return whether a request without a prefix changes users, functions or the script cache."""
+    subcommands = SHARED_SUBCOMMANDS.get(_command_name_of(request), frozenset())
+    return len(request) > 1 and request[1].upper() in subcommands
+
+
+def _has_keyspace_channel(channels: Iterable[bytes]) -> bool:
+    return any(channel.startswith(_KEYSPACE_CHANNEL_PREFIX) for channel in channels)
+
+
+def _concerns_all_keys(command: Request) -> bool:
+    return _command_name_of(command) in WHOLE_CLUSTER_COMMANDS
+
+
+def _changes_shared_state(command: Request) -> bool:
+    return command[0] in (CHANGE_USERS, CHANGE_SETTINGS) or _is_shared_change(command)
+
+
+def _commands_in(request: Request) -> Iterable[Request]:
+    """Return the command of a request in its log form, or the commands of a transaction."""
+    command = unwrap_envelope(request)
+    is_transaction = command[0] == TRANSACTION
+    return map(unwrap_envelope, decode_requests(command[2])) if is_transaction else [command]
+
+
+def _fail_pending(client: ClientConnection, matches: Callable[[Request], bool]) -> None:
+    """Fail those pending reads and writes of a client that contain a matching command."""
+    for pending in list(client.pending):
+        if isinstance(pending, PendingRead | PendingWrite) and any(
+            matches(command) for request in pending.requests for command in _commands_in(request)
+        ):
+            pending.reject(SLOTS_CHANGED if isinstance(pending, PendingRead) else errors.UNKNOWN)
+
+
+def _one_shard_error(command_name: str, request: Request) -> ErrorReply | None:
+    """Return the error for a request that would silently concern only one shard, or else None."""
+    match command_name:
+        case "swapdb":
+            return _NO_SWAPDB
+        case "sync":
+            return _NO_SYNC
+        case "client" if [arg.upper() for arg in request[1:3]] == [b"TRACKING", b"ON"]:
+            return _NO_TRACKING
+        case "subscribe" | "psubscribe" if _has_keyspace_channel(request[1:]):
+            return _NO_KEYSPACE_EVENTS
+        case _:
+            return None
+
+
+class ShardRouter:
+    """The routing of the requests whose commands are in `checked_commands`."""
+
+    def __init__(
+        self,
+        machine: KeyValueMachine,
+        redirector: Redirector,
+        proxy: ShardProxy,
+        shared_changes: SharedChanges,
+    ) -> None:
+        self.checked_commands = redirector.checked_commands
+        self.clients: Iterable[ClientConnection] = ()  # all connected ones; the frontend sets this
+        self._machine = machine
+        self._redirector = redirector
+        self._proxy = proxy
+        self._inbound = proxy.inbound
+        self._shared_changes = shared_changes
+        self._scatter = Scatter(proxy)
+        self._gossip = proxy.routes.gossip
+        self._is_standalone = proxy.routes.host.settings.standalone
+        self._has_several_shards = False
+
+    def update_checked_commands(self) -> None:
+        """Update `checked_commands`, because the shard map or the fence has changed."""
+        self._redirector.update_checked_commands()
+        shard_map = self._gossip.shard_map or self._machine.shard_map  # the latter while moving
+        self._has_several_shards = shard_map is not None and len(shard_map.shards) > 1
+        keyless = _KEYLESS_COMMANDS if self._has_several_shards else frozenset[str]()
+        self.checked_commands = self._redirector.checked_commands | keyless
+
+    def can_skip_routing(
+        self, client: ClientConnection, command_name: str, requests: list[Request]
+    ) -> bool:
+        """Return whether `route` would return None for all these requests of one command."""
+        if self._has_several_shards and (
+            command_name in _KEYLESS_COMMANDS
+            or self._inbound.is_halted(client)
+            or self._proxy.is_rerouting(client)
+        ):
+            return False
+        return self._redirector.are_served_here(command_name, requests)
+
+    def route(
+        self, client: ClientConnection, command: Command, request: Request
+    ) -> Destination | ErrorReply | None:
+        """Return where to execute a request, or its error; None if this node serves it.
+
+        Inside MULTI, a command for another shard is queued, because EXEC is routed as a whole.
+        """
+        inner_request = unwrap_envelope(request)
+        if self._has_several_shards:
+            if command.name in _KEYLESS_COMMANDS and (
+                outcome := self._route_keyless(client, command.name, inner_request)
+            ):
+                return outcome
+            if command.name == "session" and (error := self._check_session(inner_request)):
+                return error
+        if command.name not in self._redirector.checked_commands:
+            return None
+        rejection = self._redirector.check_request(command.name, request)
+        if rejection is CROSS_SLOT and command.name in MULTI_KEY_COMMANDS:
+            return self._route_multi_key(client, command.name, inner_request)
+        outcome = self._route_keys(client, rejection, [request])
+        is_queued = outcome is Destination.ONE_SHARD and client.transaction is not None
+        return None if is_queued else outcome
+
+    def route_transaction(
+        self,
+        client: ClientConnection,
+        watched: Iterable[tuple[int, bytes]],
+        requests: Sequence[Request],
+        *,
+        has_local_commands: bool = False,
+    ) -> Destination | ErrorReply | None:
+        """Route EXEC or WATCH, as `route` does. Commands such as SELECT cannot be proxied."""
+        rejection = self._redirector.check_transaction(watched, requests)
+        outcome = self._route_keys(client, rejection, requests)
+        if outcome is Destination.ONE_SHARD and has_local_commands:
+            return rejection and self._explain(rejection, _LOCAL_COMMANDS_OBSTACLE)
+        return outcome
+
+    def _route_keys(
+        self, client: ClientConnection, rejection: ErrorReply | None, requests: Sequence[Request]
+    ) -> Destination | ErrorReply | None:
+        """Route requests with keys, which the redirector has accepted or rejected.
+
+        Behind rerouted requests, even those for this shard are proxied, to keep their order.
+        """
+        if rejection is None:
+            if self._inbound.is_halted(client):
+                return SLOTS_CHANGED
+            must_wait = self._proxy.is_rerouting(client) and any(
+                slot_of_request(request) >= 0 for request in requests
+            )
+            return Destination.ONE_SHARD if must_wait else None
+        if not is_moved(rejection):
+            return rejection
+        if not self._proxy.serves(client):
+            self._inbound.halt(client)
+            return rejection
+        obstacle = self._proxy.obstacle_for(client, requests)
+        return self._explain(rejection, obstacle) if obstacle else Destination.ONE_SHARD
+
+    def _explain(self, redirect: ErrorReply, obstacle: str) -> ErrorReply:
+        """Return the error for a request that cannot be proxied: MOVED, or the reason."""
+        if not self._is_standalone:
+            return redirect
+        return ErrorReply(f"ERR this request needs another shard, but {obstacle}")
+
+    def _route_multi_key(
+        self, client: ClientConnection, command_name: str, request: Request
+    ) -> Destination | ErrorReply:
+        """Route one of the `MULTI_KEY_COMMANDS` whose keys are in several slots."""
+        is_enabled = self._machine.settings.get(CROSS_SHARD_COMMANDS) == b"yes"
+        if not is_enabled or client.transaction is not None or not self._proxy.serves(client):
+            return CROSS_SLOT
+        if obstacle := self._proxy.obstacle_for(client):
+            return self._explain(CROSS_SLOT, obstacle)
+        if len(request) - 1 > _SCATTERED_KEYS_MAX:
+            return too_many_arguments(command_name, _SCATTERED_KEYS_MAX)
+        return Destination.SEVERAL_SHARDS
+
+    def _route_keyless(
+        self, client: ClientConnection, command_name: str, request: Request
+    ) -> Destination | ErrorReply | None:
+        """Route one of the `_KEYLESS_COMMANDS` in a cluster of several shards."""
+        if command_name in SHARED_SUBCOMMANDS:
+            return self._route_shared_change(client, command_name, request)
+        if command_name in WHOLE_CLUSTER_COMMANDS and self._inbound.has_outdated_slots(
+            client, self._own_slots
+        ):
+            return SLOTS_CHANGED
+        if not self._expects_whole_answers(client):
+            return None
+        if command_name in _ONE_SHARD_COMMANDS:
+            return _one_shard_error(command_name, request)
+        if client.transaction is not None:
+            return ErrorReply(
+                f"ERR {command_name.upper()} concerns all shards, so it cannot be part of a"
+                " transaction: send it on its own"
+            )
+        obstacle = self._proxy.obstacle_for(client)
+        return self._explain(CROSS_SLOT, obstacle) if obstacle else Destination.SEVERAL_SHARDS
+
+    @property
+    def _own_slots(self) -> range:
+        shard_map = self._gossip.shard_map
+        return range(0) if shard_map is None else shard_map.own_slots
+
+    def _expects_whole_answers(self, client: ClientConnection) -> bool:
+        return self._is_standalone and self._proxy.serves(client)
+
+    def _route_shared_change(
+        self, client: ClientConnection, command_name: str, request: Request
+    ) -> Destination | ErrorReply | None:
+        """Route ACL, FUNCTION or SCRIPT. In a transaction, SCRIPT concerns only this shard."""
+        changes = self._shared_changes
+        if not _is_shared_change(request) or not changes.applies_to(client):
+            return None
+        if client.transaction is not None:
+            is_futile = command_name != "script" and changes.would_undo_local_changes
+            return NOT_IN_TRANSACTION if is_futile else None
+        if (request[1].upper(), *request[2:3]) == (b"SETUSER", DEFAULT_USER):
+            return changes.check_default_user(request[3:]) or Destination.SEVERAL_SHARDS
+        return Destination.SEVERAL_SHARDS
+
+    def _check_session(self, request: Request) -> ErrorReply | None:
+        """Reject a change of functions inside SESSION PERFORM, which only one shard would get."""
+        performed = session_inner_request(request)
+        is_futile = (
+            bool(performed)
+            and performed[0].upper() == b"FUNCTION"
+            and _is_shared_change(performed)
+            and self._shared_changes.would_undo_local_changes
+        )
+        return NOT_IN_TRANSACTION if is_futile else None
+
+    def submit_to_several_shards(self, client: ClientConnection, request: Request) -> None:
+        """Execute a request whose destination is `SEVERAL_SHARDS`, and suspend the client."""
+        command = unwrap_envelope(request)
+        if _is_shared_change(command):
+            self._shared_changes.submit(client, command)
+        elif _command_name_of(command) in MULTI_KEY_COMMANDS:
+            self._scatter.submit_by_slot(client, command)
+        else:
+            self._scatter.submit_to_all_shards(client, command)
+
+    def on_own_slots_change(self) -> None:
+        """Keep clients from taking this shard for the whole cluster, after it has been split.
+
+        Commands such as KEYS and ACL SETUSER fail if they are under way to this shard alone.
+        Clients that would miss keyspace events or invalidations are disconnected, and get an error
+        when they ask for them again.
+        """
+        for client in list(self.clients) if self._has_several_shards else ():
+            expects_whole_answers = self._expects_whole_answers(client)
+            if expects_whole_answers or client.client_mode is ClientMode.SHARD:
+                _fail_pending(client, _concerns_all_keys)
+            if self._shared_changes.applies_to(client):
+                _fail_pending(client, _changes_shared_state)
+            if expects_whole_answers and (
+                client.tracking is not None
+                or any(map(_has_keyspace_channel, client.subscriptions.values()))
+            ):
+                client.drain_and_close()

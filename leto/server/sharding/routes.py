@@ -1,0 +1,198 @@
+"""Routes to the shards: which node to ask for a slot, and the connections to those nodes.
+
+Each client has its own connections, which are set up with its database, protocol version and user.
+The node has one more set for its own requests.
+
+Until the shards share their users (`leto.server.sharding.shared_state`), a user may be missing in
+one of them. An unrestricted user is then served there as the default user.
+"""
+
+from typing import Final
+
+import attrs
+
+from leto.kv.acl import DEFAULT_USER
+from leto.kv.sharding.shard_map import Shard, ShardNode, moved_error
+from leto.raft.types import Micros
+from leto.resp import RESP2, Protocol, Reply, Request
+from leto.server.clients.connections import ClientConnection
+from leto.server.host.host import Host
+from leto.server.log.admission import AdmissionControl
+from leto.server.sharding.connection import CLIENT_ID, RAFT_PROXY, ShardConnection
+from leto.server.sharding.gossip import ShardGossip
+
+_FIRST_READS_MAX: Final = 16
+
+
+@attrs.frozen
+class Route:
+    """A shard, its slots, and the node that presumably leads it."""
+
+    shard: Shard
+    slots: range
+    node: ShardNode
+
+
+class Routes:
+    """The choice of a node for each slot, also for the slots of this node's own shard."""
+
+    def __init__(self, host: Host, admission: AdmissionControl, gossip: ShardGossip) -> None:
+        self.host = host
+        self.gossip = gossip
+        # Slightly shorter than the reply deadline, whose error cannot promise "not applied".
+        self.retry_timeout_us = host.settings.limits.reply_within_us * 39 // 40
+        self._admission = admission
+
+    def find(self, slot: int) -> Route | None:
+        """Return the route to a slot, or None if no node is known that could serve it."""
+        shard_map, cluster_view = self.gossip.shard_map, self._admission.cluster_view
+        if shard_map is None or cluster_view is None:
+            return None
+        shard = shard_map.owner_of(slot)
+        if shard.shard_id == shard_map.own_shard_id:
+            leaders = [node for node in shard.nodes if node.node_id == cluster_view.raft.leader]
+        else:
+            remote = self.gossip.remote_shards.get(shard.shard_id)
+            leaders = [] if remote is None else [remote.likely_leader]
+        return Route(shard, shard_map.slots_of(shard), leaders[0]) if leaders else None
+
+    def outage_of(self, slot: int) -> str:
+        """Return why the shard of a slot is known to be down, or else an empty string.
+
+        It is down if none of its nodes is known, or if none has answered for a whole timeout.
+        """
+        shard_map = self.gossip.shard_map
+        if shard_map is None:
+            return ""
+        shard = shard_map.owner_of(slot)
+        remote = self.gossip.remote_shards.get(shard.shard_id)
+        if remote is None:
+            return "" if shard.shard_id == shard_map.own_shard_id else "none of its nodes is known"
+        is_overdue = self.host.turn.now - remote.last_seen_at > self.retry_timeout_us
+        return remote.last_error if is_overdue else ""
+
+    def has_failed_since(self, route: Route, since: Micros) -> bool:
+        """Return whether gossip with the route's node has failed after the given time."""
+        remote = self.gossip.remote_shards.get(route.shard.shard_id)
+        failure = None if remote is None else remote.last_failure
+        return failure is not None and failure[0] == route.node and failure[1] > since
+
+    def on_rejection(self, route: Route, slot: int, rejection: Reply) -> None:
+        """Choose the node for the next try: the target of a MOVED, or else the shard's next node.
+
+        Only addresses in the shard map are ever dialled, whatever the reply names.
+        """
+        remote = self.gossip.remote_shards.get(route.shard.shard_id)
+        if remote is None:
+            return
+        for node in remote.shard.nodes:
+            if rejection == moved_error(slot, node.address):
+                remote.on_redirect(node)
+                return
+        remote.on_node_failure(route.node)
+
+
+class ConnectionPool:
+    """The connections of one client, or of the node itself if `client` is None.
+
+    Attributes:
+        reads_max: How many reads may be sent together. Their replies are buffered here, so the
+            number adapts to the size of the latest ones.
+    """
+
+    def __init__(self, routes: Routes, client: ClientConnection | None) -> None:
+        self.routes = routes
+        self.client = client
+        self.reads_max = _FIRST_READS_MAX
+        # By shard id: the setup requests, and the connection that was opened with them.
+        self._connections: dict[int, tuple[list[Request], ShardConnection]] = {}
+        # By shard id: the client's unrestricted user, if that shard does not know it.
+        self._unknown_users: dict[int, bytes] = {}
+        self._watch_connection: ShardConnection | None = None
+        self._watch_count = 0
+
+    def connection_for(
+        self, route: Route, db_index: int, protocol: Protocol, *, needs_user: bool
+    ) -> ShardConnection:
+        """Return a connection along a route; reuse the last one if its setup still fits.
+
+        With `needs_user`, the client's user is named even if the shard did not know it before.
+        """
+        shard_id, address = route.shard.shard_id, route.node.inner_address
+        if needs_user:
+            self._unknown_users.pop(shard_id, None)
+        setup_requests: list[Request] = [CLIENT_ID, (*RAFT_PROXY, b"%d" % route.slots.stop)]
+        if protocol != RESP2:
+            setup_requests.append((b"HELLO", b"3"))
+        if db_index:
+            setup_requests.append((b"SELECT", b"%d" % db_index))
+        if (user := self._user_for(shard_id)) is not None:
+            setup_requests.append((b"RAFT", b"AS", user))
+        if shard_id in self._connections:
+            last_setup, connection = self._connections[shard_id]
+            is_usable = connection.address == address and not connection.is_closed
+            if is_usable and last_setup == setup_requests:
+                return connection
+            connection.retire()
+        connection = ShardConnection(self.routes.host, address, shard_id, setup_requests)
+        self._connections[shard_id] = setup_requests, connection
+        return connection
+
+    def _user_for(self, shard_id: int) -> bytes | None:
+        """Return the user as whom a shard should run the requests; None for its default user.
+
+        A restricted user is always named. An unrestricted one is named if there is a cluster
+        secret, which naming requires, and the shard has not rejected the name.
+        """
+        client = self.client
+        if client is None:
+            return None
+        user = client.identity.name
+        if client.guard is not None:
+            return user
+        if user == DEFAULT_USER or not self.routes.host.cluster_secret.is_set:
+            return None
+        return None if self._unknown_users.get(shard_id) == user else user
+
+    def fall_back_to_default_user(self, shard_id: int) -> bool:
+        """Stop naming an unrestricted user whom a shard does not know; False if that is no help."""
+        client = self.client
+        if client is None or client.guard is not None or self._user_for(shard_id) is None:
+            return False
+        self._unknown_users[shard_id] = client.identity.name
+        return True
+
+    def on_replies(self, replies: list[bytes]) -> None:
+        """Adapt `reads_max`, so that replies like these would fit into a client's output buffer."""
+        limits = self.routes.host.settings.limits
+        fitting_count = max(1, limits.output_soft_bytes // max(map(len, replies)))
+        self.reads_max = min(fitting_count, 4 * self.reads_max)
+
+    def discard(self, shard_id: int) -> None:
+        """Stop using the connection to a shard, and close it once its requests have replies."""
+        if shard_id in self._connections:
+            self._connections.pop(shard_id)[1].retire()
+
+    def close(self) -> None:
+        """Discard all connections."""
+        for shard_id in list(self._connections):
+            self.discard(shard_id)
+
+    # --- WATCH ---
+
+    @property
+    def watch_token(self) -> bytes:
+        """The local stand-in for the tokens of keys that are watched through the proxy.
+
+        It changes with each new series of WATCH commands, which invalidates older tokens.
+        """
+        return b"proxied %d" % self._watch_count
+
+    def is_watching_on(self, connection: ShardConnection) -> bool:
+        """Return whether the client's latest WATCH was sent on this connection."""
+        return connection is self._watch_connection
+
+    def begin_watching_on(self, connection: ShardConnection) -> None:
+        """Start a new series of WATCH commands on this connection."""
+        self._watch_connection = connection
+        self._watch_count += 1

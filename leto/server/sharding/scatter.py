@@ -1,0 +1,207 @@
+"""Commands that several shards answer together (scatter-gather), for clients with one address.
+
+With `-standalone`, the commands in `WHOLE_CLUSTER_COMMANDS` go to every shard. With the setting
+`cross-shard-commands`, those in `MULTI_KEY_COMMANDS` are divided by slot. The shards execute their
+parts independently, so none of these commands is atomic.
+
+Invariant: a reply covers all slots, or is an error.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from itertools import chain
+from typing import Final
+
+from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
+from leto.kv.sharding.slots import slot_of
+from leto.kv.storage.keyspace import BUCKET_COUNT, bucket_index_of
+from leto.raft.types import Rng
+from leto.resp import Reply, Request, decode_reply, encode_reply
+from leto.server.clients.connections import ClientConnection
+from leto.server.sharding.calls import ProxyRequest, ShardCall, call_in_parallel
+from leto.server.sharding.proxy import PendingProxied, ShardProxy
+
+WHOLE_CLUSTER_COMMANDS: Final = frozenset(
+    {"dbsize", "flushall", "flushdb", "keys", "pubsub", "randomkey", "scan"}
+)
+MULTI_KEY_COMMANDS: Final = frozenset({"del", "exists", "mget", "touch", "unlink"})
+
+_WRITE_COMMANDS: Final = frozenset({b"DEL", b"FLUSHALL", b"FLUSHDB", b"UNLINK"})
+
+
+class Scatter:
+    """The execution of one client's command on several shards."""
+
+    def __init__(self, proxy: ShardProxy) -> None:
+        self._proxy = proxy
+        self._gossip = proxy.routes.gossip
+        self._rng = proxy.routes.host.rng
+
+    def submit_to_all_shards(self, client: ClientConnection, command: Request) -> None:
+        """Send a command to every shard, and reply with the merged replies."""
+        start = partial(self._ask_all_shards, client.db_index)
+        self._proxy.suspend_for(client, [command], start, is_read=_is_read(command))
+
+    def submit_by_slot(self, client: ClientConnection, command: Request) -> None:
+        """Send a command once for each slot of its keys, and reply with the merged replies."""
+        start = partial(self._ask_by_slot, client.db_index)
+        self._proxy.suspend_for(client, [command], start, is_read=_is_read(command))
+
+    def _first_slots(self) -> list[int]:
+        shard_map = self._gossip.shard_map
+        return [] if shard_map is None else [shard.first_slot for shard in shard_map.shards]
+
+    def _ask_all_shards(self, db_index: int, pending: PendingProxied) -> None:
+        """Ask every shard, and start over if this node learns of a split meanwhile."""
+        command, first_slots = pending.requests[0], self._first_slots()
+        if not first_slots:
+            pending.reject(SLOT_NOT_SERVED)
+            return
+
+        def on_replies(replies: list[bytes]) -> None:
+            if self._first_slots() != first_slots:
+                self._ask_all_shards(db_index, pending)
+            elif command[0].upper() == b"KEYS":
+                pending.finish([_find_error(command, replies) or _concatenate_arrays(replies)])
+            else:
+                _finish(pending, replies, partial(_merge_whole_replies, self._rng, command))
+
+        calls = [[ProxyRequest(slot, [command], pending.is_read)] for slot in first_slots]
+        self._call(db_index, pending, calls, on_replies)
+
+    def _ask_by_slot(self, db_index: int, pending: PendingProxied) -> None:
+        """Send one command for each slot, and those for one shard together."""
+        (command_name, *keys), shard_map = pending.requests[0], self._gossip.shard_map
+        if shard_map is None:
+            pending.reject(SLOT_NOT_SERVED)
+            return
+        keys_by_slot: dict[int, list[bytes]] = {}
+        for key in keys:
+            keys_by_slot.setdefault(slot_of(key), []).append(key)
+        calls: dict[int, list[ProxyRequest]] = {}
+        for slot, slot_keys in keys_by_slot.items():
+            request = ProxyRequest(slot, [(command_name, *slot_keys)], pending.is_read)
+            calls.setdefault(shard_map.owner_of(slot).first_slot, []).append(request)
+        sent_keys = [
+            key for call in calls.values() for each in call for key in each.commands[0][1:]
+        ]
+        is_mget = command_name.upper() == b"MGET"
+        merge = partial(_merge_values, keys, sent_keys) if is_mget else _sum_counts
+        self._call(db_index, pending, list(calls.values()), partial(_finish, pending, merge=merge))
+
+    def _call(
+        self,
+        db_index: int,
+        pending: PendingProxied,
+        calls: list[list[ProxyRequest]],
+        on_replies: Callable[[list[bytes]], None],
+    ) -> None:
+        """Send calls on the client's connections, unless it no longer waits for the reply."""
+        if not pending.is_unresolved():
+            return
+        create_call = partial(
+            ShardCall,
+            self._proxy.pool_for(pending.client),
+            db_index=db_index,
+            protocol=pending.protocol,
+            deadline=pending.received_at + self._proxy.routes.retry_timeout_us,
+            is_wanted=pending.is_unresolved,
+        )
+        call_in_parallel(create_call, calls, on_replies)
+
+
+def _is_read(command: Request) -> bool:
+    return command[0].upper() not in _WRITE_COMMANDS
+
+
+def _finish(
+    pending: PendingProxied, replies: list[bytes], merge: Callable[[list[Reply]], Reply]
+) -> None:
+    """Resolve `pending` with the first error among the shards' replies, or else merge them."""
+    error = _find_error(pending.requests[0], replies)
+    merged = error or encode_reply(merge(list(map(decode_reply, replies))), pending.protocol)
+    pending.finish([merged])
+
+
+def _find_error(command: Request, replies: Sequence[bytes]) -> bytes | None:
+    """Return the first error among encoded replies; UNKNOWN if a write has failed only in part."""
+    failures = [reply for reply in replies if reply.startswith(b"-")]
+    if not failures:
+        return None
+    if _is_read(command) or failures == [failures[0]] * len(replies):
+        return failures[0]
+    return b"-UNKNOWN the command may have been applied in some shards: " + failures[0][1:]
+
+
+def _concatenate_arrays(replies: Sequence[bytes]) -> bytes:
+    """Join encoded arrays into one, without parsing their elements."""
+    parts = [reply.partition(b"\r\n") for reply in replies]
+    count = sum([int(header[1:]) for header, _, _ in parts])
+    return b"".join([b"*%d\r\n" % count, *[elements for _, _, elements in parts]])
+
+
+def _elements_of(reply: Reply) -> tuple[Reply, ...]:
+    return reply if isinstance(reply, tuple) else ()
+
+
+def _sum_counts(replies: Sequence[Reply]) -> Reply:
+    return sum([reply for reply in replies if isinstance(reply, int)])
+
+
+def _merge_values(keys: list[bytes], sent_keys: list[bytes], replies: Sequence[Reply]) -> Reply:
+    """Put the values from several MGET, which asked for `sent_keys`, into the order of `keys`."""
+    values = dict(zip(sent_keys, chain.from_iterable(map(_elements_of, replies)), strict=True))
+    return tuple([values[key] for key in keys])
+
+
+def _merge_scans(replies: Sequence[Reply]) -> Reply:
+    """Merge the replies to SCAN.
+
+    A cursor is the index of a bucket, and a key has the same bucket in every shard, also after a
+    split. The scan continues at the lowest cursor, so keys beyond it are left for a later call.
+    """
+    cursors, keys = list[int](), list[Reply]()
+    for cursor, shard_keys in map(_elements_of, replies):
+        assert isinstance(cursor, bytes), "SCAN replies with a cursor and keys"
+        cursors.append(int(cursor) or BUCKET_COUNT)
+        keys += _elements_of(shard_keys)
+    end = min(cursors)
+    scanned = [key for key in keys if isinstance(key, bytes) and bucket_index_of(key) < end]
+    return b"%d" % (end % BUCKET_COUNT), tuple(scanned)
+
+
+def _merge_subscriber_counts(replies: Sequence[Reply]) -> Reply:
+    """Add up the replies to PUBSUB NUMSUB, each of which is `(channel, count, channel, ...)`."""
+    totals = Counter[int]()
+    for elements in map(_elements_of, replies):
+        for position, count in enumerate(elements):
+            totals[position] += count if isinstance(count, int) else 0
+    first = _elements_of(replies[0])
+    return tuple([totals[index] if index % 2 else item for index, item in enumerate(first)])
+
+
+def _merge_channels(replies: Sequence[Reply]) -> Reply:
+    return tuple(dict.fromkeys(chain.from_iterable(map(_elements_of, replies))))
+
+
+_MERGE_FUNCTIONS: Final[Mapping[bytes, Callable[[Sequence[Reply]], Reply]]] = {
+    b"DBSIZE": _sum_counts,
+    b"SCAN": _merge_scans,
+    # The subcommands of PUBSUB.
+    b"CHANNELS": _merge_channels,
+    b"SHARDCHANNELS": _merge_channels,
+    b"NUMSUB": _merge_subscriber_counts,
+    b"SHARDNUMSUB": _merge_subscriber_counts,
+    b"NUMPAT": _sum_counts,
+}
+
+
+def _merge_whole_replies(rng: Rng, command: Request, replies: Sequence[Reply]) -> Reply:
+    """Merge the shards' replies to one of the `WHOLE_CLUSTER_COMMANDS` other than KEYS."""
+    command_name = command[0].upper()
+    if command_name == b"RANDOMKEY":
+        keys = [reply for reply in replies if isinstance(reply, bytes)]
+        return keys[int(rng.random() * len(keys))] if keys else None
+    merge = _MERGE_FUNCTIONS.get(command[1].upper() if command_name == b"PUBSUB" else command_name)
+    return replies[0] if merge is None else merge(replies)

@@ -1,0 +1,209 @@
+"""Clients' changes of users, functions, settings and scripts, which apply to all shards.
+
+The owner (the shard of slot 0) executes a change, and its new state is then copied to the other
+shards (`leto.server.sharding.shared_state`). A shard that is down gets it when it is back. As long
+as the shards do not share their state, because one runs an older release or because they differ,
+each of them executes the command itself.
+
+The script cache has no versions, because clients expect to lose scripts. Each shard executes SCRIPT
+LOAD and SCRIPT FLUSH itself.
+
+Invariant: a change of users, functions or settings is acknowledged only if every shard has it.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from leto.kv import KeyValueMachine
+from leto.kv.acl import DEFAULT_USER, User, hash_passwords_in_rules
+from leto.kv.generic.dumps import decode_library_dump
+from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
+from leto.kv.sharding.shared_state import SharedState
+from leto.kv.sharding.slots import format_slot_range
+from leto.resp import OK, ErrorReply, Reply, Request, encode_reply
+from leto.server.clients.client_modes import ClientMode
+from leto.server.clients.connections import ClientConnection
+from leto.server.host.secret import SECRET_REMEDY
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.pending import ReplyTransform, unchanged
+from leto.server.sharding.proxy import PendingProxied, ShardProxy
+from leto.server.sharding.shared_state import (
+    OWNER_SLOT,
+    Broadcast,
+    Plan,
+    SharedStateSync,
+)
+
+SHARED_SUBCOMMANDS: Final[Mapping[str, frozenset[bytes]]] = {
+    "acl": frozenset({b"DELUSER", b"SETUSER"}),
+    "function": frozenset({b"DELETE", b"FLUSH", b"LOAD", b"RESTORE"}),
+    "script": frozenset({b"FLUSH", b"LOAD"}),
+}
+"""The subcommands that apply to all shards. `leto.server.keys.cluster_config` adds CONFIG SET."""
+
+NOT_IN_TRANSACTION: Final = ErrorReply(
+    "ERR this change applies to all shards, so it cannot be part of a transaction or a session:"
+    " send it on its own"
+)
+NEEDS_SECRET: Final = ErrorReply(
+    "ERR without a -secret, the shards reach each other as the default user, who must therefore"
+    f" keep all permissions and need no password: {SECRET_REMEDY} first; nothing was changed"
+)
+_NO_LIBRARY: Final = ErrorReply("ERR Library not found")
+_OUTAGE_PREFIXES: Final = ("CLUSTERDOWN ", "LOADING ", "UNKNOWN ")
+
+
+class SharedChanges:
+    """The coordinator of the changes that this node's clients make."""
+
+    def __init__(
+        self, log: ReplicatedLog, machine: KeyValueMachine, proxy: ShardProxy, sync: SharedStateSync
+    ) -> None:
+        self._log = log
+        self._machine = machine
+        self._proxy = proxy
+        self._sync = sync
+        self._host = proxy.routes.host
+        self._gossip = proxy.routes.gossip
+
+    def applies_to(self, client: ClientConnection) -> bool:
+        """Return whether a client's changes must go to all shards.
+
+        Another node's changes do not, because it sends them to each shard itself. Nor do those at a
+        restored shard that knows no others.
+        """
+        is_node = client.client_mode in (ClientMode.SHARD, ClientMode.NODE)
+        is_moving = self._gossip.shard_map is None and self._machine.shard_map is not None
+        return (is_moving or bool(self._gossip.remote_shards)) and not is_node
+
+    @property
+    def would_undo_local_changes(self) -> bool:
+        """True if the shards share their state, so that a change of one shard would not last."""
+        has_version = self._machine.stored_shared_state.version.number > 0
+        return has_version and bool(self._gossip.remote_shards)
+
+    def check_default_user(self, rules: Request) -> ErrorReply | None:
+        """Return an error if these rules for the default user would lock out the other shards."""
+        if self._host.cluster_secret.is_set:
+            return None
+        user = (self._machine.users[DEFAULT_USER] or User()).with_rules(
+            hash_passwords_in_rules(rules)
+        )
+        is_harmless = isinstance(user, ErrorReply) or (user.allows_anonymous and user.allows_all)
+        return None if is_harmless else NEEDS_SECRET
+
+    def submit(
+        self, client: ClientConnection, command: Request, transform: ReplyTransform = unchanged
+    ) -> None:
+        """Apply a change to all shards. The client's later requests wait until this node has it."""
+        is_script = command[0].upper() == b"SCRIPT"
+        plan = self._change_scripts(command) if is_script else self._change_shared_state(command)
+
+        def start(pending: PendingProxied) -> None:
+            def finish(reply: Reply) -> None:
+                pending.finish([encode_reply(transform(reply), pending.protocol)])
+
+            def on_result(reply: Reply) -> None:
+                self._log.reads.after_read_barrier(
+                    lambda: self._host.timers.call_in(0, lambda: finish(reply))
+                )
+
+            if self._gossip.shard_map is None:  # this node is moving to a new shard
+                finish(SLOT_NOT_SERVED)
+            else:
+                self._sync.run(plan, on_result)
+
+        self._proxy.suspend_for(client, [command], start, is_read=False)
+
+    def _change_shared_state(self, command: Request) -> Plan[Reply]:
+        """Execute a change of users, functions or settings, and return the client's reply."""
+        survey = yield from self._sync.catch_up()
+        if not survey.is_sharing:
+            return (yield from self._execute_at_each_shard(command))
+        if failures := survey.blocking_failures:
+            shards = self._describe(failures)
+            return ErrorReply(f"CLUSTERDOWN this change needs {shards}, not applied")
+        replies = yield Broadcast(command, [OWNER_SLOT], is_idempotent=False)
+        reply = replies[OWNER_SLOT]
+        if isinstance(reply, ErrorReply) and not self._may_be_repetition(command):
+            return reply
+        state, failures = yield from self._sync.publish()
+        if isinstance(reply, ErrorReply):
+            reply = self._reply_to_repetition(command, reply, state)
+        if failures and not isinstance(reply, ErrorReply):
+            return ErrorReply(
+                f"UNKNOWN the change is made, but has not reached {self._describe(failures)}: it"
+                " takes effect there as soon as possible"
+            )
+        return reply
+
+    def _may_be_repetition(self, command: Request) -> bool:
+        """Return whether a client may have sent this command to another shard already.
+
+        Redis Cluster clients send FUNCTION commands to each shard, and expect all to succeed.
+        """
+        return command[0].upper() == b"FUNCTION" and not self._host.settings.standalone
+
+    def _reply_to_repetition(
+        self, command: Request, error: ErrorReply, state: SharedState | None
+    ) -> Reply:
+        """Replace the error of a FUNCTION command by success, if `state` is what it asks for."""
+        if error == _NO_LIBRARY:
+            return OK
+        if state is None or not error.message.endswith(" already exists"):
+            return error
+        names = {source: name for name, source in state.libraries.items()}
+        if command[1].upper() == b"LOAD":
+            return names.get(command[-1], error)
+        sources = decode_library_dump(command[2], self._machine.command_level) or ()
+        return OK if all(source in names for source in sources) else error
+
+    def _execute_at_each_shard(self, command: Request) -> Plan[Reply]:
+        """Let each shard execute a command, and return this shard's reply unless another fails.
+
+        A library or user that only some shards have counts as deleted.
+        """
+        replies = yield Broadcast(command, self._sync.first_slots, is_idempotent=False)
+        failures = {slot: reply for slot, reply in replies.items() if _is_outage(reply)}
+        if failures:
+            return ErrorReply(
+                f"UNKNOWN the change may not have reached {self._describe(failures)}: send it again"
+            )
+        results = [reply for reply in replies.values() if reply != _NO_LIBRARY] or [_NO_LIBRARY]
+        counts = [reply for reply in results if isinstance(reply, int)]
+        error = next((reply for reply in results if isinstance(reply, ErrorReply)), None)
+        if error is not None and self._may_be_repetition(command):
+            own_state = self._machine.stored_shared_state.load()
+            return self._reply_to_repetition(command, error, own_state)
+        return error or max(counts, default=results[0])
+
+    def _change_scripts(self, command: Request) -> Plan[Reply]:
+        """Execute SCRIPT FLUSH at all shards, or SCRIPT LOAD at this one and those that answer."""
+        shard_map = self._gossip.shard_map
+        if command[1].upper() != b"LOAD" or shard_map is None:
+            return (yield from self._execute_at_each_shard(command))
+        own_slot = shard_map.own_slots.start
+        replies = yield Broadcast(command, [own_slot])
+        if not isinstance(replies[own_slot], ErrorReply):
+            other_slots = [slot for slot in self._sync.first_slots if slot != own_slot]
+            yield Broadcast(command, other_slots, is_brief=True)
+        return replies[own_slot]
+
+    def _describe(self, failures: Mapping[int, Reply]) -> str:
+        """Name the shards with these first slots, each with the reason for its failure."""
+        shard_map, descriptions = self._gossip.shard_map, list[str]()
+        for slot, failure in failures.items():
+            slots = shard_map.slots_of(shard_map.owner_of(slot)) if shard_map else range(0)
+            if _is_outage(failure) or not isinstance(failure, ErrorReply):
+                reason = "does not answer"
+            elif failure.message.startswith(("ERR this shard needs", "ERR unknown subcommand")):
+                reason = "needs an upgrade, and RAFT UPGRADE"
+            else:
+                reason = f"says: {failure.message}"
+            descriptions.append(f"the shard of slots {format_slot_range(slots)} (it {reason})")
+        return " and ".join(descriptions)
+
+
+def _is_outage(reply: Reply) -> bool:
+    """Return whether a reply says that a shard could not be asked, or has not answered."""
+    return isinstance(reply, ErrorReply) and reply.message.startswith(_OUTAGE_PREFIXES)

@@ -1,0 +1,470 @@
+"""A sharded cluster behaves like one store. Each shard has one node, since more would add nothing.
+
+The key `b` (slot 3300) is in the lower shard. `d` (11298) and `a` (15495) are in the upper one.
+"""
+
+import attrs
+import pytest
+
+from leto.kv.sharding.shard_map import CROSS_SLOT
+from leto.kv.storage.databases import SHARD_MAP_DB
+from leto.resp import OK, ErrorReply, Simple, encode_request
+from leto.server import WriteMode
+from leto.server.log import errors
+from leto.server.sharding.shared_changes import NEEDS_SECRET, NOT_IN_TRANSACTION
+
+LIBRARY = b"#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
+KEYS = sorted(b"key:%d" % number for number in range(60))
+
+
+@attrs.define
+class Store:
+    world: object
+    settings: dict
+
+    def add_node(self, join=None):
+        number = len(self.world.machines) + 1
+        machine = self.world.machine(number, join=join, writes=WriteMode.FORWARD, **self.settings)
+        machine.start()
+        self.world.run(600)
+        return machine
+
+    def split(self, leader, first_slot):
+        machine = self.add_node(join=leader.name[2:])
+        assert OK == self.send(leader, f"RAFT ROLE {machine.name} LEARNER")
+        assert OK == self.send(leader, f"RAFT SPLIT {first_slot} {machine.name}")
+        self.world.run(600)
+        return machine
+
+    def send(self, machine, *commands):
+        """Send commands on a new connection, and return the last reply."""
+        return self.pipeline(self.world.client(machine), *commands)[-1]
+
+    def pipeline(self, client, *commands):
+        requests = [each.encode().split() if isinstance(each, str) else each for each in commands]
+        client.send_raw(b"".join(map(encode_request, requests)))
+        replies = []
+        self.world.run_until(
+            lambda: replies.extend(client.received()) or replies[len(requests) - 1 :]
+        )
+        return replies
+
+    def info(self, machine, field):
+        lines = self.send(machine, "INFO everything").decode().split()
+        return next(line.split(":", 1)[1] for line in lines if line.startswith(f"{field}:"))
+
+
+@pytest.fixture
+def settings():
+    return {"secret": "shared by all nodes", "standalone": True}
+
+
+@pytest.fixture
+def store(world, settings):
+    return Store(world, settings)
+
+
+@pytest.fixture
+def lower(store):
+    machine = store.add_node()
+    assert OK == store.send(machine, *[(b"SET", key, b"1") for key in KEYS])
+    return machine
+
+
+@pytest.fixture
+def upper(store, lower):
+    return store.split(lower, 8192)
+
+
+not_standalone = pytest.mark.parametrize("settings", [{"secret": "shared by all nodes"}])
+
+
+# --- proxied requests ---
+
+
+@pytest.mark.parametrize("code", ["LOADING", "MOVED", "CLUSTERDOWN", "NOSCRIPT", "LETO-EXECUTED"])
+def test_a_script_runs_once_whatever_its_error_says(store, lower, upper, code):
+    script = b"redis.call('INCR', KEYS[1]) return redis.error_reply(ARGV[1])"
+    error = f"{code} says the application"
+
+    reply = store.send(lower, (b"EVAL", script, b"1", b"a", error.encode()))
+
+    assert (ErrorReply(error), b"1") == (reply, store.send(upper, "GET a"))
+
+
+def test_a_pipeline_travels_together_and_is_counted_once(store, lower, upper):
+    index, command_count = upper.raft.commit_index, store.info(lower, "total_commands_processed")
+
+    replies = store.pipeline(store.world.client(lower), *["INCR a"] * 200, "INCR b", "GET a")
+
+    assert [*range(1, 201), 1, b"200"] == replies
+    assert upper.raft.commit_index - index < 5
+    assert int(command_count) + 203 == int(store.info(lower, "total_commands_processed"))
+
+
+def test_requests_for_a_dead_shard_fail_at_once(store, lower, upper, world):
+    upper.kill()
+    world.run(5_000)
+    client = world.client(lower)
+
+    client.send("SET a 1", "GET b", "BLPOP d 0", "GET a")
+
+    replies = client.received()
+    assert None is replies.pop(1)
+    assert ["CLUSTERDOWN"] * 3 == [reply.message.split()[0] for reply in replies]
+
+
+def test_a_pipeline_keeps_its_order_if_the_proxy_has_missed_a_split(store, lower, upper, world):
+    third = store.add_node(join=upper.name[2:])
+    assert OK == store.send(upper, "RAFT ROLE id3 LEARNER")
+    lower.is_frozen = True
+    assert OK == store.send(upper, "RAFT SPLIT 12288 id3")
+    lower.is_frozen = False
+    client = world.client(lower)
+    third.holds_disk = True
+
+    client.send("INCR a", "INCR d")
+    world.run(50)
+
+    assert None is store.send(upper, "GET d")
+    third.release_disk()
+    assert [1, 1, Simple("PONG")] == [*store.pipeline(client, "PING", "PING", "PING")][:3]
+
+
+def start_pop_of_a_job(store, lower, upper, pop="BLPOP d 0", push="RPUSH d job"):
+    """Return a client at `lower` for which `upper` has popped a job; the reply is on its way."""
+    world, client = store.world, store.world.client(lower)
+    client.send(pop)
+    world.run(10)
+    world.client(upper).end.other.receive(push.encode() + b"\r\n")
+    world.step_until(
+        lambda: any(
+            to is lower and b"job" in getattr(fact, "data", b"") for to, _, fact in world.queue
+        )
+    )
+    on_their_way = list(world.queue)
+    world.queue.clear()
+    return client, lambda: (world.queue.extend(on_their_way), world.run(200))
+
+
+def test_a_client_that_is_unblocked_gets_the_job_that_was_popped_for_it(store, lower, upper):
+    client, deliver = start_pop_of_a_job(store, lower, upper)
+
+    store.world.client(lower).send(f"CLIENT UNBLOCK {client.connection}")
+    deliver()
+
+    assert [(b"d", b"job")] == client.received()
+
+
+def test_a_node_that_stops_delivers_the_job_that_was_popped(store, lower, upper):
+    client, deliver = start_pop_of_a_job(store, lower, upper)
+
+    lower.ask_to_stop()
+    deliver()
+
+    assert [(b"d", b"job")] == client.received()
+
+
+@pytest.mark.parametrize(
+    "pop, push, read, expected",
+    [
+        ("BLPOP d 0", "RPUSH d job next", "LRANGE d 0 -1", (b"job", b"next")),
+        ("BLMPOP 0 1 d RIGHT COUNT 2", "RPUSH d 1 2 job", "LRANGE d 0 -1", (b"1", b"2", b"job")),
+        ("BZPOPMIN d 0", "ZADD d 1.5 job", "ZRANGE d 0 -1 WITHSCORES", (b"job", b"1.5")),
+        ("BZMPOP 0 1 d MAX", "ZADD d inf job", "ZRANGE d 0 -1 WITHSCORES", (b"job", b"inf")),
+    ],
+)
+def test_a_job_is_put_back_if_its_client_has_left(store, lower, upper, pop, push, read, expected):
+    client, deliver = start_pop_of_a_job(store, lower, upper, pop, push)
+
+    client.disconnect()
+    deliver()
+
+    assert expected == store.send(upper, read)
+
+
+def test_an_unblocked_client_takes_no_later_job(store, lower, upper, world):
+    client = world.client(lower)
+    client.send("BLPOP d 0")
+
+    assert 1 == store.send(lower, f"CLIENT UNBLOCK {client.connection}")
+    assert 1 == store.send(upper, "RPUSH d job")
+
+    assert ([None], 1) == (client.received(), store.send(upper, "LLEN d"))
+
+
+def test_a_message_in_the_entry_of_a_split_arrives_once(store, lower, world):
+    new = store.add_node(join=1)
+    assert OK == store.send(lower, "RAFT ROLE id2 LEARNER")
+    subscriber = world.client(new)
+    subscriber.execute("SUBSCRIBE news")
+    world.client(lower).send("RAFT SPLIT 8192 id2")
+    submit = lower.log.batches.submit
+
+    def submit_with_message(requests, *args, **kwargs):
+        if b"DIVIDE" in requests[-1]:
+            submit([(b"PUBLISH", b"news", b"hello")])
+        return submit(requests, *args, **kwargs)
+
+    lower.log.batches.submit = submit_with_message
+    world.run(1_000)
+
+    assert [(b"message", b"news", b"hello")] == subscriber.received()
+
+
+# --- whole answers ---
+
+
+def test_commands_on_all_keys_cover_all_shards(store, lower, upper):
+    assert 60 == store.send(upper, "DBSIZE")
+    assert KEYS == sorted(store.send(upper, "KEYS *"))
+    assert OK == store.send(lower, "SELECT 1", "SET a 1")
+    assert b"a" == store.send(lower, "SELECT 1", "RANDOMKEY")
+
+    assert 0 == store.send(lower, "FLUSHDB", "DBSIZE")
+    assert 1 == store.send(lower, "SELECT 1", "DBSIZE")
+    assert 0 == store.send(lower, "FLUSHALL", "SELECT 1", "DBSIZE")
+
+
+def test_a_scan_that_spans_splits_returns_each_key_once(store, lower):
+    cursor, keys = store.send(lower, "SCAN 0 COUNT 10")
+    splits = [4096, 8192]
+
+    while cursor != b"0":
+        if splits:
+            store.split(lower, splits.pop())
+        cursor, more_keys = store.send(lower, (b"SCAN", cursor, b"COUNT", b"5"))
+        keys += more_keys
+
+    assert KEYS == sorted(keys)
+
+
+def test_an_answer_is_whole_if_the_node_has_missed_a_split(store, lower, upper):
+    store.add_node(join=2)
+    assert OK == store.send(upper, "RAFT ROLE id3 LEARNER")
+    lower.is_frozen = True
+    assert OK == store.send(upper, "RAFT SPLIT 12288 id3")
+    lower.is_frozen = False
+
+    assert 60 == store.send(lower, "DBSIZE")
+
+
+def test_an_answer_is_an_error_while_a_shard_is_down(store, lower, upper):
+    upper.kill()
+
+    assert store.send(lower, "DBSIZE").message.startswith("CLUSTERDOWN the shard of slot 8192 ")
+    assert store.send(lower, "FLUSHALL").message.startswith("UNKNOWN ")
+
+
+def test_pubsub_counts_the_subscribers_of_all_shards(store, lower, upper, world):
+    for machine, channels in (lower, "news"), (upper, "news sport"):
+        world.client(machine).send(f"SUBSCRIBE {channels}")
+
+    assert (b"news", 2, b"sport", 1) == store.send(lower, "PUBSUB NUMSUB news sport")
+    assert (b"news", b"sport") == store.send(lower, "PUBSUB CHANNELS")
+
+
+def test_cluster_clients_get_the_subscribers_of_one_node(world):
+    machines = world.cluster(2, writes=WriteMode.MOVED)
+    world.client(machines[0]).execute("SUBSCRIBE news")
+
+    counts = [world.client(machine).execute("PUBSUB NUMSUB news")[1] for machine in machines]
+
+    assert [1, 0] == counts
+
+
+def test_what_would_concern_one_shard_is_rejected_with_an_alternative(store, lower, upper):
+    for commands, alternative in [
+        (["SWAPDB 0 1"], "SELECT"),
+        (["SYNC"], "leto export"),
+        (["HELLO 3", "CLIENT TRACKING ON BCAST"], "without -standalone"),
+        (["PSUBSCRIBE __keyevent@0__:*"], "without -standalone"),
+        (["MULTI", "DBSIZE"], "on its own"),
+        (["MULTI", "SELECT 1", "GET a", "EXEC"], "such as SELECT"),
+    ]:
+        assert alternative in store.send(lower, *commands).message
+
+
+def test_a_split_disconnects_the_listeners_that_would_miss_events(store, lower, world):
+    listener, subscriber = world.client(lower), world.client(lower)
+    listener.execute("SUBSCRIBE __keyevent@0__:set")
+    subscriber.execute("SUBSCRIBE news")
+
+    store.split(lower, 8192)
+
+    assert (True, False) == (listener.is_closed, subscriber.is_closed)
+
+
+@not_standalone
+def test_without_standalone_these_commands_concern_one_shard(store, lower, upper):
+    sizes = [store.send(machine, "DBSIZE") for machine in (lower, upper)]
+
+    assert 60 == sum(sizes)
+    assert 0 not in sizes
+
+
+def test_commands_on_keys_of_several_slots_work_behind_a_setting(store, lower, upper):
+    assert CROSS_SLOT == store.send(lower, "SET a 1", "SET b 2", "SET c 3", "MGET a b")
+    assert OK == store.send(lower, "CONFIG SET cross-shard-commands yes")
+
+    assert (b"1", b"2", None, b"3", b"1") == store.send(upper, "MGET a b d c a")
+    assert 3 == store.send(upper, "EXISTS a b d a")
+    assert 3 == store.send(upper, "DEL a b c d")
+    assert CROSS_SLOT == store.send(upper, "MSET a 1 b 2")
+    assert CROSS_SLOT == store.send(upper, "MULTI", "DEL a b")
+
+
+# --- users, functions, scripts and settings ---
+
+
+def test_changes_through_any_shard_apply_to_all(store, lower, upper):
+    assert OK == store.send(upper, "ACL SETUSER eve on >pw ~* +@all")
+    assert b"lib" == store.send(upper, (b"FUNCTION", b"LOAD", LIBRARY))
+    assert OK == store.send(upper, "CONFIG SET notify-keyspace-events KEA maxclients 77")
+    digest = store.send(upper, "SCRIPT LOAD return(8)")
+
+    for machine, key in (lower, "b"), (upper, "a"):
+        assert 7 == store.send(machine, "AUTH eve pw", f"FCALL seven 1 {key}")
+        assert (1,) == store.send(machine, (b"SCRIPT", b"EXISTS", digest))
+        assert b"AKE" == store.send(machine, "CONFIG GET notify-keyspace-events")[1]
+    assert OK == store.send(lower, "CONFIG SET maxmemory-policy allkeys-lru")
+    assert upper.node.status.store.eviction_rules is not None
+    assert b"77" != store.send(lower, "CONFIG GET maxclients")[1]
+    assert b"77" == store.send(upper, "CONFIG GET maxclients")[1]
+
+
+def test_an_old_password_and_a_deleted_user_work_nowhere(store, lower, upper):
+    assert OK == store.send(
+        lower, "ACL SETUSER eve on >pw ~* &* +@all", "CONFIG SET requirepass old"
+    )
+
+    assert OK == store.send(upper, "AUTH old", "CONFIG SET requirepass new")
+    assert 1 == store.send(lower, "AUTH eve pw", "ACL DELUSER eve")
+
+    for machine in lower, upper:
+        for login in "AUTH old", "AUTH eve pw":
+            assert store.send(machine, login).message.startswith("WRONGPASS")
+        assert OK == store.send(machine, "AUTH new", "SET b 1", "SET a 1")
+
+
+def test_shards_keep_talking_when_the_default_user_loses_its_permissions(store, lower, upper):
+    assert OK == store.send(lower, "ACL SETUSER admin on >pw ~* &* +@all")
+
+    assert OK == store.send(upper, "AUTH admin pw", "ACL SETUSER default off -@all")
+    store.world.run(6_000)
+
+    assert OK == store.send(lower, "AUTH admin pw", "SET a 1")
+
+
+@pytest.mark.parametrize("settings", [{}])
+def test_a_password_is_rejected_if_the_shards_have_no_secret(store, lower, upper):
+    assert NEEDS_SECRET == store.send(upper, "CONFIG SET requirepass pw")
+    assert NEEDS_SECRET == store.send(lower, "ACL SETUSER default >pw")
+    assert OK == store.send(lower, "SET a 1")
+
+
+@pytest.mark.parametrize("settings", [{"standalone": True}])
+def test_a_restricted_user_is_told_that_proxying_needs_a_secret(store, lower, upper):
+    assert OK == store.send(lower, "ACL SETUSER eve on >pw ~* +get")
+
+    assert "-secret" in store.send(lower, "AUTH eve pw", "GET a").message
+
+
+def test_a_change_names_the_shard_that_is_down_and_reaches_it_later(store, lower, upper, world):
+    assert OK == store.send(lower, "ACL SETUSER eve on >pw")
+    upper.kill()
+
+    error = store.send(lower, "ACL DELUSER eve").message
+    assert error.startswith(
+        "UNKNOWN the change is made, but has not reached the shard of slots 8192-"
+    )
+    assert 8 == store.send(lower, (b"EVALSHA", store.send(lower, "SCRIPT LOAD return(8)"), b"0"))
+
+    upper.start()
+    world.run(2_000)
+    assert (b"default",) == store.send(upper, "ACL USERS")
+
+
+def test_nothing_but_scripts_can_be_changed_while_the_owner_is_down(store, lower, upper):
+    lower.kill()
+
+    error = store.send(upper, "ACL SETUSER eve on").message
+
+    assert error.startswith("CLUSTERDOWN this change needs the shard of slots 0-8191 ")
+    assert (b"default",) == store.send(upper, "ACL USERS")
+    assert isinstance(store.send(upper, "SCRIPT LOAD return(8)"), bytes)
+
+
+def test_a_restarted_node_without_a_quorum_knows_the_adopted_users(store, lower, upper, world):
+    partner = store.add_node(join=2)
+    assert OK == store.send(lower, "CONFIG SET requirepass pw")
+    partner.kill()
+    upper.kill()
+
+    upper.start()
+    world.run(100)
+
+    assert store.send(upper, "PING").message.startswith("NOAUTH")
+    assert OK == store.send(upper, "AUTH pw")
+
+
+@not_standalone
+def test_cluster_clients_may_send_function_commands_to_each_shard(store, lower, upper):
+    for command, reply in ((b"FUNCTION", b"LOAD", LIBRARY), b"lib"), ("FUNCTION DELETE lib", OK):
+        assert [reply, reply] == [store.send(machine, command) for machine in (lower, upper)]
+
+    other_code = (b"FUNCTION", b"LOAD", LIBRARY.replace(b"7", b"8"))
+    error = store.send(upper, (b"FUNCTION", b"LOAD", LIBRARY), other_code)
+    assert ErrorReply("ERR Library 'lib' already exists") == error
+
+
+def test_a_change_for_all_shards_cannot_be_part_of_a_transaction(store, lower, upper):
+    assert NOT_IN_TRANSACTION == store.send(upper, "MULTI", "FUNCTION FLUSH")
+    aborted = store.send(upper, "MULTI", "CONFIG SET maxmemory 1gb", "EXEC")
+    assert errors.exec_aborted(NOT_IN_TRANSACTION) == aborted
+
+
+def test_a_malformed_copy_is_not_adopted(store, lower, upper):
+    version = b"[%d,1," % (1 << 60)
+    for copy in b"{", b"[1]", version + b'{"eve":"?"},{},{}]', version + b'{},{"l":"?"},{}]':
+        assert "invalid" in store.send(upper, (b"RAFT", b"SHARED", b"ADOPT", copy)).message
+
+
+@pytest.fixture
+def differing(store, lower, upper):
+    """Shards as an upgrade finds them: without versions, and each with a user of its own."""
+    for machine in lower, upper:
+        machine.node.status.store.keyspace(SHARD_MAP_DB).remove(b"shared")
+    assert OK == store.send(lower, "RAFT PROXY 0", "ACL SETUSER admin on >pw ~* &* +@all")
+    assert OK == store.send(upper, "RAFT PROXY 0", "ACL SETUSER eve on >pw ~b +@all")
+    store.world.run(3_000)
+
+
+@pytest.mark.usefixtures("differing")
+def test_shards_that_differ_keep_their_users_until_the_operator_decides(store, lower, upper, world):
+    assert OK == store.send(lower, "ACL SETUSER new on")
+    assert (b"admin", b"default", b"new") == store.send(lower, "ACL USERS")
+    assert (b"default", b"eve", b"new") == store.send(upper, "ACL USERS")
+    assert b"the users of the slots 8192-16383 differ" in store.send(lower, "INFO health")
+
+    assert 1 == store.send(lower, "ACL DELUSER eve")
+    assert OK == store.send(upper, "ACL SETUSER admin reset on >pw ~* &* +@all")
+    world.run(3_000)
+
+    assert b"differ" not in store.send(lower, "INFO health")
+    assert upper.node.status.store.stored_shared_state.version.number
+
+
+@pytest.mark.usefixtures("differing")
+def test_an_unrestricted_user_of_one_shard_is_proxied_but_gets_no_session(store, lower):
+    assert OK == store.send(lower, "AUTH admin pw", "SET a 1")
+    assert (OK,) == store.send(lower, "AUTH admin pw", "WATCH a", "MULTI", "SET a 1", "EXEC")
+
+    reply = store.send(lower, "AUTH admin pw", "GET a", "SESSION REGISTER FOR a")
+
+    assert reply.message.startswith("NOPERM user admin ")
+
+
+@pytest.mark.usefixtures("differing")
+def test_a_restricted_user_of_one_shard_never_runs_as_the_default_user(store, upper):
+    assert "WRONGPASS" in store.send(upper, "AUTH eve pw", "GET b").message
