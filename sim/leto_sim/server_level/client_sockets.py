@@ -18,6 +18,7 @@ from leto.kv import Command, KeyValueMachine, Kind, command_for
 from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Reply, ReplyParser, Request, RequestParser
 from leto.server import Limits, world
+from leto.server.sharding.connection import RAFT_PROXY
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.state_machine import format_bytes
@@ -51,6 +52,7 @@ class _Client:
     last_command: str = "none"  # for reports
     may_be_closed: bool = False  # after SENTINEL by a leader change; after AUTH by a new password
     has_subscribed: bool = False  # the server may close it if it could have missed a message
+    is_proxy: bool = False  # another node, which has yet to pass the replies on to its client
     has_quit: bool = False  # it sent QUIT or a protocol error; later input is ignored
     queued: list[tuple[Request, Reply]] | None = None  # since MULTI; None outside a transaction
     requests: RequestParser = attrs.field(factory=RequestParser)
@@ -72,6 +74,7 @@ class _Client:
             self.pending.append(request)
             self.last_command = format_bytes(b" ".join(request))
             self.may_be_closed |= request[0] in {b"SENTINEL", b"AUTH"}
+            self.is_proxy |= request[:2] == RAFT_PROXY
             self.has_subscribed |= request[0].upper() in _SUBSCRIBE_COMMANDS
             if request[0] in _CLOSING_COMMANDS:
                 self.has_quit = True
@@ -163,7 +166,8 @@ class ClientConnectionChecker:
             if is_push(reply) or not client.pending:
                 continue  # an extra reply is reported by the client itself
             request = client.pending.popleft()
-            self._on_reply(request, reply)
+            if not client.is_proxy:
+                self._on_reply(request, reply)
             self.last_rejection = (
                 (request, reply.message) if isinstance(reply, ErrorReply) else None
             )

@@ -521,6 +521,7 @@ class ServerCluster:
             repairs=self.scenario.repairs,
             reads=self.scenario.reads,
             writes=WriteMode.REFUSE if is_old else self.scenario.writes,
+            standalone=self.scenario.standalone,
             limits=self.scenario.limits,
             raft=self.scenario.config,
             secret=self.scenario.secret,

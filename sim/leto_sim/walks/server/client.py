@@ -6,8 +6,8 @@ Invariants:
     1. The reply to a write is the twin's reply at the write's position.
     2. The reply to a read is the twin's reply in some state that is no older than what was
        committed when the read was sent.
-    3. A connection's operations take effect in the order in which they were sent. Those that
-       a split overtakes keep their order only within their hash slot.
+    3. A connection's operations take effect in the order in which they were sent, also across
+       shards.
     4. A transaction is executed only if the key that it watches has the same value as at WATCH.
     5. The guest user is served only if it had access while its operation was under way.
     6. A subscriber receives the channel's messages in order, without gaps.
@@ -22,7 +22,6 @@ from typing import Final
 
 import attrs
 
-from leto.kv.sharding.shard_map import ShardMap
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
 from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
@@ -93,7 +92,6 @@ class _Attempt:
     # Cached reads whose results had changed at that node.
     outdated: Sequence[tuple[Request, Reply]] = ()
     true_time_ms: int = 0  # a lower bound of the log's time; 0 if there is none
-    shard_map: ShardMap | None = None  # the shard map of the client's node
 
 
 class Client:
@@ -122,7 +120,6 @@ class Client:
         self.result_count = 0
         self._cluster, self._twin = cluster, twin
         self._position = 0  # the twin's position that the last operation read or wrote
-        self._position_by_key: dict[bytes, int] = {}  # the same, if a shard split meanwhile
         # A read of the watched key, and the replies that it may have had at the time of WATCH.
         self._watched: tuple[Request, Sequence[Reply]] | None = None
         self._cache: dict[Request, Reply] = {}
@@ -226,38 +223,10 @@ class Client:
             for read, cached_reply in self._cache.items()
             if all(state.replies[self.db_index, read] != cached_reply for state in later_states)
         ]
-        attempt.shard_map = self._shard_map
         # Only under the first leader is the time in the log close to the true time: a new leader's
         # timestamps may lag a little behind its predecessor's.
         if self._cluster.checker_set.elections == 1 and self._twin.true_time_ms is not None:
             attempt.true_time_ms = self._twin.true_time_ms() - TIME_SLACK_MS
-
-    @property
-    def _shard_map(self) -> ShardMap | None:
-        """The shard map of the connected server, or None if it is down or has none."""
-        incarnation = self.connection.machine.incarnation
-        store = incarnation and incarnation.server.status.store
-        return store.shard_map if store else None
-
-    def _last_seen_position(self, operation: Operation) -> int:
-        """Return the index of the newest model state that this client has already observed.
-
-        Observations made during a shard split count only for their own key, so the result depends
-        on the operation's first key.
-        """
-        return max(self._position, self._position_by_key.get(operation.keys[0], 0))
-
-    def _record_seen_position(self, attempt: _Attempt, position: int) -> None:
-        """Record that the client has observed the reference model's state number `position`.
-
-        Later operations must not observe an older state. If a shard split while the attempt was
-        under way, that is required only of operations on the same key.
-        """
-        position = max(position, self._last_seen_position(attempt.operation))
-        if attempt.shard_map == self._shard_map:
-            self._position = position
-        else:
-            self._position_by_key[attempt.operation.keys[0]] = position
 
     # --- Judging replies ---
 
@@ -312,10 +281,10 @@ class Client:
                 raise self._violation(
                     REPLY_MATCHES_TWIN, operation, f"{result!r}, not {expected!r}"
                 )
-        if position <= self._last_seen_position(operation) and not attempt.is_retry:
+        if position <= self._position and not attempt.is_retry:
             explanation = f"{results}, which precedes what the connection has sent before"
             raise self._violation(IN_CLIENT_ORDER, operation, explanation)
-        self._record_seen_position(attempt, position)
+        self._position = max(self._position, position)
         return position - 1
 
     def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
@@ -335,11 +304,11 @@ class Client:
             )
 
         committed_min = 0 if Feature.STALE_READS in self.features else attempt.committed_position
-        oldest_allowed = max(committed_min, self._last_seen_position(operation))
+        oldest_allowed = max(committed_min, self._position)
         position = next(filter(matches_results, range(oldest_allowed, len(states))), None)
         if position is not None:
             self._check_expiry(attempt, filter(matches_results, range(position, len(states))))
-            self._record_seen_position(attempt, position)
+            self._position = position
             return position
         newest_match = next(filter(matches_results, reversed(range(len(states)))), None)
         if newest_match is None:

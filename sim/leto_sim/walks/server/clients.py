@@ -8,6 +8,7 @@ from typing import Final
 
 import attrs
 
+from leto.kv import KeyValueMachine
 from leto.raft.entries import Entry
 from leto.raft.types import Index
 from leto.resp import Reply
@@ -19,6 +20,7 @@ from leto_sim.walks.server import queue
 from leto_sim.walks.server.client import PUSHES_ARRIVE, Client, Feature
 from leto_sim.walks.server.cluster import WalkedServers
 from leto_sim.walks.server.connection import Call
+from leto_sim.walks.server.one_store import create_key_listing
 from leto_sim.walks.server.operations import Operation, Workload, Wrapping
 from leto_sim.walks.server.twin import LogReplay, Twin
 from leto_sim.world.randomness import stream
@@ -237,6 +239,25 @@ class Clients:
                 self._queue.create_push() if rng.randrange(2) else self._queue.create_pop(rng)
             )
 
+    def queue_failing_push(self, rng: Random, client: Client) -> None:
+        """Queue a script that pushes a job, and then returns an error."""
+        client.connection.queue(self._queue.create_failing_push(rng))
+
+    def queue_key_listing(self, rng: Random, client: Client) -> None:
+        """Queue KEYS or SCAN, which must cover all shards."""
+        client.connection.queue(create_key_listing(rng, self._twin))
+
+    def push_job(self, machine: ServerMachine) -> None:
+        """Push a job to the list, on a new connection to `machine`."""
+        connection = self._connect(machine).connection
+        connection.queue(self._queue.create_push())
+        connection.flush()
+
+    @property
+    def committed_states(self) -> Sequence[KeyValueMachine]:
+        """The state of each shard according to its committed log."""
+        return [log.machine for log in self._logs]
+
     # --- The end ---
 
     def await_success(self, machines: Sequence[ServerMachine], *, writes: bool = True) -> None:
@@ -346,6 +367,6 @@ class Clients:
         if missing_pushes():
             raise PropertyViolated(PUSHES_ARRIVE, missing_pushes()[0])
         if not self._cluster.reply_checker.has_forced_recovery:
-            self._queue.check(self._remaining_jobs(), had_faults=had_faults or self._is_sharded)
+            self._queue.check(self._remaining_jobs(), had_faults=had_faults)
         for client in self._all_clients:
             client.connection.close()

@@ -137,6 +137,9 @@ SHARD_LIMITS: Final[_Choices] = {
     "splitting_nodes": (1, 1, 2, 3),
     "first_slot": (4_000, 8_000, 12_000),  # between the slots of the clients' keys
     "splits_again": (None, None, None, 1),
+    "is_standalone": (None, 1),
+    "_DRAIN_US": (None, None, 1),
+    "_DRAIN_MAX_US": (None, None, 1),
     "_KEYS_PER_SWEEP": (None, 1),
     "_GOSSIP_INTERVAL_US": (None, 4 * HEARTBEAT_US),
     "_POLL_INTERVAL_US": (None, 4 * HEARTBEAT_US),
@@ -210,4 +213,8 @@ def sharded_scenario(walk: WalkScenario) -> ServerScenario:
         PlannedSplit(first_slot=first_slot, nodes=tuple(range(new_shard_size))),
         PlannedSplit(first_slot=first_slot // 2, nodes=(new_shard_size,)),
     )
-    return attrs.evolve(server_scenario(walk), divisions=splits[: 1 + walk.option("splits_again")])
+    return attrs.evolve(
+        server_scenario(walk),
+        divisions=splits[: 1 + walk.option("splits_again")],
+        standalone=bool(walk.option("is_standalone")),
+    )

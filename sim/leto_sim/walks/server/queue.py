@@ -15,7 +15,7 @@ from random import Random
 from typing import Final
 
 from leto.kv import KeyValueMachine
-from leto.resp import NULL_ARRAY, RESP2, Reply, decode_reply, encode_reply
+from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, decode_reply, encode_reply
 from leto_sim.server_level.applications.blocking_workers import POPPED_ONCE
 from leto_sim.server_level.redis_client import flatten_reply
 from leto_sim.server_level.reply_checker import RequestOutcome
@@ -26,6 +26,9 @@ from leto_sim.world.result import PropertyViolated
 KEY: Final = b"{a}queue"
 _POPS: Final = ("BLPOP {key} {s}", "BRPOP {{a}}empty {key} {s}", "BLMPOP {s} 1 {key} LEFT")
 _PREFIX: Final = b"job-"
+# A script that pushes a job, and then returns an error of its own that looks like a rejection.
+_FAILING_PUSH: Final = b"redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.error_reply(ARGV[2])"
+_MISLEADING_CODES: Final = (b"LOADING", b"MOVED 1", b"CLUSTERDOWN")
 
 
 class Queue:
@@ -36,6 +39,17 @@ class Queue:
         self._pushes: dict[bytes, RequestOutcome] = {}
         self._transmitted: set[bytes] = set()  # the jobs that a server has sent in a reply
         self._received = Counter[bytes]()  # how often clients have received each job
+
+    def create_failing_push(self, rng: Random) -> Call:
+        """Return a call like that of `create_push`, whose script replies with an error."""
+        push = self.create_push()
+        job = push.requests[0][-1]
+        error = b"%b %b" % (rng.choice(_MISLEADING_CODES), job)
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            push.on_replies([1] if replies[0] == ErrorReply(error.decode()) else replies)
+
+        return Call([(b"EVAL", _FAILING_PUSH, b"1", KEY, job, error)], on_replies)
 
     def create_push(self) -> Call:
         """Return a call that pushes a unique job and records the outcome. The caller sends it."""

@@ -9,6 +9,7 @@ from random import Random
 from typing import Final
 
 from leto.levels import EVICTION_LEVEL
+from leto.server.clients.client_modes import ClientMode
 from leto_sim import faults
 from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
 from leto_sim.walks.scenario import WalkScenario
@@ -31,9 +32,11 @@ from leto_sim.walks.server.limits import (
     server_scenario,
     sharded_scenario,
 )
+from leto_sim.walks.server.one_store import SharedUsers
 from leto_sim.walks.server.operations import Wrapping
 from leto_sim.walks.server.twin import GRANT
 from leto_sim.walks.walk import action
+from leto_sim.world.time import MS
 
 # Commands whose replies only the general rules judge: there is one, and it comes in time.
 _OTHER_COMMANDS: Final = (
@@ -216,6 +219,18 @@ class ShardWalk(ServerWalk):
     limit_choices = SHARD_LIMITS
     _run: WalkedShards
 
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._shared_users = SharedUsers()
+
+    def finish(self) -> None:
+        """Run the final checks. All shards must also end up with the same, acknowledged users."""
+        super().finish()
+        self._run.run_until(
+            lambda: self._shared_users.are_settled(self._clients.committed_states),
+            "the shards do not agree on the acknowledged users",
+        )
+
     def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
         return WalkedShards(sharded_scenario(scenario), traced=traced)
 
@@ -228,6 +243,34 @@ class ShardWalk(ServerWalk):
     def split(self, _rng: Random) -> None:
         """Start the planned shard splits, unless they have been started."""
         self._run.begin_splitting()
+
+    @action(share=0.3, weight=3)
+    def change_shared_user(self, rng: Random) -> None:
+        """Create or delete a user through any node."""
+        command, on_replies = self._shared_users.draw_change(rng)
+        self._operator.send(self._choose_server(rng), command, on_replies=on_replies)
+
+    @action(share=0.5, weight=3)
+    def list_keys(self, rng: Random) -> None:
+        """Send KEYS or SCAN, if the nodes answer for all shards."""
+        if self._cluster.scenario.standalone:
+            self._send(rng, self._clients.queue_key_listing)
+
+    @action(share=0.2, weight=3)
+    def send_failing_scripts(self, rng: Random) -> None:
+        """Send scripts that write and then return an error that looks like a rejection."""
+        self._send(rng, self._clients.queue_failing_push)
+
+    @action(share=0.5, weight=6)
+    def push_and_unblock(self, rng: Random) -> None:
+        """Push a job, and at about the same time send CLIENT UNBLOCK for each blocked client."""
+        for machine in self._cluster.machines:
+            node = machine.incarnation
+            for client in list(node.server.status.clients.connected.values()) if node else ():
+                if client.blocked is not None and client.client_mode is ClientMode.PLAIN:
+                    self._clients.push_job(self._choose_server(rng))
+                    unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client.id}")
+                    self._cluster.scheduler.after(rng.randrange(10 * MS), unblock)
 
     @action(share=0.3)
     def change_splitting_node(self, rng: Random) -> None:

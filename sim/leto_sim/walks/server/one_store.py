@@ -1,0 +1,68 @@
+"""Checks that a sharded cluster behaves like one store.
+
+Invariants:
+    1. In the end, all shards have the same users, including every acknowledged change.
+    2. With `-standalone`, KEYS and SCAN list each key that exists all the while, exactly once.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final
+
+from leto.kv import KeyValueMachine
+from leto.resp import ErrorReply, Reply
+from leto_sim.server_level.redis_client import flatten_reply
+from leto_sim.walks.server.connection import Call, words
+from leto_sim.walks.server.twin import Twin
+from leto_sim.world.result import PropertyViolated
+
+LISTS_ALL_KEYS: Final = "a standalone node lists the keys of all shards"
+
+
+class SharedUsers:
+    """The record of the users that were created and deleted. Each is changed at most twice."""
+
+    def __init__(self) -> None:
+        self._user_count = 0
+        self._must_exist: dict[bytes, bool] = {}  # without the users whose change is undecided
+
+    def draw_change(self, rng: Random) -> tuple[str, Callable[[Sequence[Reply]], None]]:
+        """Return a command that creates or deletes a user, and the callback for its reply."""
+        existing = [user for user, exists in self._must_exist.items() if exists]
+        creates = not existing or bool(rng.randrange(2))
+        self._user_count += creates
+        user = b"user%d" % self._user_count if creates else rng.choice(existing)
+        self._must_exist.pop(user, None)
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            if not isinstance(replies[0], ErrorReply):
+                self._must_exist[user] = creates
+
+        return f"ACL {'SETUSER' if creates else 'DELUSER'} {user.decode()}", on_replies
+
+    def are_settled(self, shards: Sequence[KeyValueMachine]) -> bool:
+        """Return whether the shards have the same users, as the acknowledged changes demand."""
+        users = shards[0].users
+        return all(shard.users.fingerprint == users.fingerprint for shard in shards) and all(
+            (users[user] is not None) == exists for user, exists in self._must_exist.items()
+        )
+
+
+def create_key_listing(rng: Random, twin: Twin) -> Call:
+    """Return a call that lists all keys and checks the reply. The caller sends it."""
+    first_position = 0
+
+    def on_sent() -> None:
+        nonlocal first_position
+        first_position = twin.position
+
+    def on_replies(replies: Sequence[Reply]) -> None:
+        if isinstance(replies[0], ErrorReply):
+            return
+        listed, states = list(flatten_reply(replies[0])), twin.states[first_position:]
+        for db_index, read in states[0].replies:
+            has_existed = all(state.replies[db_index, read] for state in states)
+            if has_existed and listed.count(read[1]) != 1:
+                raise PropertyViolated(LISTS_ALL_KEYS, f"{read[1]!r} is not once in {listed}")
+
+    return Call([words(rng.choice(("KEYS *", "SCAN 0 COUNT 1000")))], on_replies, on_sent)
