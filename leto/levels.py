@@ -11,7 +11,7 @@ support it (`leto.control_commands.level_command`).
     3      Effects replication for scripts, Redis's DUMP format, replicated settings, consistency
            checks, and application state machines.
     4      The commands and options of Redis 7.4, Redis 8 and Valkey 9, voting in consistency
-           checks, and the current encoding of application values.
+           checks, and type tags in application values.
     5      Shards.
     6      Owners and exact replies for sessions, and a corrected ACL check for SORT.
     7      See the constants below.
@@ -63,8 +63,8 @@ LOG_INDEX_VERSIONS_LEVEL: Final = 4
 VOTING_LEVEL: Final = 4
 """The nodes vote on the result of a consistency check (`DIFFER`)."""
 
-PROGRAMS_LEVEL: Final = 4
-"""The last level that affects application state machines. Their logs need no higher level."""
+TAGGED_VALUES_LEVEL: Final = 4
+"""The values of application state machines keep their types; see `leto.replicated.tagged`."""
 
 # Level 5.
 
@@ -95,6 +95,15 @@ STORE_ID_LEVEL: Final = 7
 
 HELD_SHARDS_LEVEL: Final = 7
 """A restored shard can wait for RAFT MEET before it serves; see `leto.kv.sharding.changes`."""
+
+NESTED_ROLLBACK_LEVEL: Final = 7
+"""A failed command's changes inside frozen values are rolled back (`leto.replicated`)."""
+
+PYDANTIC_LEVEL: Final = 7
+"""Commands may use pydantic models with aliases, and their `ValidationError` keeps its details."""
+
+PROGRAMS_LEVEL: Final = 7
+"""The last level that affects application state machines. Their logs need no higher level."""
 
 EVICTION_LEVEL: Final = 7
 """The control command `EVICT`, and the settings that govern it; see `leto.kv.eviction`."""

@@ -6,9 +6,10 @@ Modules, in reading order:
   `contents` has the dict, list and set types that track changes.
 - `values` has the rules for supported types. `codec`, `converters` and `tagged` convert values to
   plain data (JSON types and bytes), `encoding` serializes plain data, and `exceptions` serializes
-  exceptions.
+  exceptions. `pydantic_support` has what both need for pydantic.
 - `changes` rolls back a command that raises, and `side_effects` detects changes to state that is
-  not replicated.
+  not replicated. `mutable_parts` finds lists and dicts inside frozen values, and `working_copies`
+  protects those.
 - `state` serializes the fields for snapshots, `calls` encodes and executes calls, and
   `bytes_adapter` wraps a `Machine` as a `StateMachine`.
 """

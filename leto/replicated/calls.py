@@ -10,20 +10,29 @@ changes are rolled back. Both are serialized with `encoding`:
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, cast
 
 import attrs
 
+from leto.levels import NESTED_ROLLBACK_LEVEL, TAGGED_VALUES_LEVEL
 from leto.recursion_limit import call_with_full_stack
 from leto.replicated import side_effects
 from leto.replicated.codec import Codec, NotPlain, Type
 from leto.replicated.commands import Command, Signature
-from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
+from leto.replicated.converters import CURRENT_LEVEL, ENCODING_LEVELS
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.exceptions import decode_exception, encode_exception
-from leto.replicated.machine import Machine, context_of, machine_type_variables, walk_machines
+from leto.replicated.machine import (
+    Machine,
+    context_of,
+    is_stored_in,
+    machine_type_variables,
+    walk_machines,
+)
 from leto.replicated.side_effects import Variable, find_external_variables
 from leto.replicated.values import codec_of, describe_unknown_type, substitute_type_variables
+from leto.replicated.working_copies import WorkingCopies
 
 
 class UnknownCommand(Exception):
@@ -86,7 +95,7 @@ class CommandEntry:
     def from_command(cls, owner: Machine, command: Command[Any, Any, Any]) -> "CommandEntry":
         """Build the entry for a command of `owner`.
 
-        It has the codecs of the arguments and the result at both command levels. It also lists the
+        It has the codecs of the arguments and the result at each command level. It also lists the
         unreplicated variables (such as globals) that the method can reach, so that a change to them
         can be detected.
 
@@ -103,7 +112,7 @@ class CommandEntry:
                 since=command.since,
                 codecs={
                     level: Codecs.from_signature(signature, type_variables, level)
-                    for level in (LEGACY_LEVEL, CURRENT_LEVEL)
+                    for level in ENCODING_LEVELS
                 },
                 external_variables=find_external_variables(
                     command, cast("Any", type(owner)), frozenset(owner.__dict__["_fields"])
@@ -121,11 +130,12 @@ class CommandTable:
     def __init__(self, machine: Machine) -> None:
         """Collect every `@command` method of `machine` and of the machines nested in its fields."""
         self._context = context_of(machine)
+        self._is_stored = partial(is_stored_in, machine)
         self._class_name = type(machine).__name__
         self._entries: dict[str, CommandEntry] = {}
         for path, owner in walk_machines(machine):
             for name in dir(type(owner)):
-                command = getattr(type(owner), name)
+                command = getattr(type(owner), name, None)
                 if isinstance(command, Command):
                     self._entries[path + name] = CommandEntry.from_command(owner, command)
 
@@ -237,14 +247,19 @@ class CommandTable:
         # Earlier releases lack this check, so skip it until all nodes are upgraded.
         saved_values = (
             side_effects.save_values(entry.external_variables)
-            if self._context.level >= CURRENT_LEVEL
+            if self._context.level >= TAGGED_VALUES_LEVEL
             else []
         )
+        working_copies = WorkingCopies(
+            self._context.undo_log, is_enabled=self._context.level >= NESTED_ROLLBACK_LEVEL
+        )
         try:
-            result = entry.function(entry.owner, *arguments, **keywords)
+            with working_copies:
+                result = entry.function(entry.owner, *arguments, **keywords)
         finally:
             changed = side_effects.restore_values(saved_values)
         side_effects.raise_if_changed(changed, type(entry.owner).__name__)
+        working_copies.validate(self._is_stored)
         return to_bytes([codecs.result.encode(result)])
 
 

@@ -17,10 +17,11 @@ class ReadOnly(TypeError):
 class UndoLog:
     """The undo operations of the current command, shared by a machine and its nested machines."""
 
-    __slots__ = ("_undo", "is_open")
+    __slots__ = ("_undo", "is_open", "is_under_construction")
 
     def __init__(self) -> None:
         self.is_open = True  # changes are allowed: during construction, or in a command
+        self.is_under_construction = True  # until the machine is replicated
         self._undo: list[tuple[Undo, tuple[object, ...]]] = []
 
     def record(self, undo: Undo, *arguments: object) -> None:
@@ -35,11 +36,11 @@ class UndoLog:
 
     def begin(self) -> None:
         """Allow changes, at the start of a command."""
-        self.is_open = True
+        self.is_open, self.is_under_construction = True, False
 
     def commit(self) -> None:
         """Keep the command's changes, and forbid further ones."""
-        self.is_open = False
+        self.is_open = self.is_under_construction = False
         self._undo.clear()
 
     def roll_back(self) -> None:

@@ -3,7 +3,8 @@ They record each change in an undo log, so that a failed command can be rolled b
 *normalize* inserted values: validate them, and convert them to the form that they would have after
 a snapshot is restored.
 
-Inserted values are immutable, and `Codec.normalize` converts them.
+`Codec.normalize` converts inserted values. They are immutable, or else `working_copies` protects
+them.
 
 Sets keep insertion order, because the order of Python's sets differs between nodes.
 
@@ -59,7 +60,7 @@ class SharedDict(dict[K, V]):
         if len(self) > ORDERED_UNDO_ELEMENTS_MAX or next(reversed(self)) == key:
             self._undo_log.record(dict.__setitem__, self, key, value)
         else:
-            self._undo_log.record(_restore_dict, self, dict(self))
+            self._undo_log.record(_restore_dict, self, self.stored_entries())
         super().__delitem__(key)
 
     def __ior__(self, other: Any) -> "SharedDict[K, V]":  # type: ignore[override, misc]  # noqa: ANN401
@@ -70,8 +71,12 @@ class SharedDict(dict[K, V]):
         """Pickle and copy as an ordinary dict."""
         return dict, (dict(self),)
 
+    def stored_entries(self) -> dict[K, V]:
+        """Return an ordinary dict with the stored values themselves, which must not be changed."""
+        return dict(self)
+
     def clear(self) -> None:
-        self._undo_log.record(dict.update, self, dict(self))
+        self._undo_log.record(dict.update, self, self.stored_entries())
         super().clear()
 
     def pop(self, key: K, default: Any = _MISSING) -> Any:  # noqa: ANN401 - same as `dict`
@@ -173,7 +178,7 @@ class SharedList(list[T]):
 
     def _record_full_copy(self) -> None:
         """Save a copy of the whole list for rollback, before an operation that is O(n) anyway."""
-        self._undo_log.record(list.__setitem__, self, slice(None), list(self))
+        self._undo_log.record(list.__setitem__, self, slice(None), list.copy(self))
 
 
 class SharedSet(MutableSet[T]):
@@ -278,9 +283,9 @@ def _restore_dict(target: dict[K, V], saved: dict[K, V]) -> None:
 
 
 def shallow_copy(value: object) -> object:
-    """Copy a field's value for a snapshot. A shallow copy suffices, as elements are immutable."""
-    if isinstance(value, dict):
-        return dict(value)
+    """Copy a field's value for a snapshot. A shallow copy suffices: elements never change."""
+    if isinstance(value, SharedDict):
+        return value.stored_entries()
     if isinstance(value, SharedSet):
         return list(cast("SharedSet[object]", value))
-    return list(value) if isinstance(value, list) else value
+    return list.copy(value) if isinstance(value, list) else value

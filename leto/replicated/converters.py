@@ -5,9 +5,9 @@ is the encoding of earlier releases.
 The hooks here cover the types that cattrs does not support, or would not restore exactly. For
 example, it would turn a member of a string enum into a plain string.
 
-`leto.control_commands` defines the levels. At `LEGACY_LEVEL`, values are converted exactly as in
+`leto.levels` defines the levels. At `LEGACY_LEVEL`, values are converted exactly as in
 earlier releases, so that a cluster with old nodes computes the same results everywhere. Data
-written at that level can be read at both levels.
+written at one level can be read at all higher ones.
 """
 
 import ipaddress
@@ -27,10 +27,13 @@ from zoneinfo import ZoneInfo
 from cattrs import Converter
 from cattrs.preconf.json import make_converter
 
+from leto.levels import PROGRAMS_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated.codec import SCALARS, Convert, Structure, Type, origin_of
 
 LEGACY_LEVEL: Final = 3
-CURRENT_LEVEL: Final = 4
+CURRENT_LEVEL: Final = PROGRAMS_LEVEL
+ENCODING_LEVELS: Final = (LEGACY_LEVEL, TAGGED_VALUES_LEVEL, CURRENT_LEVEL)
+"""The command levels that the log of a program can have."""
 
 # Values of these types are encoded with `str`, and decoded by calling the type.
 _TYPES_ENCODED_AS_TEXT: Final = (
@@ -120,7 +123,7 @@ def create_converter(level: int) -> Converter:
     """Create the cattrs converter for a command level.
 
     The legacy level gets only the hooks for mappings, scalars, bytes and datetimes. The module
-    `tagged` later adds the hooks for unions and classes to the current level's converter.
+    `tagged` later adds the hooks for unions and classes to the other converters.
     """
     converter = make_converter()
     converter.register_unstructure_hook_factory(_is_mapping, _write_mapping)
@@ -129,7 +132,7 @@ def create_converter(level: int) -> Converter:
         _register_scalar(converter, cls)
     converter.register_structure_hook(bytes, _read_bytes)
     converter.register_structure_hook(datetime, _read_datetime)
-    if level < CURRENT_LEVEL:
+    if level < TAGGED_VALUES_LEVEL:
         return converter
     for text_type in _TYPES_ENCODED_AS_TEXT:
         converter.register_unstructure_hook(text_type, str)

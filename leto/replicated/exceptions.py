@@ -9,15 +9,18 @@ the file name of `FileNotFoundError`, so these are rebuilt from the result of `_
     {"raised": class, "module": ..., "arguments": [...], "text": ...,
      "made_of": [arguments, {attribute: value}, [names of attributes that were lost]]}
 
-Earlier releases write and read only the first line.
+Earlier releases write and read only the first line. pydantic's `ValidationError` has no attributes
+that Python can see, so it also gets `"validation": [title, [{key: value}, ...]]`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, cast
 
+from leto.levels import PYDANTIC_LEVEL
 from leto.replicated.codec import NotPlain
 from leto.replicated.converters import LEGACY_LEVEL
 from leto.replicated.encoding import to_bytes
+from leto.replicated.pydantic_support import is_validation_error, rebuild_validation_error
 from leto.replicated.tagged import find_class
 from leto.replicated.values import codec_of
 
@@ -52,7 +55,10 @@ def encode_exception(error: Exception, level: int) -> bytes:
         "arguments": arguments,
         "text": text,
     }
-    response = to_bytes(legacy_fields | {"made_of": _encode_state(error, ())})
+    state = {"made_of": _encode_state(error, ())}
+    if level >= PYDANTIC_LEVEL and is_validation_error(error_type):
+        state["validation"] = _encode_validation_error(error)
+    response = to_bytes(legacy_fields | state)
     # Earlier releases cannot read appended bytes.
     is_readable = level > LEGACY_LEVEL or b"\0" not in response
     return response if is_readable else to_bytes(legacy_fields)
@@ -68,6 +74,10 @@ def decode_exception(fields: Mapping[str, Any]) -> Exception:
     error_type = _find_exception_class(module, name)
     if error_type is not None:
         try:
+            if "validation" in fields:
+                title, details = fields["validation"]
+                decoded_details = [_decode_value(detail, ()) for detail in details]
+                return rebuild_validation_error(error_type, title, decoded_details, text)
             if "made_of" in fields:
                 return _add_text_note(_rebuild_exception(error_type, fields["made_of"], ()), text)
             return _rebuild_legacy_exception(error_type, fields["arguments"], text)
@@ -121,6 +131,24 @@ def _encode_state(error: Exception, enclosing: tuple[Exception, ...]) -> list[An
         except NotPlain:
             lost_names.append(name)
     return [[_encode_or_repr(argument, enclosing) for argument in arguments], encoded, lost_names]
+
+
+def _encode_validation_error(error: Any) -> list[Any]:  # noqa: ANN401 - pydantic is optional
+    """Encode a `ValidationError` as [title, details]; see `_encode_or_repr` for their values."""
+
+    def encode_dict(entries: Mapping[str, object]) -> object:
+        pairs = [
+            [
+                {_VALUE: key},
+                encode_dict(value)
+                if type(value) is dict and key == "ctx"
+                else _encode_or_repr(value, ()),
+            ]
+            for key, value in entries.items()
+        ]
+        return {_DICT: pairs}
+
+    return [error.title, [encode_dict(detail) for detail in error.errors(include_url=False)]]
 
 
 def _encode_value(value: Any, enclosing: tuple[Exception, ...]) -> Any:  # noqa: ANN401 - anything

@@ -19,6 +19,7 @@ from collections.abc import (
 )
 from datetime import timedelta
 from decimal import Decimal
+from functools import partial
 from itertools import islice
 from types import FunctionType, NoneType
 from typing import Any, ClassVar, Final, get_args
@@ -29,6 +30,7 @@ from leto.replicated.changes import UndoLog
 from leto.replicated.codec import Codec, NotPlain, Type, format_type, origin_of
 from leto.replicated.contents import SharedDict, SharedList, SharedSet, shallow_copy
 from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.mutable_parts import may_have_mutable_part
 from leto.replicated.tagged import is_union
 from leto.replicated.values import (
     check_immutable,
@@ -37,6 +39,7 @@ from leto.replicated.values import (
     is_encoding_independent,
     substitute_type_variables,
 )
+from leto.replicated.working_copies import CopyingDict, CopyingList
 
 CHUNK_ELEMENTS: Final = 100
 CHUNK_BYTES: Final = 64 << 10  # a larger chunk is split into single elements
@@ -51,6 +54,7 @@ class Field:
     name: str
     codec: Codec
     default: object
+    copies_on_read: bool = False  # its values may have mutable parts; see `working_copies`
 
     def initial_value(self, undo_log: UndoLog) -> object:
         """Return the field's value in a new machine."""
@@ -111,7 +115,11 @@ class DictField(Field):
 
     def to_stored(self, value: object, undo_log: UndoLog) -> object:
         """Copy a mapping into a new `SharedDict`, normalizing its keys and values."""
-        stored = SharedDict[Any, Any](undo_log, self.key.normalize, self.codec.normalize)
+        stored = (
+            CopyingDict[Any, Any](undo_log, self.key.normalize, self.codec)
+            if self.copies_on_read
+            else SharedDict[Any, Any](undo_log, self.key.normalize, self.codec.normalize)
+        )
         for key, item in _require_instance(value, Mapping, self.name).items():
             dict.__setitem__(stored, self.key.normalize(key), self.codec.normalize(item))
         return stored
@@ -153,7 +161,11 @@ class ListField(Field):
 
     def to_stored(self, value: object, undo_log: UndoLog) -> object:
         """Copy a list or tuple into a new `SharedList`, normalizing its elements."""
-        stored = SharedList[Any](undo_log, self.codec.normalize)
+        stored = (
+            CopyingList[Any](undo_log, self.codec)
+            if self.copies_on_read
+            else SharedList[Any](undo_log, self.codec.normalize)
+        )
         list.extend(
             stored, map(self.codec.normalize, _require_instance(value, list | tuple, self.name))
         )
@@ -306,7 +318,12 @@ def _create_field(
         if default is _NO_DEFAULT:
             default = _implicit_default(annotation)
         codec = codec_of(annotation, level)
-        return Field(name=name, codec=codec, default=codec.normalize(default))
+        return Field(
+            name=name,
+            codec=codec,
+            default=_normalize_default(default, codec),
+            copies_on_read=may_have_mutable_part(annotation),
+        )
     for type_arg in type_args:
         if reason := check_immutable(type_arg):
             raise NotPlain(f"its values must not change, but {reason}")
@@ -314,8 +331,17 @@ def _create_field(
     collection_type, field_class = _COLLECTION_FIELDS[origin]
     default = collection_type() if default is _NO_DEFAULT else copy.copy(default)
     if field_class is DictField:
-        return DictField(name=name, key=codecs[0], codec=codecs[1], default=default)
-    return field_class(name=name, codec=codecs[0], default=default)
+        field_class = partial(DictField, key=codecs.pop(0))
+    copies_on_read = may_have_mutable_part(codecs[0].kind)
+    return field_class(name=name, codec=codecs[0], default=default, copies_on_read=copies_on_read)
+
+
+def _normalize_default(default: object, codec: Codec) -> object:
+    """Normalize a default. It may need a higher command level, since every log starts lower."""
+    try:
+        return codec.normalize(default)
+    except NotPlain:
+        return codec_of(codec.kind).normalize(default)
 
 
 # The type of the empty default, and the field class, for each collection annotation.

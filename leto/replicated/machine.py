@@ -11,17 +11,21 @@ names of its commands and fields get the field's name as a dotted prefix.
 
 import reprlib
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
 from leto.replicated.changes import ReadOnly, UndoLog
 from leto.replicated.codec import NotPlain
+from leto.replicated.contents import shallow_copy
 from leto.replicated.converters import CURRENT_LEVEL
 from leto.replicated.fields import Field, NestedMachine, fields_of, type_variables_of
+from leto.replicated.working_copies import read_stored
 
 if TYPE_CHECKING:
     from leto.replicated.commands import Caller
 
 _raw_setattr: Final = object.__setattr__
+_NO_DEFAULT: Final = object()
 
 
 class MachineContext:
@@ -89,6 +93,31 @@ class Machine:
 MachineT = TypeVar("MachineT", bound=Machine)
 
 
+class _CopyingAttribute:
+    """The descriptor of a single-value field that is read through `read_stored`.
+
+    It takes the place of the field's default in the class, and still returns that for the class.
+    """
+
+    def __init__(self, machine_class: type[Machine], name: str) -> None:
+        self._name = name
+        self._default = getattr(machine_class, name, _NO_DEFAULT)
+
+    def __get__(self, machine: Machine | None, _owner: type[Machine]) -> object:
+        if machine is None:
+            if self._default is _NO_DEFAULT:
+                raise AttributeError(f"the field {self._name} has no default")
+            return self._default
+        stored, field = machine.__dict__[self._name], machine.__dict__["_fields"][self._name]
+        if type(field) is not Field:  # a subclass has given the field another type
+            return stored
+        undo_log = context_of(machine).undo_log
+        return read_stored(stored, field.codec, undo_log, partial(self.__set__, machine))
+
+    def __set__(self, machine: Machine, value: object) -> None:
+        machine.__dict__[self._name] = value
+
+
 def context_of(machine: Machine) -> MachineContext:
     """Return the context (undo log, time and caller) that a machine shares with nested machines.
 
@@ -146,6 +175,17 @@ def walk_fields(machine: Machine) -> Iterator[tuple[str, Machine, Field]]:
             yield path + name, machine, field
 
 
+def is_stored_in(machine: Machine, value: object) -> bool:
+    """Return whether this very object is the value of a field, or an element of a collection."""
+    for _, owner, field in walk_fields(machine):
+        stored = shallow_copy(owner.__dict__[field.name])
+        if isinstance(stored, dict):
+            stored = list(stored.values())
+        if any(element is value for element in (stored if type(stored) is list else [stored])):
+            return True
+    return False
+
+
 def walk_machines(machine: Machine) -> Iterator[tuple[str, Machine]]:
     """Yield (name prefix, machine) for this machine and all machines nested in it."""
     yield machine.__dict__["_path"], machine
@@ -201,5 +241,8 @@ def _initialize(
             _initialize(nested, context, f"{path}{name}.", field.variables)
             nested.__init__()  # type: ignore[misc]  # `object.__new__` did not call it
             _raw_setattr(machine, name, nested)
-        else:
-            _raw_setattr(machine, name, field.initial_value(context.undo_log))
+            continue
+        is_installed = isinstance(vars(type(machine)).get(name), _CopyingAttribute)
+        if type(field) is Field and field.copies_on_read and not is_installed:
+            setattr(type(machine), name, _CopyingAttribute(type(machine), name))
+        _raw_setattr(machine, name, field.initial_value(context.undo_log))

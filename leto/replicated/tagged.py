@@ -13,6 +13,7 @@ The formats are:
 import sys
 from collections.abc import Callable
 from dataclasses import is_dataclass
+from functools import partial
 from types import NoneType, UnionType
 from typing import Any, Final, Union, get_args
 
@@ -29,19 +30,21 @@ from leto.replicated.codec import (
     format_type,
     origin_of,
 )
+from leto.replicated.pydantic_support import is_pydantic_model, read_model, write_model
 
 _TUPLE, _DICT = "tuple", "dict"
 _UNTAGGED_TYPES: Final = {*SCALARS, bytes}
 
 
 def register_tagged(
-    converter: Converter, legacy_converter: Converter, codec_of: Callable[[Type], Codec]
+    converter: Converter, legacy_converter: Converter, codec_of: Callable[[Type], Codec], level: int
 ) -> None:
     """Register the cattrs hooks that write and read tags for `Any`, classes and unions.
 
-    `legacy_converter` decodes the untagged unions that earlier releases wrote.
+    `legacy_converter` decodes the untagged unions that earlier releases wrote. `codec_of`
+    returns the codecs of the converter's command `level`.
     """
-    hooks = _TagHooks(converter, legacy_converter, codec_of)
+    hooks = _TagHooks(converter, legacy_converter, codec_of, level)
     for predicate, write, read in (
         (_has_fields, hooks.write_class, hooks.read_class),
         (is_union, hooks.write_union, hooks.read_union),
@@ -63,6 +66,7 @@ class _TagHooks:
     _converter: Converter
     _legacy_converter: Converter
     _codec_of: Callable[[Type], Codec]
+    _level: int
 
     def write_any(self, value: Any) -> Any:  # noqa: ANN401 - anything
         """Encode a value annotated as `Any`, tagged with its type unless JSON preserves that."""
@@ -102,7 +106,7 @@ class _TagHooks:
         """Return a hook that encodes a class's fields, and tags instances of its subclasses."""
         origin = origin_of(annotation)
         write = (
-            _write_model
+            partial(write_model, self._level)
             if is_pydantic_model(origin)
             else self._converter.gen_unstructure_attrs_fromdict(annotation)
         )
@@ -120,7 +124,7 @@ class _TagHooks:
         """Return a hook that decodes an instance of a class, or a tagged instance of a subclass."""
         origin = origin_of(annotation)
         read = (
-            _read_model
+            partial(read_model, self._level)
             if is_pydantic_model(origin)
             else self._converter.gen_structure_attrs_fromdict(annotation)
         )
@@ -138,12 +142,14 @@ class _TagHooks:
         def write_member(value: Any) -> Any:  # noqa: ANN401 - any member of the union
             if type(value) in member_types and type(value) in SCALARS:
                 return self._codec_of(type(value)).encode(value)
+            rejection = NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
             for index, item in enumerate(member_types):
                 try:
                     return {str(index): self._codec_of(item).encode(value)}
-                except NotPlain:
-                    continue
-            raise NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
+                except NotPlain as error:
+                    if is_instance_of(value, item):
+                        rejection = error
+            raise rejection
 
         return write_member
 
@@ -188,19 +194,6 @@ def find_class(module: str, name: str) -> type[Any]:
     return target
 
 
-def is_pydantic_model(cls: Type) -> bool:
-    """Return whether a type is a pydantic model, without importing pydantic."""
-    return hasattr(cls, "model_validate") and hasattr(cls, "model_dump")
-
-
-def _write_model(value: Any) -> Any:  # noqa: ANN401 - a model
-    return value.model_dump(mode="json")
-
-
-def _read_model(plain: Any, model_type: Type) -> Any:  # noqa: ANN401 - a model
-    return model_type.model_validate(plain)
-
-
 def _has_fields(annotation: Type) -> bool:
     """Return whether an annotation is an attrs class, a dataclass or a pydantic model."""
     origin = origin_of(annotation)
@@ -212,6 +205,13 @@ def _has_fields(annotation: Type) -> bool:
 def is_union(annotation: Type) -> bool:
     """Return whether an annotation is a union, such as `A | B` or `Optional[A]`."""
     return origin_of(annotation) in (Union, UnionType)
+
+
+def is_instance_of(value: object, annotation: Type) -> bool:
+    """Return whether a value has the class of an annotation, ignoring what the value contains."""
+    if is_union(annotation):
+        return any(is_instance_of(value, member) for member in get_args(annotation))
+    return _is_any(annotation) or origin_of(annotation) is type(value)
 
 
 def _is_any(annotation: Type) -> bool:

@@ -7,7 +7,7 @@ Invariants:
     1. A value arrives unchanged, or is rejected by the sender. To ensure this, each encoded value
        is decoded again at once and compared with the original.
     2. Types that behave differently between nodes, such as sets with their order, are rejected.
-    3. Values in fields are immutable, so a snapshot stays consistent however late it is written.
+    3. Values in fields are frozen. `working_copies` protects the mutable parts that they may have.
 """
 
 import typing
@@ -23,6 +23,7 @@ import attrs
 from cattrs import transform_error
 from cattrs.errors import BaseValidationError, StructureHandlerNotFoundError
 
+from leto.levels import TAGGED_VALUES_LEVEL
 from leto.replicated.codec import (
     SCALARS,
     Codec,
@@ -34,15 +35,17 @@ from leto.replicated.codec import (
 )
 from leto.replicated.converters import (
     CURRENT_LEVEL,
+    ENCODING_LEVELS,
     LEGACY_LEVEL,
     create_converter,
     register_enum,
     register_scalar_subclass,
 )
 from leto.replicated.encoding import from_bytes, to_bytes
-from leto.replicated.tagged import is_pydantic_model, register_tagged
+from leto.replicated.pydantic_support import is_pydantic_model
+from leto.replicated.tagged import is_instance_of, register_tagged
 
-_MUTABLE_TYPES: Final = (list, dict, set, frozenset, bytearray, deque)
+_MUTABLE_TYPES: Final = (list, dict, set, bytearray, deque)
 _BARE_TYPE_DEFAULTS: Final[Mapping[Type, Type]] = {
     list: list[Any],
     tuple: tuple[Any, ...],
@@ -67,7 +70,7 @@ def codec_of(annotation: Type, level: int = CURRENT_LEVEL) -> Codec:
         try:
             return _build_codec(annotation, level)
         except StructureHandlerNotFoundError:
-            return _build_codec(annotation, CURRENT_LEVEL)  # the legacy level lacks this type
+            return _build_codec(annotation, max(level, TAGGED_VALUES_LEVEL))  # not a legacy type
     except NameError as error:
         raise NotPlain(f"{format_type(annotation)}: {describe_unknown_type(error)}") from error
     except StructureHandlerNotFoundError as error:
@@ -102,15 +105,17 @@ def _build_codec(annotation: Type, level: int) -> Codec:
     validator serves as all four. Other types are converted by cattrs.
     """
     check = SCALARS.get(annotation)
-    if check is None and annotation is bytes and level >= CURRENT_LEVEL:
+    if check is None and annotation is bytes and level >= TAGGED_VALUES_LEVEL:
         check = _check_bytes
     if check is not None:
         return Codec(annotation, check, check, check, check)
     _register_type(annotation, set())
     converter = _CONVERTERS[level]
-    is_same = _is_identical if level >= CURRENT_LEVEL else _is_equal_legacy
+    is_same = _is_identical if level >= TAGGED_VALUES_LEVEL else _is_equal_legacy
     full_annotation = (
-        _BARE_TYPE_DEFAULTS.get(annotation, annotation) if level >= CURRENT_LEVEL else annotation
+        _BARE_TYPE_DEFAULTS.get(annotation, annotation)
+        if level >= TAGGED_VALUES_LEVEL
+        else annotation
     )
     unstructure = converter.get_unstructure_hook(full_annotation)
     structure = converter.get_structure_hook(full_annotation)
@@ -121,7 +126,7 @@ def _build_codec(annotation: Type, level: int) -> Codec:
         except BaseValidationError as error:
             raise NotPlain(f"{'; '.join(transform_error(error))}") from error
         except Exception as error:  # a class's validators may raise anything
-            raise NotPlain(f"no {format_type(annotation)}: {error}") from error
+            raise NotPlain(f"not a valid {format_type(annotation)}: {error}") from error
 
     def round_trip(value: Any) -> tuple[Any, Any]:  # noqa: ANN401 - any value
         """Return a value's plain data and its decoded copy; raise `NotPlain` if they differ."""
@@ -129,17 +134,14 @@ def _build_codec(annotation: Type, level: int) -> Codec:
             plain = unstructure(value)
             decoded = decode(from_bytes(to_bytes(plain)))
         except Exception as error:  # a class's validators may raise anything
-            raise NotPlain(
-                f"{format_value(value)} is not of type {format_type(annotation)}: {error}"
-            ) from error
+            problem = (
+                "cannot be replicated"
+                if is_instance_of(value, annotation)
+                else f"is not of type {format_type(annotation)}"
+            )
+            raise NotPlain(f"{format_value(value)} {problem}: {error}") from error
         if not is_same(value, decoded):
-            part, decoded_part = _first_difference(value, decoded)
-            description = (
-                format_value(part) if part is value else f"{format_value(part)} in {value!r:.40}..."
-            )
-            raise NotPlain(
-                f"{description} would arrive as {decoded_part!r:.100}: pass that, or annotate another type"
-            )
+            raise NotPlain(_describe_difference(value, decoded))
         return plain, decoded
 
     normalize = (
@@ -147,7 +149,13 @@ def _build_codec(annotation: Type, level: int) -> Codec:
         if annotation is Any
         else lambda value: round_trip(value)[1]
     )
-    return Codec(annotation, lambda value: round_trip(value)[0], unstructure, decode, normalize)
+    # A new log starts below the current level, and its initial values may need the current one.
+    lenient_decode = (
+        _build_codec(annotation, CURRENT_LEVEL).decode if level == TAGGED_VALUES_LEVEL else decode
+    )
+    return Codec(
+        annotation, lambda value: round_trip(value)[0], unstructure, lenient_decode, normalize
+    )
 
 
 def _check_bytes(value: object) -> bytes:
@@ -163,6 +171,8 @@ def check_immutable(annotation: Type) -> str | None:
     """Return why a type is mutable, and so not allowed in a field; None if it is immutable."""
     origin = origin_of(annotation)
     if isinstance(origin, type):
+        if issubclass(origin, frozenset):
+            return "the order of a frozenset differs from node to node: let it be a tuple"
         if issubclass(origin, _MUTABLE_TYPES):
             return f"a {origin.__name__} may change: let it be a tuple"
         is_mutable_attrs_class = attrs.has(origin) and origin.__setattr__ is object.__setattr__
@@ -219,11 +229,11 @@ def _normalize_untyped(level: int, value: Any) -> object:  # noqa: ANN401 - anyt
     value_type = type(value)
     if value_type in SCALARS:
         return SCALARS[value_type](value)
-    if level < CURRENT_LEVEL or check_immutable(value_type):
+    if level < TAGGED_VALUES_LEVEL or check_immutable(value_type):
         raise NotPlain(f"{value!r:.100}: annotate what the field holds")
     if value_type is tuple:
         return tuple(_normalize_untyped(level, element) for element in value)
-    return codec_of(value_type).normalize(value)
+    return codec_of(value_type, level).normalize(value)
 
 
 # --- round-trip comparison -------------------------------------------------------------------
@@ -264,13 +274,29 @@ def _is_identical(value: Any, decoded: Any) -> bool:  # noqa: ANN401 - anything
             value == decoded
         )
     if _has_fields(decoded_type) or is_pydantic_model(decoded_type):
-        return _is_identical(_parts_of(value), _parts_of(decoded))
+        return _is_identical(parts_of(value), parts_of(decoded))
     return bool(value == decoded)
+
+
+def _describe_difference(value: object, decoded: object) -> str:
+    """Explain how a round trip has changed a value, and what to do about it."""
+    part, decoded_part = _first_difference(value, decoded)
+    description = format_value(part)
+    if part is not value:
+        description += f" in {value!r:.40}..."
+    if type(part) is type(decoded_part) and repr(part) == repr(decoded_part):
+        return f"{description} would arrive with other content: its serialized form is incomplete"
+    advice = "pass that, or annotate another type"
+    if type(part) is type(decoded_part) and is_pydantic_model(type(value)):
+        advice = (
+            "the model must serialize all fields, and its validators must not change them again"
+        )
+    return f"{description} would arrive as {decoded_part!r:.100}: {advice}"
 
 
 def _first_difference(value: object, decoded: object) -> tuple[object, object]:
     """Return the innermost part of a value that a round trip changed, and its decoded form."""
-    parts, decoded_parts = _parts_of(value), _parts_of(decoded)
+    parts, decoded_parts = parts_of(value), parts_of(decoded)
     if len(parts) == len(decoded_parts):
         for part, decoded_part in zip(parts, decoded_parts, strict=True):
             if not _is_identical(part, decoded_part):
@@ -278,7 +304,7 @@ def _first_difference(value: object, decoded: object) -> tuple[object, object]:
     return value, decoded
 
 
-def _parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
+def parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
     """Return the elements, items or field values of a composite value; empty for any other."""
     value_type = type(value)
     if isinstance(value, list | tuple):
@@ -295,33 +321,44 @@ def _parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
 # --- types that need extra cattrs hooks --------------------------------------------------------
 
 
-def _register_type(annotation: Type, visited_ids: set[object]) -> None:
-    """Register hooks for the enums and scalar subclasses in a type, recursively; reject sets."""
+def _register_type(annotation: Type, visited_ids: set[object], attribute: str = "") -> None:
+    """Register hooks for the enums and scalar subclasses in a type, recursively.
+
+    Raise `TypeError` for a set or a secret. Its message starts with `attribute`, which says where.
+    """
     origin = origin_of(annotation)
     if id(annotation) in visited_ids:
         return
     visited_ids.add(id(annotation))
     if origin in (set, frozenset):
-        raise TypeError("its order differs from node to node: let it be a tuple")
+        raise TypeError(f"{attribute}a set's order differs from node to node: let it be a tuple")
+    if hasattr(origin, "get_secret_value") and hasattr(origin, "_inner_schema"):
+        raise TypeError(f"{attribute}pydantic hides a {origin.__name__} when it serializes it")
     if isinstance(annotation, type) and issubclass(annotation, Enum):
-        register_enum(_CONVERTERS[CURRENT_LEVEL], annotation)
+        for converter in _TAGGING_CONVERTERS.values():
+            register_enum(converter, annotation)
     elif (
         isinstance(annotation, type)
         and issubclass(annotation, _SUBCLASSABLE_SCALARS)
         and annotation not in (*_SUBCLASSABLE_SCALARS, bool)
     ):
-        register_scalar_subclass(_CONVERTERS[CURRENT_LEVEL], annotation)
+        for converter in _TAGGING_CONVERTERS.values():
+            register_scalar_subclass(converter, annotation)
     if isinstance(origin, type) and (_has_fields(origin) or hasattr(origin, "__annotations__")):
-        for inner_type in typing.get_type_hints(origin).values():
-            _register_type(inner_type, visited_ids)
+        for name, inner_type in typing.get_type_hints(origin).items():
+            _register_type(inner_type, visited_ids, f"in {origin.__name__}.{name}, ")
     for inner_type in get_args(annotation):
         if origin is not typing.Literal and inner_type is not Ellipsis:
-            _register_type(inner_type, visited_ids)
+            _register_type(inner_type, visited_ids, attribute)
 
 
 def _has_fields(cls: Type) -> bool:
     return isinstance(cls, type) and (attrs.has(cls) or is_dataclass(cls))
 
 
-_CONVERTERS: Final = {level: create_converter(level) for level in (LEGACY_LEVEL, CURRENT_LEVEL)}
-register_tagged(_CONVERTERS[CURRENT_LEVEL], _CONVERTERS[LEGACY_LEVEL], codec_of)
+_CONVERTERS: Final = {level: create_converter(level) for level in ENCODING_LEVELS}
+_TAGGING_CONVERTERS: Final = {
+    level: converter for level, converter in _CONVERTERS.items() if level >= TAGGED_VALUES_LEVEL
+}
+for _level, _converter in _TAGGING_CONVERTERS.items():
+    register_tagged(_converter, _CONVERTERS[LEGACY_LEVEL], partial(codec_of, level=_level), _level)

@@ -14,7 +14,7 @@ The level is raised only if no member is known to lack it, and only in these cas
 from collections.abc import Callable
 
 from leto.control_commands import level_command
-from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.levels import CONTROL_COMMANDS_LEVEL, TAGGED_VALUES_LEVEL
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
@@ -112,12 +112,27 @@ class Upgrade:
         view = self._admission.cluster_view
         if view is None or machine.command_level >= machine.newest_level:
             return False
-        if self._can_start_at_newest_level(view) or (
-            self._upgrades_itself and not view.members_below_level(machine.newest_level)
-        ):
-            self._batches.submit([level_command(machine.newest_level)], first=True)
-            return True
-        return False
+        level = machine.command_level
+        if self._can_start_at_newest_level(view):
+            level = machine.newest_level
+        elif self._upgrades_itself:
+            level = self._highest_program_level(view)
+        if level <= machine.command_level:
+            return False
+        self._batches.submit([level_command(level)], first=True)
+        return True
+
+    def _highest_program_level(self, view: ClusterView) -> int:
+        """Return the highest level for a program's log that all members support, or else 0."""
+        if not view.members_below_level(self._machine.newest_level):
+            return self._machine.newest_level
+        if self._machine.stamp_ms == 0:  # as for the newest level, unknown members do not count
+            is_supported = view.has_replayed_log and not view.members_below_level(
+                TAGGED_VALUES_LEVEL, unknown_level=TAGGED_VALUES_LEVEL
+            )
+        else:
+            is_supported = not view.members_below_level(TAGGED_VALUES_LEVEL)
+        return TAGGED_VALUES_LEVEL if is_supported else 0
 
     def raise_to_newest_level(self, on_reply: Callable[[Reply], None]) -> None:
         """Serve RAFT UPGRADE: raise the log to the newest level if all members support it.

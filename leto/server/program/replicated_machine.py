@@ -25,7 +25,7 @@ from struct import Struct
 from typing import Final
 
 from leto.control_commands import DATABASE, LEVEL
-from leto.levels import PROGRAMS_LEVEL
+from leto.levels import PROGRAMS_LEVEL, TAGGED_VALUES_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.replicated import CommandTable, Machine, NotPlain, comparable_outcome
 from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
@@ -50,7 +50,8 @@ NOT_INITIALIZED: Final = b""
 # Maps each format byte to its command level.
 SNAPSHOT_FORMATS: Final = {
     b"\x02": LEGACY_LEVEL,
-    b"\x03": CURRENT_LEVEL,
+    b"\x03": TAGGED_VALUES_LEVEL,
+    b"\x04": CURRENT_LEVEL,
 }
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"

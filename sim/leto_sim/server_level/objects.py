@@ -11,8 +11,8 @@ from functools import partial
 from random import Random
 from typing import ClassVar, Final, cast
 
+from leto.levels import TAGGED_VALUES_LEVEL
 from leto.replicated import Machine, ReadOnly, command, decode_response
-from leto.replicated.converters import CURRENT_LEVEL
 from leto.server.program import NodeStopped, NotDone
 from leto.server.program.calls import CallSubmitter
 from leto.server.program.replicated_machine import ReplicatedMachine
@@ -126,7 +126,9 @@ class Callers:
         submitter = self._submitters.setdefault(
             incarnation, CallSubmitter(incarnation.server.program, replicated)
         )
-        command_name = rng.choice(_COMMANDS) if replicated.command_level >= CURRENT_LEVEL else "add"
+        command_name = (
+            rng.choice(_COMMANDS) if replicated.command_level >= TAGGED_VALUES_LEVEL else "add"
+        )
         token = f"{command_name} {len(self._outcomes)} at {incarnation.name}"
         call, on_result = (
             replicated.commands.build_call(command_name, (token,), {}),

@@ -239,7 +239,7 @@ def test_the_annotation_decides_between_values_that_equal_each_other(kind, value
             {"long" * 50: ("tea", 2.5)},
             r"^2.5 in \{'longlong.* would arrive as Decimal\('2.5'\): pass that",
         ),
-        (Any, object(), r"^<object object at \w+> is not of type Any: it has no content$"),
+        (Any, object(), r"^<object object at \w+> cannot be replicated: it has no content$"),
     ],
 )
 def test_another_value_is_refused_where_it_is_sent(kind, value, message):

@@ -1,0 +1,86 @@
+"""The detection of frozen values that have a mutable part, such as a list in a frozen dataclass.
+
+Fields accept such values, and `working_copies` protects them. A field whose type cannot have a
+mutable part does not pay for that protection.
+"""
+
+import typing
+from collections.abc import Collection
+from dataclasses import is_dataclass
+from enum import Enum
+from functools import cache
+from typing import Any, Final, Literal, get_args
+
+import attrs
+
+from leto.replicated.codec import Type, origin_of
+from leto.replicated.pydantic_support import is_pydantic_model
+from leto.replicated.tagged import is_union
+from leto.replicated.values import check_immutable, parts_of, substitute_type_variables
+
+_ATOMS: Final = (str, bytes, int, float, type(None), Enum)
+
+
+def has_mutable_part(value: object) -> bool:
+    """Return whether a value, or anything inside it, can be changed in place."""
+    if isinstance(value, _ATOMS):
+        return False
+    value_type: Type = type(value)
+    return _is_mutable_class(value_type) or any(map(has_mutable_part, parts_of(value)))
+
+
+def may_have_mutable_part(annotation: Type, enclosing: tuple[Type, ...] = ()) -> bool:
+    """Return whether `has_mutable_part` can be true for a value of a type or of its subclasses.
+
+    `enclosing` holds the types that contain this one, which ends the search in a recursive type.
+    """
+    origin = origin_of(annotation)
+    if annotation in (None, Ellipsis, *enclosing) or origin is Literal:
+        return False
+    if is_union(annotation) or (origin is tuple and get_args(annotation)):
+        inner_types = list(get_args(annotation))
+    elif origin in (Any, object, tuple) or not isinstance(origin, type):
+        return True
+    elif _is_record(origin):
+        try:
+            inner_types = [*_attribute_types(annotation), *origin.__subclasses__()]
+        except NameError:  # an annotation cannot be resolved
+            return True
+    else:
+        inner_types = []
+    return (not is_union(annotation) and _is_mutable_class(origin)) or any(
+        may_have_mutable_part(inner_type, (*enclosing, annotation)) for inner_type in inner_types
+    )
+
+
+@cache
+def _is_mutable_class(cls: Type) -> bool:
+    """Return whether the instances of a class can be changed, whatever they contain."""
+    if is_pydantic_model(cls) and cls.model_config.get("extra") == "allow":
+        return True
+    if _is_record(cls):
+        return check_immutable(cls) is not None
+    return issubclass(cls, Collection) and not issubclass(cls, (*_ATOMS, tuple))
+
+
+def _is_record(cls: Type) -> bool:
+    """Return whether a class has annotated attributes that are replicated one by one."""
+    is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
+    return is_named_tuple or attrs.has(cls) or is_dataclass(cls) or is_pydantic_model(cls)
+
+
+def _attribute_types(annotation: Type) -> list[Type]:
+    """Return the types of a record's attributes, with the record's type arguments filled in."""
+    cls = origin_of(annotation)
+    if is_pydantic_model(cls):
+        return [field.annotation for field in cls.model_fields.values()]
+    variables = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))
+    hints = typing.get_type_hints(cls)
+    names = getattr(cls, "_fields", None) or hints
+    if attrs.has(cls):
+        names = attrs.fields_dict(cls)
+    return [
+        substitute_type_variables(hints.get(name, Any), variables)
+        for name in names
+        if origin_of(hints.get(name)) is not typing.ClassVar
+    ]
