@@ -6,7 +6,6 @@ the leader replies with the new total. `docs/how-to/test-your-own-driver.md` tes
 
 import itertools
 import os
-import pickle
 import random
 import select
 import socket
@@ -21,7 +20,7 @@ from leto.raft import actions as act
 from leto.raft import events as ev
 from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import Command, HardState, SnapshotMark
-from leto.wire import FrameReader, decode, encode
+from leto.wire import FrameReader, decode, decode_stored, encode, encode_stored
 
 PEER_PORT, CLIENT_PORT = 7000, 7001
 MEMBERS = Configuration([Member(node_id=n, name=f"n{n}", address=f"n{n}") for n in (1, 2, 3)])
@@ -42,9 +41,8 @@ class Store:
 
     def restore(self, node_id: int) -> Restored:
         """Count this start, and return what is stored."""
-        incarnation = self.get("incarnation", 0) + 1
-        with self.db:
-            self.put("incarnation", incarnation)
+        incarnation = self.db.execute("pragma user_version").fetchone()[0] + 1
+        self.db.execute(f"pragma user_version = {incarnation}")
         snapshot = self.get("snapshot", SnapshotMark(configuration=MEMBERS))
         query = "select entry from log where position > ? order by position"
         rows = self.db.execute(query, [snapshot.before_log.index])
@@ -53,7 +51,7 @@ class Store:
             incarnation=incarnation,
             hard_state=self.get("hard_state", HardState()),
             snapshot=snapshot,
-            entries=tuple(pickle.loads(entry) for (entry,) in rows),  # noqa: S301 - our own data
+            entries=tuple(decode_stored(entry) for (entry,) in rows),
         )
 
     def write(self, write: act.Write) -> None:
@@ -65,7 +63,7 @@ class Store:
                 self.put("hard_state", write.hard_state)
             if write.truncate_from is not None:
                 self.db.execute("delete from log where position >= ?", [write.truncate_from])
-            rows = [(entry.id.index, pickle.dumps(entry)) for entry in write.entries]
+            rows = [(entry.id.index, encode_stored(entry)) for entry in write.entries]
             self.db.executemany("insert into log values (?, ?)", rows)
             if write.snapshot is not None:
                 self.put("snapshot", write.snapshot)
@@ -96,11 +94,11 @@ class Store:
     def get(self, key: str, default: object) -> object:
         """Return a stored value."""
         row = self.db.execute("select value from state where key = ?", [key]).fetchone()
-        return default if row is None else pickle.loads(row[0])  # noqa: S301 - our own data
+        return default if row is None else decode_stored(row[0])
 
     def put(self, key: str, value: object) -> None:
         """Store a value in the current transaction."""
-        self.db.execute("replace into state values (?, ?)", [key, pickle.dumps(value)])
+        self.db.execute("replace into state values (?, ?)", [key, encode_stored(value)])
 
 
 class Driver:

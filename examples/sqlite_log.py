@@ -1,10 +1,8 @@
 """A Raft log store in one SQLite file, for a custom driver. `LogStoreSuite` tests it.
 
-It keeps snapshots in the database, which suits only small ones, and it uses `pickle`, which is safe
-only for files that nobody else can write.
+It keeps snapshots in the database, which suits only small ones.
 """
 
-import pickle
 import secrets
 import sqlite3
 import zlib
@@ -14,6 +12,7 @@ from leto.raft.actions import Compact, ReadEntries, ReadSnapshotChunk, Write
 from leto.raft.entries import Entry, HardState, Restored, SnapshotMark
 from leto.raft.events import SnapshotTaken
 from leto.raft.types import EntryId
+from leto.wire import decode_stored, encode_stored
 
 SCHEMA = """
     pragma journal_mode = wal;
@@ -34,8 +33,10 @@ class SqliteLog:
 
     def recover(self) -> Restored:
         rows = self.db.execute("select name, value from state")
-        state = {name: pickle.loads(value) for name, value in rows}  # noqa: S301
-        node_id = state.get("node_id") or secrets.randbits(64)
+        state = {
+            name: value if type(value) is int else decode_stored(value) for name, value in rows
+        }
+        node_id = state.get("node_id") or secrets.randbits(63)  # SQLite's integers have a sign
         incarnation = state.get("incarnation", 0) + 1
         with self.db:
             self._put("node_id", node_id)
@@ -57,7 +58,7 @@ class SqliteLog:
                 self._put("hard_state", action.hard_state)
             if action.truncate_from is not None:
                 self.db.execute("delete from log where position >= ?", (action.truncate_from,))
-            rows = [(entry.id.index, pickle.dumps(entry)) for entry in action.entries]
+            rows = [(entry.id.index, encode_stored(entry)) for entry in action.entries]
             self.db.executemany("insert into log values (?, ?)", rows)
             if (chunk := action.chunk) is not None:
                 self.db.execute("delete from chunks where start >= ?", (chunk.offset,))
@@ -103,12 +104,13 @@ class SqliteLog:
         self._put("snapshot", snapshot)
 
     def _put(self, name: str, value: object) -> None:
-        self.db.execute("replace into state values (?, ?)", (name, pickle.dumps(value)))
+        stored = value if type(value) is int else encode_stored(value)
+        self.db.execute("replace into state values (?, ?)", (name, stored))
 
     def _entries(self, first_index: int, last_index: int) -> tuple[Entry, ...]:
         query = "select entry from log where position between ? and ? order by position"
         rows = self.db.execute(query, (first_index, last_index))
-        return tuple(pickle.loads(entry) for (entry,) in rows)  # noqa: S301
+        return tuple(decode_stored(entry) for (entry,) in rows)
 
     def _read(self, last_included: EntryId, offset: int, size_bytes: int) -> bytes:
         query = "select substr(content, ?, ?) from snapshots where position = ?"

@@ -14,7 +14,21 @@ part that CONFIG SET can change, and `addresses` parses hosts and ports. `compat
 layers need only while some peer runs an old release.
 """
 
-from leto.server.server import Server
+from typing import TYPE_CHECKING
+
 from leto.server.settings import InvalidSettings, Limits, ReadMode, Settings, WriteMode
+
+if TYPE_CHECKING:
+    from leto.server.server import Server
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import `Server` on first use, so that users of `world` do not load the Redis commands."""
+        if name != "Server":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from leto.server.server import Server  # noqa: PLC0415
+
+        return Server
+
 
 __all__ = ["InvalidSettings", "Limits", "ReadMode", "Server", "Settings", "WriteMode"]

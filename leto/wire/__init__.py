@@ -6,6 +6,7 @@ the bytes that `encode` returns. Each side first sends `Hello`, and checks the p
 
 The modules, in reading order:
     - `values`: the encoding of entries, configurations and other values, shared with the WAL.
+    - `stored`: the same encoding for single values, for custom log stores.
     - `frames`: the framing of the byte stream.
     - `handshake`: the messages that open, keep alive and close a connection.
     - `auth`: authentication with the cluster's secret.
@@ -44,6 +45,7 @@ from leto.wire.messages import (
     encode,
     encode_as_body,
 )
+from leto.wire.stored import decode_stored, encode_stored
 from leto.wire.usage_report import UsageReport
 from leto.wire.values import NO_CLUSTER, ClusterId
 
@@ -87,8 +89,10 @@ __all__ = [
     "check_hello",
     "compute_proof",
     "decode",
+    "decode_stored",
     "encode",
     "encode_as_body",
+    "encode_stored",
     "frame_for",
     "judge_hello",
     "prove",

@@ -5,6 +5,9 @@ time. So this module removes `attrs.define` and `attrs.frozen`, and generates `_
 `__hash__` and `__repr__` as source code. `leto.native_fields` keeps `attrs.evolve` and
 `attrs.fields` working.
 
+Compiled code rejects a value of the wrong type, where Python accepts a list for a tuple. So the
+public classes, which are those that allow subclasses, convert such arguments.
+
 It supports the features of attrs that Leto uses, and rejects all others. The output has no
 comments.
 """
@@ -22,6 +25,8 @@ _IMPORTS = """
 import typing
 import leto.native_fields
 """
+# For each annotation of a public argument, the type to which other values are converted.
+_COERCIONS = {"tuple": "tuple", "bytes": "bytes", "Micros": "int"}
 _ALLOW_SUBCLASSES = "leto.native_fields.mypyc_attr(allow_interpreted_subclasses=True)"
 
 
@@ -36,6 +41,7 @@ class _Field:
     name: str
     type: str
     options: Mapping[str, str]  # the arguments of `attrs.field`, as source code
+    coerced_type: str | None = None  # the type to which an argument of another type is converted
 
     @property
     def argument(self) -> str:
@@ -50,7 +56,7 @@ class _Field:
         """Return the source code of the field's parameter in `__init__`."""
         if "factory" in self.options:
             return f"{self.argument}: typing.Any = None"
-        kind = "typing.Any" if "converter" in self.options else self.type
+        kind = "typing.Any" if "converter" in self.options or self.coerced_type else self.type
         default = self.options.get("default")
         return f"{self.argument}: {kind}" + ("" if default is None else f" = {default}")
 
@@ -62,11 +68,15 @@ class _Field:
         if factory:
             return f"({factory})() if {self.argument} is None else {self.argument}"
         converter = self.options.get("converter")
-        return f"{converter}({self.argument})" if converter else self.argument
+        if converter:
+            return f"{converter}({self.argument})"
+        return _coerce(self.argument, self.coerced_type) if self.coerced_type else self.argument
 
     def declaration(self) -> str:
         """Return the source code of the dictionary item that declares this field to attrs."""
-        options = ", ".join(f"{name}={value}" for name, value in self.options.items())
+        options = ", ".join(
+            f"{name}={value}" for name, value in {**self.options, "type": repr(self.type)}.items()
+        )
         return f"{self.name!r}: leto.native_fields.field({options})"
 
 
@@ -94,6 +104,8 @@ def expand_classes(source: str, *, allows_subclasses: bool = False) -> str:
                 body.extend(
                     _expand_class(node, attrs_decorator, allows_subclasses=allows_subclasses)
                 )
+            if allows_subclasses:
+                _coerce_times(node)
             if allows_subclasses and not node.bases:
                 node.decorator_list.append(ast.parse(_ALLOW_SUBCLASSES, mode="eval").body)
             if text := ast.get_docstring(node, clean=False):  # mypyc drops docstrings
@@ -114,6 +126,13 @@ def _expand_class(
     """Expand a class in place, and return the statements that register its fields with attrs."""
     options = _options(decorator, _CLASS_OPTIONS)
     fields = [_field(statement) for statement in node.body if _is_field(statement)]
+    if allows_subclasses:
+        fields = [
+            attrs.evolve(field, coerced_type=_COERCIONS.get(field.type.partition("[")[0]))
+            if not field.type.endswith("None")
+            else field
+            for field in fields
+        ]
     own_methods = {
         statement.name for statement in node.body if isinstance(statement, ast.FunctionDef)
     }
@@ -144,6 +163,27 @@ def _expand_class(
         f" is_frozen={is_frozen}, kw_only={'kw_only' in options})"
     )
     return ast.parse(registration).body
+
+
+def _coerce(argument: str, target_type: str) -> str:
+    """Return an expression that converts an argument to a type, unless it already has it."""
+    conversion = f"{target_type}({argument})"
+    if target_type == "bytes":
+        conversion = f"memoryview({argument}).tobytes()"  # `bytes(3)` would be three zeros
+    return f"typing.cast(typing.Any, {argument} if type({argument}) is {target_type} else {conversion})"
+
+
+def _coerce_times(node: ast.ClassDef) -> None:
+    """Make the public methods of a class accept a float for each parameter of type `Micros`."""
+    for method in node.body:
+        if not isinstance(method, ast.FunctionDef) or method.name.startswith("_"):
+            continue
+        for parameter in method.args.args:
+            if parameter.annotation is not None and ast.unparse(parameter.annotation) == "Micros":
+                parameter.annotation = ast.parse("typing.Any", mode="eval").body
+                conversion = ast.parse(f"{parameter.arg} = {_coerce(parameter.arg, 'int')}").body
+                first_statement = 0 if ast.get_docstring(method) is None else 1
+                method.body[first_statement:first_statement] = conversion
 
 
 def _init(fields: Sequence[_Field], options: Mapping[str, str], methods: set[str]) -> str:

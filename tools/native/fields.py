@@ -34,7 +34,7 @@ def set_docstring(cls: type, text: str) -> None:
 def register_fields(
     compiled: type, fields: Mapping[str, Any], *, is_frozen: bool, kw_only: bool
 ) -> None:
-    """Make a compiled class's fields known to attrs, `match`, `copy` and `pickle`."""
+    """Make a compiled class's fields known to attrs, cattrs, `match`, `copy` and `pickle`."""
     template = attrs.make_class(
         compiled.__name__,
         dict(fields),
@@ -48,6 +48,10 @@ def register_fields(
     )
     for name in ("__attrs_attrs__", "__attrs_props__"):
         setattr(compiled, name, vars(template)[name])
+    # mypyc keeps only the outermost types. cattrs resolves these texts in the class's module.
+    compiled.__annotations__ = {
+        attribute.name: attribute.type for attribute in attrs.fields(template)
+    }
     positional_names = [
         attribute.name
         for attribute in attrs.fields(template)

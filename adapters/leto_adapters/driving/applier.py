@@ -86,15 +86,16 @@ class Applier:
     def settle(self, answer: Answer) -> None:
         """Complete the future of the request that the node has answered.
 
-        A committed command gets its result, and a read gets a snapshot of the state machine. Any
-        other outcome raises `NotDone` in the caller.
+        A committed command gets its result, a change of the configuration gets empty bytes, and a
+        read gets a snapshot of the state machine. Any other outcome raises `NotDone` in the
+        caller.
         """
         future = self._pending.pop(answer.request_id)
         if future.cancelled():
             return
         match answer.outcome:
             case Committed(id=entry_id):
-                future.set_result(self._results[entry_id])
+                future.set_result(self._results.get(entry_id, b""))
             case Readable():
                 future.set_result(self._machine.snapshot())
             case failure:

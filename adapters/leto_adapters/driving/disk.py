@@ -6,6 +6,7 @@ separate thread. One thread is enough, because storage actions must be performed
 
 import secrets
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import closing
 from pathlib import Path
 from typing import TypeAlias, assert_never
 
@@ -13,7 +14,7 @@ import attrs
 
 from leto.raft import Config
 from leto.raft.actions import Compact, ReadEntries, ReadSnapshotChunk, RestoreSnapshot, Write
-from leto.raft.configuration import Configuration, Member
+from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.raft.entries import SnapshotMark
 from leto.raft.events import EntriesRead, SnapshotChunkRead, SnapshotTaken, WriteFailed, Written
 from leto.raft.types import EntryId, NodeId
@@ -62,31 +63,73 @@ def bootstrap(root: Path, addresses: Mapping[str, str]) -> None:
         for name, address in addresses.items()
     )
     for member in members:
-        directory = DataDirectory(root / member.name)
-        files = Files(directory.descriptor)
-        opened = create_log(
-            _recover_log(directory, files),
-            Owner(member.node_id, member.name),
-            cluster_id=cluster_id,
-            founding=SnapshotMark(configuration=Configuration(members)),
-        )
+        first_snapshot = SnapshotMark(configuration=Configuration(members))
+        _create_node(root / member.name, member, cluster_id, first_snapshot)
+
+
+def create_empty_node(path: Path, *, name: str, address: str, cluster_id: ClusterId) -> Member:
+    """Create the data directory of a node that will be added to a running cluster.
+
+    Open it with `Disk`. The node has no configuration, and waits until a leader adds it. Until
+    then, its driver must know the address of the leader from elsewhere, in order to reply.
+
+    Args:
+        path: The new data directory.
+        name: The node's name.
+        address: The `host:port` on which the node will listen.
+        cluster_id: The `Disk.cluster_id` of any member.
+
+    Returns:
+        The member to add with `ChangeRequested` on the leader. It has a new, random id, and the
+        role `JOINING`, so that it catches up before it gets a vote.
+
+    Raises:
+        FileExistsError: The directory already belongs to a node.
+    """
+    node_id = NodeId(secrets.randbits(64))
+    member = Member(node_id=node_id, name=name, address=address, role=MemberRole.JOINING)
+    _create_node(path, member, cluster_id, None)
+    return member
+
+
+def _create_node(
+    path: Path, member: Member, cluster_id: ClusterId, first_snapshot: SnapshotMark | None
+) -> None:
+    """Write a new node's identity and first snapshot, or raise `FileExistsError`."""
+    with closing(DataDirectory(path)) as directory, closing(Files(directory.descriptor)) as files:
+        recovered = _recover_log(directory, files)
+        if recovered.head is not None:
+            raise FileExistsError(f"{path} already belongs to a node")
+        owner = Owner(member.node_id, member.name)
+        opened = create_log(recovered, owner, cluster_id=cluster_id, founding=first_snapshot)
         _perform_steps(files, opened.steps)
-        files.close()
-        directory.close()
 
 
 class Disk:
-    """The log and snapshots of one node, in a directory that `bootstrap` created."""
+    """The log and snapshots of one node, in a directory from `bootstrap` or `create_empty_node`.
+
+    Attributes:
+        name: The node's name.
+        cluster_id: The id of its cluster.
+        restored: The recovered state, from which to create a `leto.raft.Node`.
+    """
 
     def __init__(self, path: Path) -> None:
         """Lock the directory and recover the log.
 
         Opening the log returns file operations (`steps`), after which the whole log is durable.
         `self.restored` is the recovered Raft state, from which the caller creates its Raft node.
+
+        Raises:
+            FileNotFoundError: The directory does not belong to a node yet.
         """
         self._directory = DataDirectory(path)
         self._files = Files(self._directory.descriptor)
-        opened = open_log(_recover_log(self._directory, self._files))
+        recovered = _recover_log(self._directory, self._files)
+        if recovered.head is None:
+            self.close()
+            raise FileNotFoundError(f"{path} has no log: call bootstrap or create_empty_node first")
+        opened = open_log(recovered)
         _perform_steps(self._files, opened.steps)
         self._log = opened.log
         self._log.synced(self._log.end)

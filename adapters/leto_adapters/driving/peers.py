@@ -43,9 +43,10 @@ def other_members(raft: Node) -> list[Member]:
 
 
 def listen_address(raft: Node) -> tuple[str, int]:
-    """Return this node's own host and port from the configuration."""
+    """Return this node's own host and port from the configuration, or raise `LookupError`."""
     own_member = raft.status.configuration.member(raft.status.node_id)
-    assert own_member is not None, "`bootstrap` made this node a member"
+    if own_member is None:
+        raise LookupError("this node is not a member yet: listen on the address that you gave it")
     return host_and_port(own_member)
 
 

@@ -251,7 +251,7 @@ def test_another_value_is_refused_where_it_is_sent(kind, value, message):
     "kind, message",
     [
         (complex, "complex cannot be replicated: make it an @attrs.frozen class"),
-        (set[str], "its order differs from node to node: let it be a tuple"),
+        (set[str], "a set.s order differs from node to node: let it be a tuple"),
     ],
 )
 def test_a_type_that_cannot_be_replicated_says_what_to_write(kind, message):

@@ -1,6 +1,5 @@
 """The conformance suite for log stores, with Leto's own store and with wrong ones."""
 
-import pickle
 import re
 import zlib
 
@@ -9,9 +8,10 @@ import pytest
 
 from examples.sqlite_log import SCHEMA, SqliteLog
 from leto.raft.actions import RestoreSnapshot
-from leto.raft.entries import HardState, SnapshotPart
+from leto.raft.entries import Entry, HardState, Noop, SnapshotPart
 from leto.raft.events import WriteFailed
 from leto.raft.types import EntryId
+from leto.wire import decode_stored, encode_stored
 from leto_adapters.driving.disk import Content, Disk, bootstrap
 from leto_sim import LogStoreBroken, LogStoreSuite
 from tests.support.pages import DOCS
@@ -165,7 +165,10 @@ def test_a_transfer_resumes_behind_the_part_that_a_store_has_kept(tmp_path):
                     resumed_offsets.append(action.chunk.offset)
                 self.is_first_chunk = False
                 with self.db:
-                    self._put("receiving", action.chunk.last_included)
+                    self.db.execute(
+                        "replace into state values ('receiving', ?)",
+                        [encode_stored(Entry(action.chunk.last_included, Noop()))],
+                    )
 
         def recover(self):
             restored = super().recover()
@@ -174,7 +177,9 @@ def test_a_transfer_resumes_behind_the_part_that_a_store_has_kept(tmp_path):
                 return restored
             (value,) = self.db.execute("select value from state where name='receiving'").fetchone()
             part = SnapshotPart(
-                last_included=pickle.loads(value), size_bytes=len(kept), checksum=zlib.crc32(kept)
+                last_included=decode_stored(value).id,
+                size_bytes=len(kept),
+                checksum=zlib.crc32(kept),
             )
             return attrs.evolve(restored, part=part)
 
