@@ -102,6 +102,9 @@ NESTED_ROLLBACK_LEVEL: Final = 7
 PYDANTIC_LEVEL: Final = 7
 """Commands may use pydantic models with aliases, and their `ValidationError` keeps its details."""
 
+LEADER_EXPIRY_LEVEL: Final = 7
+"""In a command, `Machine.leader` no longer reports a leader whose lease has expired."""
+
 PROGRAMS_LEVEL: Final = 7
 """The last level that affects application state machines. Their logs need no higher level."""
 

@@ -8,7 +8,7 @@ import asyncio
 import concurrent.futures
 import inspect
 import threading
-from collections.abc import Awaitable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Generic, TypeVar
 
@@ -100,7 +100,15 @@ class BlockingProxy(Generic[ResultT]):
         return len(self._target)  # type: ignore[arg-type]  # may raise TypeError
 
     def __iter__(self) -> Iterator[Any]:
+        """Iterate over a copy of a collection, or block for each item of an async iterator."""
+        if isinstance(self._target, AsyncIterator):
+            return self
         return iter(list(self._target))  # type: ignore[call-overload]  # a copy, as it may change
+
+    def __next__(self) -> Any:  # noqa: ANN401 - any item
+        """Block until the target, an async iterator that never ends, has its next item."""
+        self._loop.check_open()
+        return self._loop.run(as_coroutine(anext(self._target)))  # type: ignore[call-overload]  # may raise TypeError
 
     def __contains__(self, element: object) -> bool:
         return element in self._target  # type: ignore[operator]  # may raise TypeError

@@ -221,6 +221,17 @@ class CommandTable:
         """
         return self._entries[name].codecs[CURRENT_LEVEL].result.decode(decode_response(response))
 
+    def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
+        """Return the command's name and the passed arguments, by parameter name, of a call."""
+        name, encoded_args, *encoded_kwargs = from_bytes(body)
+        codecs = self._entries[name].codecs[CURRENT_LEVEL].by_name
+        encoded = dict(zip(codecs, encoded_args, strict=False)) | dict(*encoded_kwargs)
+        return name, {key: codecs[key].decode(value) for key, value in encoded.items()}
+
+    def is_failure(self, response: bytes) -> bool:
+        """Return whether a response holds an exception, so that its command changed nothing."""
+        return not response.startswith(b"[")
+
     def _execute(self, body: bytes) -> bytes:
         """Decode a call, run its command, and return the encoded result.
 

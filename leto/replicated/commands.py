@@ -24,7 +24,7 @@ from typing import (
 
 import attrs
 
-from leto.replicated.machine import Machine, submit_command
+from leto.replicated.machine import Machine, find_caller, submit_command
 
 if TYPE_CHECKING:
     from leto.replicated.codec import Type
@@ -50,6 +50,12 @@ class Caller(Protocol):
         `call` is an optional idempotency key. If `arguments` is None, look up the outcome of the
         earlier call with that key instead.
         """
+        ...
+
+    def submit_with_index(
+        self, name: str, arguments: tuple[object, ...], named: Mapping[str, object]
+    ) -> object:
+        """Submit a call, and return an awaitable for its result and its log index."""
         ...
 
 
@@ -123,6 +129,20 @@ class BoundCommand(Generic[P, R]):
         return cast(
             "Coroutine[Any, Any, R]",
             submit_command(self._machine, self._name, arguments, named, call),
+        )
+
+    def with_index(
+        self, /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, tuple[R, int]]:
+        """Execute the command, and return its result together with the index of its log entry.
+
+        Pass the index to `read(at_least=...)` on any node, to see the effect of this call. If the
+        call had to be sent again after a failover, the index may be that of the repetition.
+        """
+        caller, full_name = find_caller(self._machine, self._name)
+        return cast(
+            "Coroutine[Any, Any, tuple[R, int]]",
+            caller.submit_with_index(full_name, arguments, named),
         )
 
     def outcome(self, call: str, /) -> Coroutine[Any, Any, R]:

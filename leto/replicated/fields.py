@@ -22,7 +22,7 @@ from decimal import Decimal
 from functools import partial
 from itertools import islice
 from types import FunctionType, NoneType
-from typing import Any, ClassVar, Final, get_args
+from typing import Any, ClassVar, Final, TypeVar, get_args
 
 import attrs
 
@@ -40,6 +40,8 @@ from leto.replicated.values import (
     substitute_type_variables,
 )
 from leto.replicated.working_copies import CopyingDict, CopyingList
+
+MethodT = TypeVar("MethodT", bound=Callable[..., object])
 
 CHUNK_ELEMENTS: Final = 100
 CHUNK_BYTES: Final = 64 << 10  # a larger chunk is split into single elements
@@ -270,6 +272,8 @@ def fields_of(
             )
         annotation = substitute_type_variables(hint, type_variables)
         default = getattr(machine_class, name, _NO_DEFAULT)
+        if isinstance(default, FunctionType):  # see `replaceable_by_field`
+            default = _NO_DEFAULT
         try:
             fields[name] = _create_field(name, annotation, default, machine_base, level)
         except TypeError as error:
@@ -279,8 +283,19 @@ def fields_of(
     return fields
 
 
+def replaceable_by_field(method: MethodT) -> MethodT:
+    """Mark a method of a base class whose name a subclass may still use for a field.
+
+    Each method that a release adds needs this, or it would break the programs with such a field.
+    """
+    vars(method)["is_replaceable_by_field"] = True
+    return method
+
+
 def _is_method(attribute: object) -> bool:
-    return isinstance(attribute, property | FunctionType)
+    """Return whether a class attribute is a method or property that no field may replace."""
+    is_replaceable = hasattr(attribute, "is_replaceable_by_field")
+    return isinstance(attribute, property | FunctionType) and not is_replaceable
 
 
 def type_variables_of(annotation: Type) -> dict[Any, Type]:

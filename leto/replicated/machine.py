@@ -140,12 +140,18 @@ def submit_command(
     Raises:
         TypeError: The machine is not replicated yet, or another command is running.
     """
+    caller, full_name = find_caller(machine, name)
+    return caller.submit(full_name, arguments, keywords, idempotency_key)
+
+
+def find_caller(machine: Machine, name: str) -> tuple["Caller", str]:
+    """Return the machine's caller and the dotted name of its command, or raise `TypeError`."""
     caller, path = context_of(machine).caller, machine.__dict__["_path"]
     if caller is None:
         raise TypeError(
             f"{name} is a command: call it once the machine is replicated, and in no other command"
         )
-    return caller.submit(path + name, arguments, keywords, idempotency_key)
+    return caller, path + name
 
 
 def clone_machine(machine: MachineT) -> MachineT:

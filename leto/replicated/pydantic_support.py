@@ -22,7 +22,8 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
     """Convert a model to plain data at a command level, in the form that `read_model` accepts."""
     if level < PYDANTIC_LEVEL:
         return model.model_dump(mode="json")
-    options = {} if _can_validate_by_name(type(model)) else {"by_alias": True}
+    model_class: Type = type(model)
+    options = {} if _can_validate_by_name(model_class) else {"by_alias": True}
     return model.model_dump(mode="json", round_trip=True, **options)
 
 

@@ -68,6 +68,11 @@ class WorkingCopies:
 _RUNNING_COMMAND: Final = ContextVar[WorkingCopies | None]("running_command", default=None)
 
 
+def is_in_command() -> bool:
+    """Return whether the calling code is part of a command."""
+    return _RUNNING_COMMAND.get() is not None
+
+
 def _copy_by_encoding(value: object, codec: Codec) -> Any:  # noqa: ANN401 - any value
     """Return a value as a snapshot would restore it, or raise `NotPlain`."""
     try:

@@ -105,7 +105,13 @@ def test_every_name_is_in_the_program_of_the_reference(tmp_path, address):
 
     said = run(code, tmp_path, address)
 
-    assert {"DiskMachine", "DiskNode"} == {  # these have a page with its own program
+    assert {
+        "Change",
+        "ChangeFeed",
+        "ChangesLost",
+        "DiskMachine",
+        "DiskNode",
+    } == {  # these have a page with its own program
         name for name in replicated.__all__ if len(re.findall(rf"\b{name}\b", code)) < 2
     }
     assert "sold 4" == said[0]

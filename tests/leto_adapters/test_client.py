@@ -99,6 +99,14 @@ async def test_a_dict_has_values_of_its_type(cluster_of_three):
         assert not await flags.setdefault("old", False)
         assert {"new": True, "old": False} == await flags.items()
         assert await flags.pop("old")
+        prices = cluster.dict("prices", int)
+        await prices.update({"tea": 1, "jam": 2})
+        swaps = await asyncio.gather(*(prices.replace("tea", 1, new) for new in (3, 4)))
+        assert [False, True] == sorted(swaps)
+        assert await prices.replace("milk", None, 5)
+        assert ["jam", "milk", "tea"] == sorted(await prices.keys())
+        assert {2, 5} < set(await prices.values())
+        assert 6 == (await asyncio.gather(prices.setdefault("egg", 6), prices.clear()))[0]
         with pytest.raises(TypeError, match="1 is not of type bool"):
             await flags.set("new", 1)
         job = cluster.queue("retried", str)

@@ -44,6 +44,7 @@ OFFERED = {
 # Programs are handed these, and never make one. Of the second sort they know only the name.
 HANDED_OUT = {
     "Blocking",
+    "ChangeFeed",
     "Cluster",
     "ClusterView",
     "NodeView",

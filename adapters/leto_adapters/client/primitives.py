@@ -5,7 +5,9 @@ may have any type that a field of a `leto_adapters.replicated.Machine` may have.
 """
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
+from itertools import chain
 from typing import Any, Final, Generic, TypeVar, cast
 
 import attrs
@@ -63,18 +65,63 @@ class ReplicatedDict(Primitive, Generic[T]):
             for key, value in encoded_entries.items()
         }
 
+    async def keys(self) -> list[str]:
+        """Return all keys."""
+        return [key.decode() for key in await self._session.read("HKEYS", self._name)]
+
+    async def values(self) -> list[T]:
+        """Return a copy of all values."""
+        return list((await self.items()).values())
+
     async def set(self, key: str, value: T) -> None:
         """Set the value of `key`."""
-        await self._session.write("HSET", self._name, key, to_bytes(self._codec.encode(value)))
+        await self._session.write("HSET", self._name, key, self._encode_value(value))
 
     async def setdefault(self, key: str, value: T) -> T:
         """Set `key` to `value` if the key is missing, and return the key's current value."""
-        await self._session.write("HSETNX", self._name, key, to_bytes(self._codec.encode(value)))
-        return cast("T", await self.get(key))
+        stored = await self._session.write(
+            "EVAL", scripts.SET_DEFAULT, 1, self._name, key, self._encode_value(value)
+        )
+        return cast("T", self._decode_value(stored))
+
+    async def update(self, entries: Mapping[str, T]) -> None:
+        """Set several keys atomically."""
+        pairs = [(key, self._encode_value(value)) for key, value in entries.items()]
+        if pairs:
+            await self._session.write("HSET", self._name, *chain.from_iterable(pairs))
+
+    async def replace(self, key: str, expected: T | None, value: T) -> bool:
+        """Compare and set: change the value of `key` only if it equals `expected`.
+
+        Args:
+            key: The key to set.
+            expected: The value that the key must have. None also matches a missing key.
+            value: The new value.
+
+        Returns:
+            Whether the value was set.
+        """
+        encoded = self._encode_value(value)
+        while True:  # equal values may differ in their JSON, so they are compared here
+            stored = await self._session.read("HGET", self._name, key)
+            if self._decode_value(stored) != expected:
+                return False
+            if await self._session.write(
+                "EVAL", scripts.REPLACE_VALUE, 1, self._name, key, stored or b"", encoded
+            ):
+                return True
+
+    async def clear(self) -> None:
+        """Delete all keys."""
+        await self._session.write("DEL", self._name)
 
     async def pop(self, key: str) -> bool:
         """Delete `key`, and return whether it existed."""
         return bool(await self._session.write("HDEL", self._name, key))
+
+    def _encode_value(self, value: T) -> bytes:
+        """Encode a value as JSON, or raise `NotPlain` if it has the wrong type."""
+        return to_bytes(self._codec.encode(value))
 
     def _decode_value(self, data: bytes | None) -> T | None:
         """Decode a stored JSON value to the dict's value type; None (a missing key) stays None."""

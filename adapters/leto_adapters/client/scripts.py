@@ -1,4 +1,4 @@
-"""Lua scripts that make the operations on locks and queues atomic.
+"""Lua scripts that make the operations on dicts, locks and queues atomic.
 
 `TIME` in a script returns the log's time, which is the same on every node.
 """
@@ -26,6 +26,21 @@ holder's name. The result is `{token, 0}`, or `{0, remaining TTL}` if the lock h
 
 RELEASE_LOCK: Final = """
 if redis.call('HGET', KEYS[1], 'key') == ARGV[1] then redis.call('DEL', KEYS[1]) end
+"""
+
+SET_DEFAULT: Final = """
+redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])
+return redis.call('HGET', KEYS[1], ARGV[1])
+"""
+
+REPLACE_VALUE: Final = """
+if (redis.call('HGET', KEYS[1], ARGV[1]) or '') ~= ARGV[2] then return 0 end
+redis.call('HSET', KEYS[1], ARGV[1], ARGV[3])
+return 1
+"""
+"""The script that compares and sets a field of a hash.
+
+ARGV is the field, its expected value (empty for a missing field) and its new value.
 """
 
 PUT_JOB: Final = """

@@ -14,6 +14,7 @@ Modules, in reading order:
 - `arguments`: validation of the arguments of `replicate`
 - `node`: the handle of a running node, for byte-level state machines and for administration
 - `caller`: turns method calls into log entries, and their results into return values
+- `change_feed`: an iterator over the applied commands, and `log_time`: the log's current time
 - `disk_machine`: the interface of state machines on disk, and `disk_node`: their node's handle
 - `disk_adapter`: runs such a machine in a node, and `machine_directory`: sets up its files
 - `sqlite`: a replicated SQLite database
@@ -32,8 +33,10 @@ from leto.server.program import (
     Refused,
     Unknown,
 )
+from leto.server.program.change_log import ChangesLost
 from leto_adapters.leases import LeaseLost
 from leto_adapters.replicated.blocking import Blocking, replicate_blocking
+from leto_adapters.replicated.change_feed import Change, ChangeFeed
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.disk_node import DiskNode
 from leto_adapters.replicated.machine import Machine
@@ -43,6 +46,9 @@ from leto_adapters.replicated.startup import replicate
 
 __all__ = [
     "Blocking",
+    "Change",
+    "ChangeFeed",
+    "ChangesLost",
     "CommandFailed",
     "Counter",
     "DiskMachine",

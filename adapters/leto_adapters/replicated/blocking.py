@@ -36,6 +36,8 @@ def replicate_blocking(
     pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
+    priority: int | None = None,
+    role: str | None = None,
     initial: str | Path | None = None,
 ) -> "Blocking[SharedT]":
     """Start a node that replicates `machine`, and block until it has joined its cluster.
@@ -64,6 +66,8 @@ def replicate_blocking(
             pass_over=pass_over,
             shared_by_workers=shared_by_workers,
             timeout_s=timeout_s,
+            priority=priority,
+            role=role,
             initial=initial,
         ),
     )
@@ -90,19 +94,24 @@ class Blocking(BlockingProxy[SharedT]):
         atexit.register(self.close)
 
     def read(
-        self, look: Callable[[SharedT], ResultT], *, policy: ReadPolicy = ReadPolicy.INDEX
+        self,
+        look: Callable[[SharedT], ResultT],
+        *,
+        policy: ReadPolicy | None = None,
+        at_least: int | None = None,
     ) -> ResultT:
         """Call `look` with the machine once it has all previously acknowledged changes.
 
         Args:
             look: A function that reads the machine. It runs in the node's thread.
-            policy: The consistency of the read; see `ReplicatedNode.query`.
+            policy: The consistency of the read; see `Machine.read`.
+            at_least: A log index that this node must have applied; see `Machine.read`.
 
         Returns:
             The result of `look`.
         """
         self._loop.check_open()
-        return self._loop.run(self._target.read(look, policy=policy))
+        return self._loop.run(self._target.read(look, policy=policy, at_least=at_least))
 
     def close(self) -> None:
         """Stop the node and its background thread."""

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from leto.levels import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
-from leto.server.program import ResultCallback
+from leto.server.program import NotDone, Refused, ResultCallback
 from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown
 from leto.server.program.session_machine import SessionMachine
+from leto_adapters.replicated.log_time import LogTimeEstimator
 from leto_adapters.replicated.node import RETRY_S, NodeHandle
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ class Caller:
         """
         self.node = node
         self.machine = machine
+        self.log_time = LogTimeEstimator(machine)
         self._commands = machine.commands
         self._calls = CallSubmitter(log_access, machine)
 
@@ -54,6 +56,21 @@ class Caller:
     ) -> Coroutine[Any, Any, Any]:
         """Return a coroutine that replicates a command and returns its result.
 
+        See `submit_with_index` for the arguments.
+        """
+        self._check_callable(name)
+        send_request = self._build_request(name, arguments, named, call)
+        return _with_name(name, self._await_result(name, send_request))
+
+    def submit_with_index(
+        self,
+        name: str,
+        arguments: tuple[object, ...] | None,
+        named: Mapping[str, object],
+        call: str | None = None,
+    ) -> Coroutine[Any, Any, tuple[Any, int]]:
+        """Return a coroutine that replicates a command, and returns its result and log index.
+
         Commands cannot be nested. A call is nested if it comes from the node's event loop
         (`is_here`) while a command is being applied.
 
@@ -68,15 +85,25 @@ class Caller:
             TypeError: The arguments do not fit the command, or another command is being applied.
             NotPlain: An argument cannot be encoded.
         """
+        self._check_callable(name)
+        self.check_indexes_known()
+        send_request = self._build_request(name, arguments, named, call)
+        return _with_name(name, self._await_result_and_index(name, send_request))
+
+    def check_indexes_known(self) -> None:
+        """Raise `Refused` if this process does not learn the log indexes of the calls."""
+        if not self.node._knows_indexes:  # noqa: SLF001 - not for programs
+            raise Refused(
+                "log indexes are unknown: the shared node runs an earlier release of Leto"
+            )
+
+    def _check_callable(self, name: str) -> None:
+        """Raise an error if the calling code is in a forked process, or in another command."""
         self.node.check_process()
         if self.machine.is_executing and self.node.is_here:
             raise TypeError(
                 f"{name} is a command, and one is at work: let both share a plain method"
             )
-        result = self._await_result(name, self._build_request(name, arguments, named, call))
-        # Python uses this name in its "was never awaited" warning.
-        cast("CoroutineType[Any, Any, Any]", result).__qualname__ = name
-        return result
 
     def _build_request(
         self,
@@ -106,20 +133,33 @@ class Caller:
         return lambda on_result: self._calls.call(encoded_call, on_result)
 
     async def _await_result(self, name: str, send_request: Callable[[ResultCallback], None]) -> Any:  # noqa: ANN401 - any result
-        """Submit a call of the command `name`, and decode its result.
+        """Submit a call of the command `name`, and decode its result."""
+        result, _ = await self._await_result_and_index(name, send_request)
+        return result
+
+    async def _await_result_and_index(
+        self, name: str, send_request: Callable[[ResultCallback], None]
+    ) -> tuple[Any, int]:
+        """Submit a call of the command `name`, and return its decoded result and its log index.
 
         A call may need to know which version of the user's commands each other node runs. Just
         after the start, that is unknown (`PeerVersionUnknown`), so retry briefly.
         """
+        index = 0
 
         def send_and_await_commit(on_result: ResultCallback) -> None:
-            send_request(lambda result: self.machine.call_when_committed(lambda: on_result(result)))
+            def on_applied(result: bytes | NotDone) -> None:
+                nonlocal index
+                index, _ = self.machine.change_log.executed  # the call's entry is being applied
+                self.machine.call_when_committed(lambda: on_result(result))
+
+            send_request(on_applied)
 
         deadline = asyncio.get_running_loop().time() + CONNECT_TIMEOUT_S
         while True:
             try:
                 response = await self.node.submit(send_and_await_commit)
-                return self._commands.decode_result(name, response)
+                return self._commands.decode_result(name, response), index
             except PeerVersionUnknown:
                 if asyncio.get_running_loop().time() > deadline:
                     raise
@@ -139,9 +179,31 @@ class Caller:
         if machine.command_level < PROGRAMS_LEVEL if machine.version else is_leader:
             await self.node.submit(self._calls.announce_version)
 
-    async def read(self, read_machine: Callable[[], ResultT], policy: ReadPolicy) -> ResultT:
-        """Call `read_machine` once `policy` allows a read, and return its result."""
+    async def read(
+        self, read_machine: Callable[[], ResultT], policy: ReadPolicy | None, at_least: int | None
+    ) -> ResultT:
+        """Call `read_machine` once `policy` allows a read, and return its result.
+
+        First wait until the entry at the index `at_least` is applied, if that is given. The default
+        policy is then `STALE`, and otherwise `INDEX`.
+        """
+        if at_least is not None:
+            await self._wait_for_index(at_least)
+        policy = policy or (ReadPolicy.INDEX if at_least is None else ReadPolicy.STALE)
         return await self.node.query(lambda _: read_machine(), policy=policy, patience_s=None)
+
+    async def _wait_for_index(self, index: int) -> None:
+        """Wait until the entry at `index` is applied; raise `Refused` after the node's timeout."""
+        node = self.node
+        node.check_process()
+        self.check_indexes_known()
+        try:
+            async with asyncio.timeout(node._timeout_s):  # noqa: SLF001 - not for programs
+                await self.wait_until(lambda: node.last_applied >= index)
+        except TimeoutError:
+            raise Refused(
+                f"this node has applied the log only up to index {node.last_applied}, not {index}"
+            ) from None
 
     async def wait_until(self, condition: Callable[[], object]) -> None:
         """Wait until `condition` is true, checking it after each change to the machine.
@@ -154,3 +216,9 @@ class Caller:
             return
         while not condition():
             await self.node.wait_for_change()
+
+
+def _with_name(name: str, call: Coroutine[Any, Any, ResultT]) -> Coroutine[Any, Any, ResultT]:
+    """Give a coroutine its command's name, which Python shows if it "was never awaited"."""
+    cast("CoroutineType[Any, Any, Any]", call).__qualname__ = name
+    return call

@@ -27,6 +27,7 @@ from leto.raft.entries import SnapshotMark
 from leto.raft.types import EntryId
 from leto.resp import Reply, Request
 from leto.server.log.machine_files import CopyFailed, MachineFiles
+from leto.server.program.change_log import END_OF_ENTRY
 from leto.server.program.notes import Notes, NotesHeader
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
 from leto.sessions import registered, reply_of
@@ -117,6 +118,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
                 ) from error
         restored_file.unlink(missing_ok=True)
         self.stamp_ms = self._sessions.stamp_ms
+        self.change_log.restart_after((self.applied.index, END_OF_ENTRY))
         if self.applied.index > 1:
             self.result_checksum.reset()  # the results of the earlier entries are unknown
 
@@ -236,6 +238,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
                     " capture the state at the time of the call"
                 )
             self.stamp_ms = self._sessions.stamp_ms
+            self.change_log.restart_after((self.applied.index, END_OF_ENTRY))
             self._notify_restored()
             on_installed()
 

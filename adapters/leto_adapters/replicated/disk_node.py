@@ -5,6 +5,7 @@ from typing import Any, TypeVar, cast
 
 from leto.replicated import Call
 from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.change_feed import ChangeFeed
 from leto_adapters.replicated.node import ReplicatedNode
 
 MachineT = TypeVar("MachineT")
@@ -24,6 +25,12 @@ class BytesCodec:
 
     def decode_result(self, _name: str, response: bytes) -> bytes:
         return response
+
+    def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
+        return "apply", {"command": body}
+
+    def is_failure(self, _response: bytes) -> bool:
+        return False
 
 
 class DiskNode(ReplicatedNode[MachineT]):
@@ -49,3 +56,10 @@ class DiskNode(ReplicatedNode[MachineT]):
             NotDone: See `ReplicatedNode.propose`.
         """
         return cast("bytes", await self.caller.submit("apply", (command,), {}, once))
+
+    def changes(self, *, after: int | tuple[int, int] | None = None) -> ChangeFeed:
+        """Return an asynchronous iterator over the applied commands; see `Machine.changes`.
+
+        Each change has the name `"apply"`, and the command's bytes in `arguments["command"]`.
+        """
+        return ChangeFeed(self.caller, after)

@@ -7,8 +7,10 @@ state of the locks is replicated together with the subclass's fields.
 from contextlib import AbstractAsyncContextManager
 
 from leto import replicated as core
+from leto.levels import LEADER_EXPIRY_LEVEL
 from leto.replicated import command
 from leto.replicated.machine import context_of
+from leto.replicated.working_copies import is_in_command
 from leto_adapters.replicated.locks import Lease, LockContext
 from leto_adapters.replicated.objects import ReplicatedObject
 
@@ -63,10 +65,18 @@ class Machine(core.Machine, ReplicatedObject):
     def leader(self, name: str = "") -> str | None:
         """Return the name of the node that leads the election `name`, or None if none does.
 
-        The result comes from this node's copy of the machine, and may be stale.
+        The result comes from this node's copy of the machine, and may be stale. A leader that has
+        died is reported until its `ttl_s` has passed.
         """
         lease = self._leases.get(f"leader:{name}")
-        return None if lease is None else lease.node
+        return None if lease is None or self._has_lease_expired(lease) else lease.node
+
+    def _has_lease_expired(self, lease: Lease) -> bool:
+        """Return whether a lease has run out. In a command, the result is the same on all nodes."""
+        context = context_of(self)
+        if context.caller is not None and not is_in_command():
+            return lease.until_ms <= self._caller.log_time.now_ms
+        return context.level >= LEADER_EXPIRY_LEVEL and lease.until_ms <= self.now_ms
 
     @command
     def _take_lease(self, name: str, key: str, node: str, ttl_ms: int) -> Lease:

@@ -8,8 +8,9 @@ the node. If the hosting process exits, another one takes over.
 A frame is `u32 size | type | payload`. The node's process sends:
 
     S  a chunk of the snapshot
-    E  the end of the snapshot
-    A  timestamp, request: the node has applied this request
+    E  log index, call number: the end of the snapshot, which was taken at this position
+    A  timestamp, request, log index as another request: the node has applied this request
+    C  log index: the node has applied this entry completely
     R  request id, marker, reply: the reply to a write (marker: = bytes, - null, ! error)
     L  request id, reason: the response to a read; an empty reason allows it
     P  the program version of each node, as JSON
@@ -19,7 +20,10 @@ A worker sends:
 
     R  request id, request: append this to the log
     L  request id, policy: a read barrier
-    L  0, stale: subscribe to N frames (an earlier release treats this as a read)
+    L  0, index: subscribe to N and C frames (an earlier release treats this as a read)
+
+Earlier releases send no log indexes, ignore those in E and A frames, and subscribe with `stale`,
+which excludes C frames.
 
 Invariants:
     1. Frames are sent in the order of the events that they report. So a worker that is allowed to
@@ -30,7 +34,7 @@ import asyncio
 import contextlib
 import json
 import os
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from struct import Struct
@@ -43,7 +47,8 @@ from leto.raft.events import ReadPolicy
 from leto.replicated.machine import clone_machine, context_of
 from leto.resp import ErrorReply, Reply, Request, RequestParser, encode_requests
 from leto.server.log import errors
-from leto.server.program import NotDone, Program, Refused
+from leto.server.program import NodeStopped, NotDone, Program, Refused
+from leto.server.program.change_log import Position
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.watchers import Watchers
 from leto.server.world import Stop
@@ -58,6 +63,7 @@ StartNode = Callable[[Machine], contextlib.AbstractAsyncContextManager[Machine]]
 SOCKET_NAME: Final = "workers"
 _SIZE: Final = Struct(">I")
 _U64: Final = Struct(">Q")
+_POSITION: Final = Struct(">QI")
 _SUBSCRIBE_REQUEST_ID: Final = _U64.pack(0)  # ids of real requests start at 1
 _POLL_INTERVAL_S: Final = 0.1  # how often to check for a new leader or new members
 _CHUNK_BYTES: Final = 64 << 10
@@ -92,12 +98,11 @@ async def read_frames(reader: asyncio.StreamReader) -> AsyncGenerator[tuple[byte
             yield frame[:1], frame[1:]
 
 
-def decode_request(data: bytes) -> Request:
-    """Decode a single request that `encode_requests` encoded."""
+def decode_requests(data: bytes) -> Sequence[Request]:
+    """Decode the one or two requests of a frame."""
     parser = RequestParser()
     parser.feed(data)
-    [request] = parser.take(1)
-    return request
+    return parser.take(2)
 
 
 @attrs.define(eq=False, repr=False)
@@ -114,7 +119,8 @@ class WorkerConnection:
     # Frames that must wait until the snapshot has been sent; None afterwards.
     _buffered_frames: list[bytes] | None = attrs.field(factory=list[bytes])
     _sent_program_versions: Mapping[str, int | None] | None = None
-    _status_task: asyncio.Task[None] | None = None  # sends N frames once the worker subscribes
+    # The tasks that send N and C frames once the worker subscribes.
+    _update_tasks: list[asyncio.Task[None]] = attrs.field(factory=list[asyncio.Task[None]])
 
     async def serve(self, reader: asyncio.StreamReader) -> None:
         """Send the worker a snapshot, and handle its frames until either side disconnects.
@@ -125,20 +131,22 @@ class WorkerConnection:
         # Take the snapshot and start observing in one step, so that no request is missed.
         chunks = self._machine.snapshot(_CHUNK_BYTES)
         self._machine.observers.append(self)
-        snapshot_task = asyncio.create_task(self._send_snapshot(chunks))
+        position = self._machine.change_log.committed
+        snapshot_task = asyncio.create_task(self._send_snapshot(chunks, position))
         try:
             async for frame_type, payload in read_frames(reader):
                 self._on_frame(frame_type, payload[: _U64.size], payload[_U64.size :])
         finally:
-            snapshot_task.cancel()
-            if self._status_task is not None:
-                self._status_task.cancel()
+            for task in (snapshot_task, *self._update_tasks):
+                task.cancel()
             self._machine.observers.remove(self)
             self._writer.close()
 
     def on_applied(self, request: Request, stamp_ms: int) -> None:
         """Send the worker a request that the node has applied, with its log entry's timestamp."""
-        self._send(encode_frame(b"A", _U64.pack(stamp_ms), encode_requests([request])))
+        index, _ = self._machine.change_log.executed
+        requests = encode_requests([request, (b"%d" % index,)])
+        self._send(encode_frame(b"A", _U64.pack(stamp_ms), requests))
 
     def on_restored(self) -> None:
         """Disconnect the worker after a snapshot was restored, so that it fetches the new state."""
@@ -166,9 +174,13 @@ class WorkerConnection:
 
         if frame_type == b"R":
             self._send_program_versions()
-            program.schedule(lambda: program.submit_request(decode_request(payload), send_reply))
+            program.schedule(
+                lambda: program.submit_request(decode_requests(payload)[0], send_reply)
+            )
         elif request_id == _SUBSCRIBE_REQUEST_ID:
-            self._status_task = asyncio.create_task(self._send_status_updates())
+            self._update_tasks.append(asyncio.create_task(self._send_status_updates()))
+            if payload == ReadPolicy.INDEX.value.encode():
+                self._update_tasks.append(asyncio.create_task(self._send_applied_indexes()))
         else:
             program.read(ReadPolicy(payload.decode()), send_read_outcome)
         self._node.next_turn()
@@ -195,6 +207,13 @@ class WorkerConnection:
                 last_sent = status
             await asyncio.sleep(_POLL_INTERVAL_S)
 
+    async def _send_applied_indexes(self) -> None:
+        """Send the node's applied index in a C frame, now and after each change."""
+        with contextlib.suppress(NodeStopped):
+            while True:
+                self._send(encode_frame(b"C", _U64.pack(self._node.last_applied)))
+                await self._node.wait_for_change()
+
     def _send(self, data: bytes) -> None:
         """Send a frame, or buffer it behind the snapshot; disconnect a worker that lags too far."""
         if self._buffered_frames is not None:
@@ -204,7 +223,7 @@ class WorkerConnection:
             if self._writer.transport.get_write_buffer_size() > _BACKLOG_MAX_BYTES:
                 self._writer.transport.abort()
 
-    async def _send_snapshot(self, chunks: Iterator[bytes]) -> None:
+    async def _send_snapshot(self, chunks: Iterator[bytes], position: Position) -> None:
         """Send the snapshot (S frames), its end (E), and the frames that were buffered meanwhile.
 
         Setting `_buffered_frames` to None makes `_send` write later frames directly.
@@ -213,7 +232,7 @@ class WorkerConnection:
             self._writer.write(encode_frame(b"S", chunk))
             await self._writer.drain()
         buffered_frames, self._buffered_frames = self._buffered_frames, None
-        for frame in (encode_frame(b"E"), *(buffered_frames or ())):
+        for frame in (encode_frame(b"E", _POSITION.pack(*position)), *(buffered_frames or ())):
             self._send(frame)
 
 
@@ -245,6 +264,7 @@ class RemoteNode(NodeHandle[Any]):
         self._machine = machine
         self._writer: asyncio.StreamWriter | None = None
         self._last_request_id = 0
+        self._last_applied = 0
         self._pending_writes: dict[int, tuple[Request, Callable[[Reply], None]]] = {}
         self._pending_reads: dict[int, Callable[[str], None]] = {}
         self._mismatch_deadline = 0.0
@@ -256,6 +276,11 @@ class RemoteNode(NodeHandle[Any]):
             f"{name}: with shared_by_workers=True a node has only name, is_running, is_leader,"
             " leader_address and members"
         )
+
+    @property
+    def last_applied(self) -> int:
+        """The index of the last log entry that this worker has applied completely."""
+        return self._last_applied
 
     def next_turn(self) -> None:
         """Do nothing: requests are written to the socket immediately."""
@@ -303,11 +328,11 @@ class RemoteNode(NodeHandle[Any]):
         Requests that are still pending from a previous connection are failed.
         """
         self._machine.begin_restore()
-        writer.write(encode_frame(b"L", _SUBSCRIBE_REQUEST_ID, ReadPolicy.STALE.value.encode()))
+        writer.write(encode_frame(b"L", _SUBSCRIBE_REQUEST_ID, ReadPolicy.INDEX.value.encode()))
         try:
             async for frame_type, payload in read_frames(reader):
                 if frame_type == b"E":
-                    self._machine.finish_restore()
+                    self._finish_restore(payload)
                     self._writer = writer
                     self.is_ready.set()
                     self._fail_pending_requests()
@@ -321,26 +346,44 @@ class RemoteNode(NodeHandle[Any]):
             with contextlib.suppress(ConnectionError):
                 await writer.wait_closed()
 
+    def _finish_restore(self, encoded_position: bytes) -> None:
+        """Install the snapshot. A node of an earlier release does not send its position."""
+        self._machine.finish_restore()
+        self._knows_indexes, self._last_applied = bool(encoded_position), 0
+        if encoded_position:
+            index, call_number = _POSITION.unpack(encoded_position)
+            self._machine.change_log.restart_after((index, call_number))
+
+    def _apply_request(self, payload: bytes) -> None:
+        """Apply the request of an A frame to this worker's copy of the machine."""
+        (entry_timestamp_ms,) = _U64.unpack_from(payload)
+        request, *index_requests = decode_requests(payload[_U64.size :])
+        for (index_text,) in index_requests:
+            if int(index_text) != self._machine.change_log.executed[0]:
+                self._machine.begin_entry(int(index_text))
+        self._machine.begin(request, entry_timestamp_ms)
+
     async def _on_frame(self, frame_type: bytes, payload: bytes) -> None:
         """Handle a frame from the node's process.
 
         S is a snapshot chunk. A is a request that the node has applied, which is now executed on
         this worker's copy; if this copy's results have differed from the leader's for too long,
-        raise an error. P has the version of each node's commands, and N the cluster's status. The
-        other types are responses to this worker's requests.
+        raise an error. C has the applied index, P the version of each node's commands, and N the
+        cluster's status. The other types are responses to this worker's requests.
         """
         match frame_type:
             case b"S":
                 self._machine.restore_chunk(payload)
                 await asyncio.sleep(0)
             case b"A":
-                (entry_timestamp_ms,) = _U64.unpack_from(payload)
-                self._machine.begin(decode_request(payload[_U64.size :]), entry_timestamp_ms)
+                self._apply_request(payload)
                 if (
                     self._machine.result_checksum.has_unresolved_mismatch
                     and self._loop.time() > self._mismatch_deadline
                 ):
                     self._machine.result_checksum.raise_if_unresolved()
+            case b"C":
+                (self._last_applied,) = _U64.unpack(payload)
             case b"P":
                 self.program_versions = json.loads(payload)
             case b"N":

@@ -55,6 +55,8 @@ class NodeHandle(ABC, Generic[MachineT]):
         watchers: The callbacks that run when the machine changes.
     """
 
+    _knows_indexes = True  # false for a worker whose node runs an earlier release
+
     def __init__(
         self, name: str, run: asyncio.Task[Stop], timeout_s: float | None, watchers: Watchers
     ) -> None:
@@ -82,6 +84,11 @@ class NodeHandle(ABC, Generic[MachineT]):
     @abstractmethod
     async def _query_once(self, read: Callable[[MachineT], ResultT], policy: ReadPolicy) -> ResultT:
         """Try once to read the machine under `policy`; raise `NotDone` if it is rejected."""
+
+    @property
+    @abstractmethod
+    def last_applied(self) -> int:
+        """The index of the last log entry that this process has applied completely."""
 
     @property
     def is_running(self) -> bool:
@@ -273,6 +280,11 @@ class ReplicatedNode(NodeHandle[MachineT]):
         raft = self._server.status.raft or self._status_before_restart
         assert raft is not None, "a node is handed out once it has booted"
         return raft
+
+    @property
+    def last_applied(self) -> int:
+        """The index of the last log entry that this node has applied completely."""
+        return self.status.last_applied
 
     @property
     def is_leader(self) -> bool:

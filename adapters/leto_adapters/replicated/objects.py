@@ -8,8 +8,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Self, TypeVar, cast
 
 from leto.raft.events import ReadPolicy
+from leto.replicated.fields import replaceable_by_field
 from leto.server.program.session_machine import CallCodec
 from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.change_feed import ChangeFeed
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.threads import Asynchronous
@@ -30,18 +32,51 @@ class ReplicatedObject(Asynchronous):
         return cast("ReplicatedNode[Self]", self._caller.node)
 
     def read(
-        self, look: Callable[[Self], ResultT], *, policy: ReadPolicy = ReadPolicy.INDEX
+        self,
+        look: Callable[[Self], ResultT],
+        *,
+        policy: ReadPolicy | None = None,
+        at_least: int | None = None,
     ) -> Coroutine[Any, Any, ResultT]:
         """Call `look` with this machine once it has all previously acknowledged changes.
 
         Args:
             look: A function that reads the machine. It must not change it.
-            policy: The consistency of the read; see `ReplicatedNode.query`.
+            policy: The consistency of the read; see `ReplicatedNode.query`. The default is `INDEX`,
+                or `STALE` if `at_least` is given.
+            at_least: A log index. The read waits until this node has applied that entry, and need
+                not ask the leader. After `timeout_s`, it raises `Refused`.
 
         Returns:
             A coroutine that returns the result of `look`.
         """
-        return self._caller.read(lambda: look(self), policy)
+        return self._caller.read(lambda: look(self), policy, at_least)
+
+    @replaceable_by_field
+    def changes(self, *, after: int | tuple[int, int] | None = None) -> ChangeFeed:
+        """Return an asynchronous iterator over the commands that this node applies, in log order.
+
+        Commands that have failed, and repetitions with the same idempotency key, are left out. A
+        node keeps its last 10,000 commands, up to 16 MiB, and none from before the snapshot that it
+        has restored. If a consumer needs an older one, the iteration raises `ChangesLost`.
+
+        Args:
+            after: A log index, or the `position` of a change or feed from any node. By default, the
+                feed has the commands that are applied after this call.
+
+        Raises:
+            ValueError: `after` is neither an index nor a position.
+        """
+        return ChangeFeed(self._caller, after)
+
+    @replaceable_by_field
+    def log_index(self) -> int:
+        """Return a log index that is at least that of every call that has returned in this process.
+
+        A read with `at_least=` that index sees the effects of those calls, on any node.
+        """
+        self._caller.check_indexes_known()
+        return self._caller.machine.change_log.executed[0]
 
     def until(self, is_so: Callable[[Self], object]) -> Coroutine[Any, Any, None]:
         """Wait until a condition is true on this node's copy of the machine.

@@ -8,9 +8,9 @@ Read these first: `failures` (the errors of requests), `program` (the request AP
 when they raise.
 
 `calls` and `session_machine` execute each call exactly once. On them, `replicated_machine` adapts a
-`leto.replicated.Machine`, and `notes` encodes what a state machine on disk stores for Leto. A
-key-value server does not import these four modules, because they need cattrs, which is slow to
-import.
+`leto.replicated.Machine`, and `notes` encodes what a state machine on disk stores for Leto.
+`change_log` keeps the most recent calls for the change feed. A key-value server does not import
+these modules, because they need cattrs, which is slow to import.
 """
 
 from leto.server.program.bytes_machine import ObjectMachine

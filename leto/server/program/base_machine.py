@@ -70,7 +70,10 @@ class ProgramMachine(ABC):
         """Complete the restore after the last chunk."""
 
     def begin_entry(self, index: "Index") -> None:  # noqa: B027 - a default, not a stub
-        """Do nothing: a program's state machine does not use the log index."""
+        """Note that the entry at `index` is applied next. By default, do nothing."""
+
+    def on_snapshot_restored(self, index: "Index") -> None:  # noqa: B027 - optional
+        """Note that the snapshot just restored ends at `index`. By default, do nothing."""
 
     def prepare(self, _stamp_ms: int, _bytes_max: int) -> NoReturn:
         """Fail, because a program's commands never need preparation.

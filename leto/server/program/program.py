@@ -26,6 +26,7 @@ from leto.server.log.batches import FAR_FUTURE_US
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
 from leto.server.log.pending import InternalRequester, PendingWrite
+from leto.server.program.base_machine import ProgramMachine
 from leto.server.program.consistency_check import (
     ChecksumExchange,
     ResultChecksum,
@@ -49,6 +50,7 @@ class Program:
         checksum: ResultChecksum | None = None,
     ) -> None:
         """Connect to the node's log; compare results between nodes if given `checksum`."""
+        self._machine = log.machine
         self._batches = log.batches
         self._admission = log.admission
         self._status = frontend.status
@@ -199,6 +201,8 @@ class Program:
         snapshot = None if raft is None else raft.snapshot
         if self._checksum is not None and snapshot and snapshot.last_included.index == 1:
             self._checksum.mark_complete()  # the first entry of a log is never a command
+        if snapshot is not None and isinstance(self._machine, ProgramMachine):
+            self._machine.on_snapshot_restored(snapshot.last_included.index)
         self.watchers.wake_all()
 
     def run_queued_work(self, member: LocalMember) -> None:

@@ -27,12 +27,14 @@ from typing import Final
 from leto.control_commands import DATABASE, LEVEL
 from leto.levels import PROGRAMS_LEVEL, TAGGED_VALUES_LEVEL
 from leto.machine import SnapshotUnreadable
+from leto.raft.types import Index
 from leto.replicated import CommandTable, Machine, NotPlain, comparable_outcome
 from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.machine import clone_machine, context_of, convert_to_level
 from leto.replicated.state import StateReader, UnknownField, encode_lines, freeze
 from leto.resp import Reply, Request
+from leto.server.program.change_log import END_OF_ENTRY
 from leto.server.program.session_machine import (
     CALL,
     NAMED,
@@ -254,6 +256,10 @@ class ReplicatedMachine(SessionMachine):
         self._reader = None
         self._notify_restored()
         self.stamp_ms = self._context.now_ms = self._sessions.stamp_ms
+
+    def on_snapshot_restored(self, index: Index) -> None:
+        """Restart the change log, because the snapshot has skipped the calls up to `index`."""
+        self.change_log.restart_after((index, END_OF_ENTRY))
 
 
 def _frames_to_chunks(

@@ -18,13 +18,16 @@ Invariants:
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from functools import partial
 from struct import Struct
 from typing import Any, Final, Protocol
 
 from leto.raft.errors import LetoError
+from leto.raft.types import Index
 from leto.replicated import Call
 from leto.resp import Reply, Request
 from leto.server.program.base_machine import ProgramMachine
+from leto.server.program.change_log import CallRecord, ChangeLog
 from leto.sessions import NamedAnswers, SessionTable
 from leto.sessions import Reply as SessionReply
 from leto.sessions.client import SESSION, encode_reply
@@ -76,6 +79,14 @@ class CallCodec(Protocol):
         """Return the result in a response of the command `name`, or raise its exception."""
         ...
 
+    def decode_call(self, body: bytes, /) -> tuple[str, dict[str, Any]]:
+        """Return the command's name and the arguments, by parameter name, of an encoded call."""
+        ...
+
+    def is_failure(self, response: bytes, /) -> bool:
+        """Return whether a response says that the command has failed and changed nothing."""
+        ...
+
 
 class SessionMachine(ProgramMachine, ABC):
     """A state machine that deduplicates calls, and compares their results with other nodes."""
@@ -87,6 +98,7 @@ class SessionMachine(ProgramMachine, ABC):
         """Start at the given command level, without sessions and idempotency keys."""
         super().__init__(command_level)
         self.observers: list[MachineObserver] = []  # notified of each request and restore
+        self.change_log = ChangeLog()
         self._sessions = SessionTable()
         self._idempotency_keys = NamedAnswers()
         self._requests_this_step = 0  # requests applied since the last yield
@@ -108,6 +120,10 @@ class SessionMachine(ProgramMachine, ABC):
     def call_when_committed(self, callback: Callable[[], None]) -> None:
         """Call `callback` as soon as reads see the effects of all requests applied so far."""
         callback()
+
+    def begin_entry(self, index: Index) -> None:
+        """Number the following calls as those of the entry at `index`."""
+        self.change_log.begin_entry(index)
 
     def advance_time(self, stamp_ms: int) -> None:
         """Advance the log time, which commands can read and which expires idle sessions."""
@@ -153,7 +169,7 @@ class SessionMachine(ProgramMachine, ABC):
                     session_id,
                     sequence_number,
                     lowest_in_flight,
-                    lambda: self._execute_call(args[1]),
+                    lambda: self._execute_and_record(args[1]),
                 )
                 return encode_reply(reply)
             case b"COMPARE" | b"DIFFER":
@@ -165,7 +181,9 @@ class SessionMachine(ProgramMachine, ABC):
                 )
             case b"NAMED":
                 return self._idempotency_keys.perform(
-                    args[0].decode(*TEXT_CODEC), self.stamp_ms, lambda: self._execute_call(args[1])
+                    args[0].decode(*TEXT_CODEC),
+                    self.stamp_ms,
+                    lambda: self._execute_and_record(args[1]),
                 )
             case b"SETTLE":
                 return self._idempotency_keys.settle(args[0].decode(*TEXT_CODEC), self.stamp_ms)
@@ -173,6 +191,13 @@ class SessionMachine(ProgramMachine, ABC):
                 raise ProgramTooOld(
                     f"the log has {command_name[:100]!r}: it is of another kind of program, or of a newer Leto"
                 )
+
+    def _execute_and_record(self, body: bytes) -> bytes:
+        """Execute an encoded call, and add it to the change log as soon as it is committed."""
+        response = self._execute_call(body)
+        record = CallRecord(self.change_log.number_call(), self.stamp_ms, body, response)
+        self.call_when_committed(partial(self.change_log.append, record))
+        return response
 
     @abstractmethod
     def _execute_call(self, body: bytes) -> bytes:

@@ -34,11 +34,14 @@ class Result:
         rowcount: The number of rows that an INSERT, UPDATE, DELETE or REPLACE has changed; else -1.
         lastrowid: The rowid of the last row that this call has inserted so far, or None.
         rows: The rows of a RETURNING clause, or of a SELECT.
+        index: The index of the call's log entry, for `query(at_least=...)`. A repeated call gets
+            that of the repetition. It is 0 in `Change.result`: use `Change.index`.
     """
 
     rowcount: int
     lastrowid: int | None
     rows: list[Any]
+    index: int = attrs.field(default=0, eq=False, repr=False)
 
 
 class SqlCodec:
@@ -72,6 +75,18 @@ class SqlCodec:
             for rowcount, lastrowid, columns, rows in decoded
         ]
         return results if name == "transaction" else results[0]
+
+    def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
+        """Return the name of the method of `Sqlite` that was called, and its arguments by name."""
+        name, arguments = from_bytes(body)
+        if name == "transaction":
+            return name, {"statements": [tuple(statement) for statement in arguments[0]]}
+        sql, parameters = arguments
+        return name, {"sql": sql, "parameters": parameters}
+
+    def is_failure(self, response: bytes) -> bool:
+        """Return whether a response holds an error, so that its call changed nothing."""
+        return not response.startswith(b"[")
 
     def _build_rows(self, columns: list[str], rows: list[list[object]]) -> list[Any]:
         """Convert decoded rows to tuples, or with the row factory."""

@@ -5,6 +5,8 @@ import sqlite3
 from collections.abc import Iterable
 from typing import Any, Final, cast
 
+import attrs
+
 from leto.raft.events import ReadPolicy
 from leto.replicated import comparable_outcome
 from leto.server.program import NodeStopped, Refused
@@ -66,7 +68,7 @@ class Sqlite(DiskObject):
                 returns the first result and executes nothing, on any node and after any restart.
 
         Returns:
-            The statement's `rowcount`, `lastrowid` and `rows`.
+            The statement's `rowcount`, `lastrowid` and `rows`, and its log `index`.
 
         Raises:
             sqlite3.Error: The statement has failed, and has changed nothing.
@@ -109,7 +111,12 @@ class Sqlite(DiskObject):
         return await self.transaction(split_script(script), once=once)
 
     async def query(
-        self, sql: str, parameters: Parameters = (), *, policy: ReadPolicy = ReadPolicy.INDEX
+        self,
+        sql: str,
+        parameters: Parameters = (),
+        *,
+        policy: ReadPolicy | None = None,
+        at_least: int | None = None,
     ) -> list[Any]:
         """Run a read-only statement on this node, in a thread.
 
@@ -118,6 +125,8 @@ class Sqlite(DiskObject):
             parameters: The values to bind.
             policy: By default, the query sees every write that any node has acknowledged.
                 `ReadPolicy.STALE` asks no other node; it sees at least this node's own writes.
+            at_least: A log index, such as `Result.index` from any node. The query waits until this
+                node has applied that entry, and by default asks no other node.
 
         Returns:
             All rows.
@@ -127,7 +136,9 @@ class Sqlite(DiskObject):
             NotDone: No leader confirmed the read within `timeout_s`.
         """
         started_query = await self._caller.read(
-            lambda: self._machine.readers.submit(sql, parameters, self._row_factory), policy
+            lambda: self._machine.readers.submit(sql, parameters, self._row_factory),
+            policy,
+            at_least,
         )
         try:
             return await asyncio.wrap_future(started_query)
@@ -153,7 +164,10 @@ class Sqlite(DiskObject):
         """Replicate a call and return its result, unless the nodes' versions of SQLite differ."""
         if not self._allows_mixed_versions:
             self._check_versions()
-        return await self._caller.submit(name, arguments, {}, once)
+        result, index = await self._caller.submit_with_index(name, arguments, {}, once)
+        if isinstance(result, Result):
+            return attrs.evolve(result, index=index)
+        return [attrs.evolve(statement_result, index=index) for statement_result in result]
 
     def _check_versions(self) -> None:
         """Raise `Refused` if another member is known to have another minor version of SQLite."""

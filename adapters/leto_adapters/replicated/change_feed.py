@@ -1,0 +1,102 @@
+"""The change feed of a replicated object: an iterator over the commands that a node applies.
+
+`leto.server.program.change_log` holds the encoded calls. Each feed decodes them for itself.
+"""
+
+import asyncio
+from typing import Any, Final, Self
+
+import attrs
+
+from leto.server.program.change_log import END_OF_ENTRY, Position
+from leto_adapters.replicated.caller import Caller
+from leto_adapters.threads import Asynchronous
+
+_CALLS_PER_STEP: Final = 50  # after so many, a consumer lets the node use the event loop
+
+
+@attrs.frozen(kw_only=True)
+class Change:
+    """A command that has been applied without an error. It is the same on all nodes.
+
+    Attributes:
+        position: The log index, and the command's number within that entry. Pass it as `after` to
+            continue with the next change, on any node.
+        time_ms: The log's time at which the command was applied.
+        name: The command's name, such as `"sell"`, or `"orders.put"` in a nested machine.
+        arguments: The arguments that the caller passed, by parameter name.
+        result: What the command returned.
+    """
+
+    position: tuple[int, int]
+    time_ms: int
+    name: str
+    arguments: dict[str, Any]
+    result: Any
+
+    @property
+    def index(self) -> int:
+        """The index of the command's log entry. Concurrent commands may share an entry."""
+        return self.position[0]
+
+
+class ChangeFeed(Asynchronous):
+    """An endless asynchronous iterator of `Change` objects. Get one from `changes`.
+
+    Iteration raises `ChangesLost` if the node no longer has the next change, and `NodeStopped` if
+    the node stops. A feed holds no resources, and cancelling a wait loses no change.
+
+    Attributes:
+        position: The position after which the next change follows.
+    """
+
+    position: tuple[int, int]
+
+    def __init__(self, caller: Caller, after: object) -> None:
+        """Start after an index or position, or after the last change if `after` is None."""
+        self._caller = caller
+        self._calls_this_step = 0
+        caller.check_indexes_known()
+        self.position = (
+            caller.machine.change_log.committed if after is None else _to_position(after)
+        )
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change:
+        node = self._caller.node
+        node.check_process()
+        if not node.is_here:
+            return await node.run_in_node_loop(self.__anext__())
+        codec = self._caller.machine.commands
+        while True:
+            self._calls_this_step += 1
+            if self._calls_this_step >= _CALLS_PER_STEP:
+                self._calls_this_step = 0
+                await asyncio.sleep(0)
+            record = self._caller.machine.change_log.first_after(self.position)
+            if record is None:
+                await node.wait_for_change()
+                continue
+            self.position = record.position
+            if not codec.is_failure(record.response):
+                name, arguments = codec.decode_call(record.body)
+                return Change(
+                    position=record.position,
+                    time_ms=record.time_ms,
+                    name=name,
+                    arguments=arguments,
+                    result=codec.decode_result(name, record.response),
+                )
+
+
+def _to_position(after: object) -> Position:
+    """Convert a log index or a pair, which may have been through JSON, to a position."""
+    match after:
+        case int(index) if index >= 0:
+            return index, END_OF_ENTRY
+        case [int(index), int(call_number)] if index >= 0:
+            return max((index, call_number), (0, END_OF_ENTRY))
+        case _:
+            raise ValueError(f"after={after!r:.100}: it must be a log index or a Change.position")

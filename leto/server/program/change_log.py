@@ -1,0 +1,99 @@
+"""The most recent calls that a program's state machine has executed, for its change feed.
+
+A log entry may hold several calls. So the *position* of a call is a pair: the entry's index, and
+the call's number within the entry, from 1. Positions are the same on all nodes.
+
+Invariants:
+    1. The records are exactly the committed calls after `_start`, in order.
+    2. Consumers keep their own positions, so a slow one costs the node neither time nor memory.
+"""
+
+from bisect import bisect_right
+from collections import deque
+from operator import attrgetter
+from typing import Final, NamedTuple, TypeAlias
+
+from leto.raft.errors import LetoError
+from leto.raft.types import Index
+
+Position: TypeAlias = tuple[Index, int]
+
+CHANGES_MAX: Final = 10_000
+CHANGES_BYTES_MAX: Final = 16 << 20  # the newest change is kept even if it is larger
+END_OF_ENTRY: Final = (1 << 31) - 1
+"""The call number in the position that follows all calls of an entry."""
+
+
+class ChangesLost(LetoError):
+    """The error for a consumer of `changes` that needs changes which this node no longer has.
+
+    Read the current state, and continue with a new feed.
+    """
+
+
+class CallRecord(NamedTuple):
+    """An executed call and its response, both encoded, with the log's time."""
+
+    position: Position
+    time_ms: int
+    body: bytes
+    response: bytes
+
+
+class ChangeLog:
+    """A bounded buffer of executed calls.
+
+    Attributes:
+        committed: The position of the last call that consumers can see.
+        executed: The position of the last executed call, which may not be committed yet. The call
+            number is 0 if the current entry has had no call.
+    """
+
+    def __init__(self) -> None:
+        self._records = deque[CallRecord]()
+        self.restart_after((0, END_OF_ENTRY))
+
+    def restart_after(self, position: Position) -> None:
+        """Discard all records, because the machine's state was replaced by that at `position`."""
+        self._records.clear()
+        self._size_bytes = 0
+        self._start = self.committed = self.executed = position
+
+    def begin_entry(self, index: Index) -> None:
+        """Start numbering the calls of the entry at `index`."""
+        if index <= self.executed[0]:  # the log is applied again, after a repair
+            self.restart_after((index - 1, END_OF_ENTRY))
+        self.executed = index, 0
+
+    def number_call(self) -> Position:
+        """Return the position of the call that has just been executed."""
+        index, call_number = self.executed
+        self.executed = index, call_number + 1
+        return self.executed
+
+    def append(self, record: CallRecord) -> None:
+        """Add a committed call, and drop the oldest ones if the buffer is full."""
+        records = self._records
+        records.append(record)
+        self.committed = record.position
+        self._size_bytes += len(record.body) + len(record.response)
+        while len(records) > CHANGES_MAX or (
+            self._size_bytes > CHANGES_BYTES_MAX and len(records) > 1
+        ):
+            oldest = records.popleft()
+            self._size_bytes -= len(oldest.body) + len(oldest.response)
+            self._start = oldest.position
+
+    def first_after(self, position: Position) -> CallRecord | None:
+        """Return the first call after `position`, or None if there is none yet.
+
+        Raises:
+            ChangesLost: Calls after `position` may have been dropped.
+        """
+        if position < self._start:
+            raise ChangesLost(
+                f"the feed is at log index {position[0]}, but this node only has the changes since"
+                f" index {self._start[0]}: read the current state, and start a new feed"
+            )
+        offset = bisect_right(self._records, position, key=attrgetter("position"))
+        return self._records[offset] if offset < len(self._records) else None
