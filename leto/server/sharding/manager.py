@@ -37,6 +37,7 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
+from leto.server.log.members.probe import parse_hex_id
 from leto.server.sharding.connection import ANY_SHARD
 from leto.server.sharding.fence import Fence
 from leto.server.sharding.gossip import WRONG_SHARD, ShardGossip
@@ -242,6 +243,8 @@ class ShardManager:
                 self._shared_state.serve(connection, request)
             elif subcommand == b"AS" and self._must_wait_for_user(connection, args):
                 connection.reply(_USER_NOT_ADOPTED)
+            elif subcommand == b"REPLACE" and (redirect := self._redirect_to_shard_of(args)):
+                connection.reply(redirect)
             else:
                 serve_raft(connection, request)
 
@@ -255,6 +258,25 @@ class ShardManager:
         is_unknown = len(args) == 1 and self._machine.users[args[0]] is None
         is_sharing = self.shared_changes.would_undo_local_changes
         return is_unknown and is_sharing and connection.identity.is_node
+
+    def _redirect_to_shard_of(self, node_ids_hex: Request) -> ErrorReply | None:
+        """Return a redirect if one of these nodes is in another shard, and none is in this one.
+
+        A node keeps its `-join` flag when it moves to a new shard, so it sends RAFT REPLACE here.
+        """
+        node_ids = {parse_hex_id(text) for text in node_ids_hex}
+        shard_map, member = self.gossip.shard_map, self._member
+        if shard_map is None or member is None:
+            return None
+        if any(
+            each.node_id in node_ids for each in member.raft_driver.status.configuration.members
+        ):
+            return None
+        for shard in sorted(shard_map.shards, key=lambda shard: -shard.created_at_ms):
+            remote = self.gossip.remote_shards.get(shard.shard_id)
+            if remote and any(n.node_id in node_ids for n in (*shard.nodes, *shard.initial_nodes)):
+                return errors.not_leader(remote.likely_leader.inner_address)
+        return None
 
     def _serves_shard(self, shard_id_hex: bytes) -> bool:
         """Return whether this node serves the shard with this hexadecimal id, or `ANY_SHARD`."""
