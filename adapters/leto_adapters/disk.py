@@ -45,7 +45,6 @@ from leto.wal import (
     SyncDirectory,
     SyncFile,
     Truncate,
-    VerifyAt,
     WriteAt,
 )
 from leto_adapters import logs
@@ -133,7 +132,7 @@ class Files:
                 os.ftruncate(self._descriptor(file), size_bytes)
             case Delete(file=file):
                 self._delete(file)
-            case VerifyAt():
+            case ReadAt() if step.is_check:
                 return self._read_uncached(step)
             case ReadAt(file=file, offset=offset, size_bytes=size_bytes):
                 return self._read(file, offset, size_bytes)
@@ -232,7 +231,7 @@ class Files:
             data += more
         return data
 
-    def _read_uncached(self, step: VerifyAt) -> bytes:
+    def _read_uncached(self, step: ReadAt) -> bytes:
         """Read from the device rather than the page cache; return no data for a bad sector."""
         if sys.platform == "linux":
             descriptor = self._descriptor(step.file)

@@ -29,7 +29,6 @@ from leto.wal.disk_ops import (
     SyncDirectory,
     SyncFile,
     Truncate,
-    VerifyAt,
     WriteAt,
 )
 from leto.wal.entry_reader import extract_entries
@@ -90,7 +89,6 @@ __all__ = [
     "SyncDirectory",
     "SyncFile",
     "Truncate",
-    "VerifyAt",
     "WriteAheadLog",
     "WriteAt",
     "create_log",

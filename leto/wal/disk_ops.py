@@ -55,20 +55,16 @@ class Delete:
 
 @attrs.frozen
 class ReadAt:
-    """A step that reads `size_bytes` from `offset`, or fewer if the file ends before that."""
+    """A step that reads `size_bytes` from `offset`, or fewer if the file ends before that.
+
+    `is_check` marks a read that looks for damage. A driver may ignore it. One that can do so
+    bypasses the page cache, and returns no data for an unreadable sector instead of failing.
+    """
 
     file: str
     offset: int
     size_bytes: int
-
-
-@attrs.frozen
-class VerifyAt(ReadAt):
-    """A read that looks for damage. A driver may treat it like any other `ReadAt`.
-
-    A driver that can do so bypasses the page cache, and returns no data for an unreadable sector
-    instead of failing.
-    """
+    is_check: bool = False
 
 
 Step: TypeAlias = WriteAt | SyncFile | SyncDirectory | Rename | Truncate | Delete | ReadAt

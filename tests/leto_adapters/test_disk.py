@@ -9,7 +9,7 @@ from threading import Semaphore
 import pytest
 
 from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured, FilesDeleted
-from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, VerifyAt, WriteAt
+from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto_adapters.directory import sync_directory
 from leto_adapters.disk import MEASURE_BUSY_S, MEASURE_BYTES, Disk, Files, FreeSpaceMonitor
 
@@ -334,7 +334,7 @@ def test_a_deleted_file_is_reported_once_for_each_name_and_stays_usable(tmp_path
         assert files.find_deleted() is None
         files.perform(Rename("partial", "final"))
         assert files.find_deleted() == FilesDeleted(("final",))
-        assert files.perform(VerifyAt("final", 0, 3)) == b"abc"
+        assert files.perform(ReadAt("final", 0, 3, is_check=True)) == b"abc"
 
 
 def test_a_deleted_directory_counts_as_a_full_disk(tmp_path):
@@ -370,6 +370,6 @@ def test_an_unreadable_sector_fails_a_read_but_not_a_verification(directory, mon
     perform(directory, WriteAt("log", 0, b"abc"))
     monkeypatch.setattr(os, "pread", pread)
 
-    assert perform(directory, VerifyAt("log", 0, 3)) == [b""]
+    assert perform(directory, ReadAt("log", 0, 3, is_check=True)) == [b""]
     with pytest.raises(OSError, match="Input/output"):
         perform(directory, ReadAt("log", 0, 3))

@@ -209,7 +209,7 @@ class ServerIncarnation:
                     if isinstance(send.message, InstallSnapshotResponse):
                         is_in_progress = send.message.next_offset and not send.message.match_index
                         self.chunks_received = self.chunks_received + 1 if is_in_progress else 0
-            case world.DiskJob(steps=(disk_ops.VerifyAt(),)):
+            case world.DiskJob(steps=(disk_ops.ReadAt(is_check=True),)):
                 pass
             case world.DiskJob(steps=(disk_ops.ReadAt(file=file),)) if self.has_started:
                 if segment_number(file) is not None:

@@ -122,7 +122,6 @@ _DISPLAY_CHARS_MAX: Final = 100
 
 _DISK_OP_NAMES: Final[Mapping[type[disk_ops.Step], str]] = {
     disk_ops.ReadAt: "read",
-    disk_ops.VerifyAt: "verify",
     disk_ops.WriteAt: "write",
     disk_ops.SyncFile: "sync",
     disk_ops.SyncDirectory: "sync directory",

@@ -17,9 +17,9 @@ from leto.server.log.repair.state import RepairState
 from leto.wal import (
     Corrupt,
     Position,
+    ReadAt,
     SegmentReader,
     SnapshotReader,
-    VerifyAt,
     WriteAheadLog,
     segment_name,
 )
@@ -30,7 +30,7 @@ FILE_CHECK_PAUSE_US: Final = 10_000  # limits the check to about 6 MB/s
 
 _UNDECODED: Final = Write(seq=0)  # stands for any record, since only checksums are compared
 
-_CheckSteps: TypeAlias = Generator[VerifyAt, bytes, Corrupt | None]
+_CheckSteps: TypeAlias = Generator[ReadAt, bytes, Corrupt | None]
 """A check in progress. It yields reads, is sent their data, and returns the first damage."""
 
 
@@ -88,7 +88,7 @@ class FileCheck:
                 reason = reader.error or "the segment ends too early"
                 return Corrupt(file, reader.end.offset, f"the log is damaged: {reason}")
             size_bytes = min(FILE_CHECK_READ_BYTES, end.offset - offset)
-            reader.feed((yield VerifyAt(file, offset, size_bytes)))
+            reader.feed((yield ReadAt(file, offset, size_bytes, is_check=True)))
             offset += size_bytes
         return None
 
@@ -96,7 +96,9 @@ class FileCheck:
         """Check a snapshot's size and checksum, unless a newer snapshot replaces it first."""
         reader = SnapshotReader(snapshot, FILE_CHECK_READ_BYTES)
         while (read := reader.step) is not None and self._log.snapshots.latest is snapshot:
-            damage = reader.feed((yield VerifyAt(read.file, read.offset, read.size_bytes)))
+            damage = reader.feed(
+                (yield ReadAt(read.file, read.offset, read.size_bytes, is_check=True))
+            )
             if damage is not None and self._log.snapshots.latest is snapshot:
                 return damage
         return None
