@@ -47,6 +47,11 @@ _SCRIPT_WAS_LOST: Final = encode_reply(errors.SCRIPT_LOST_WITH_LEADER, RESP2)
 _UNWATCH: Final = (b"UNWATCH",)
 
 
+def _is_always_wanted() -> bool:
+    """Return True; this is the default for calls that no client can abandon."""
+    return True
+
+
 @attrs.define
 class ProxyRequest:
     """One request of a call. WATCH, transactions and blocking commands are alone in their call."""
@@ -112,7 +117,7 @@ class ShardCall:
         db_index: int = 0,
         protocol: Protocol = RESP2,
         deadline: Micros | None = None,
-        is_wanted: Callable[[], bool] = lambda: True,
+        is_wanted: Callable[[], bool] = _is_always_wanted,
     ) -> None:
         self._pool = pool
         self._routes = routes = pool.routes
