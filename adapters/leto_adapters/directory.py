@@ -12,14 +12,12 @@ import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
-from threading import Thread
 from typing import Final
 
 from leto.server.world import FileFound
 from leto_adapters.disk import sync_descriptor
 
 LOCK_FILE = "LOCK"
-LARGE_FILE_BYTES: Final = 128 << 20
 _PERMANENT_ERRNOS: Final = frozenset({errno.EACCES, errno.EEXIST, errno.ENOTDIR, errno.EPERM})
 
 
@@ -128,15 +126,3 @@ def sync_directory(path: Path) -> None:
         sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
-
-
-def close_deleted_file(descriptor: int) -> None:
-    """Close a deleted file, in a new thread if it is large.
-
-    The last close frees the file's blocks, which takes about a second for each gigabyte. That must
-    delay neither the event loop nor the writes of the log, or the cluster elects a new leader.
-    """
-    if os.fstat(descriptor).st_size < LARGE_FILE_BYTES:
-        os.close(descriptor)
-    else:
-        Thread(target=os.close, args=(descriptor,), name="leto-delete", daemon=True).start()

@@ -55,6 +55,7 @@ Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskSpaceMeasured | FilesDele
 NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 NO_DESCRIPTOR_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 RETRY_S = 0.1  # the delay before retrying a step that lacked space or descriptors
+LARGE_FILE_BYTES: Final = 128 << 20  # from this size, a deleted file is freed in the background
 
 MEASURE_BUSY_S = 0.25  # how often to measure free space while there are jobs
 MEASURE_IDLE_S = 1.0
@@ -258,9 +259,17 @@ class Files:
         self._synced_files.discard(file)
 
     def _delete(self, file: str) -> None:
+        """Delete a file if it exists, without waiting until the blocks of a large one are free."""
         self._close_file(file)
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(file, dir_fd=self._directory)
+            if os.stat(file, dir_fd=self._directory).st_size < LARGE_FILE_BYTES:
+                os.unlink(file, dir_fd=self._directory)
+                return
+            descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC, dir_fd=self._directory)
+            try:
+                os.unlink(file, dir_fd=self._directory)
+            finally:
+                close_deleted_file(descriptor)
 
 
 class FreeSpaceMonitor:
@@ -450,3 +459,15 @@ def _describe_step(step: Step) -> str:
     """Return the step's type and file name, for an error message."""
     file = "" if isinstance(step, SyncDirectory) else f" {step.file}"
     return type(step).__name__ + file
+
+
+def close_deleted_file(descriptor: int) -> None:
+    """Close a deleted file, in a new thread if it is large.
+
+    The last close frees the file's blocks, which takes about a second for each gigabyte. That must
+    delay neither the event loop nor the writes of the log, or the cluster elects a new leader.
+    """
+    if os.fstat(descriptor).st_size < LARGE_FILE_BYTES:
+        os.close(descriptor)
+    else:
+        Thread(target=os.close, args=(descriptor,), name="leto-delete", daemon=True).start()

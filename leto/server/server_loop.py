@@ -19,12 +19,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, assert_never
 
-from leto.server.host.host import EXIT_BAD_DATA, EXIT_FAILED, Host
+from leto.server.host.host import EXIT_FAILED, Host
 from leto.server.host.links import Links
 from leto.server.host.shared_port import shared_port_acceptor
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.machine_files import resume_after_applied
+from leto.server.log.machine_files import files_of
 from leto.server.log.member import FrontendMessage, LocalMember, LogListener
 from leto.server.log.repair.startup import Startup
 from leto.server.world import (
@@ -48,7 +48,6 @@ from leto.server.world import (
     Stop,
     StopRequested,
 )
-from leto.wal import Opened
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -60,6 +59,7 @@ if TYPE_CHECKING:
     from leto.server.host.identity import NodeIdentity
     from leto.server.log.log import ReplicatedLog
     from leto.server.program.program import Program
+    from leto.wal import Opened
 
 
 class ServerLoop(LogListener):
@@ -209,7 +209,8 @@ class ServerLoop(LogListener):
                 self._frontend.status.started_at = self._turn.now
                 self._log.log_clock.start()
                 connection_table.listen(Port.CLIENT, self._frontend.clients.accept)
-                Startup(self._host, self._log.repair_state, files, self._on_boot_finished).run()
+                log, on_opened = self._log, self._on_boot_finished
+                Startup(self._host, log.repair_state, files, files_of(log.machine), on_opened).run()
             case StopRequested(reason=reason):
                 self._begin_shutdown(reason)
             case _:
@@ -252,16 +253,12 @@ class ServerLoop(LogListener):
         ):
             member.raft_driver.request_snapshot(lambda _outcome: None)
 
-    def _on_boot_finished(self, opened_log: Opened, identity: NodeIdentity) -> None:
+    def _on_boot_finished(self, opened: Opened, identity: NodeIdentity) -> None:
         """Start serving with the recovered log.
 
         This creates the node's Raft member, starts admitting requests, and accepts peers. If peers
         and clients share one port, the first bytes of each connection show which of them it is.
         """
-        opened = resume_after_applied(self._log.machine, opened_log)
-        if not isinstance(opened, Opened):
-            self.terminate(EXIT_BAD_DATA, str(opened))
-            return
         member = LocalMember(self._host, self._log, self._links, opened, identity, self)
         self._member = self._frontend.status.member = member
         self._log.admission.on_boot(member.cluster_view)

@@ -199,8 +199,8 @@ class Settings:
             then start a new `Server` after a `Stop` with exit code 75. `leto` and `replicate` turn
             this on.
         program_version: The version of the embedding program, if it defines its own commands.
-        bootstrap_priority: 0, 1 or 2. Of the new nodes that list each other in `join`, one with the
-            highest priority bootstraps the cluster, so the cluster starts with its state.
+        bootstrap_priority: From 1 to 3, or 0 for none. If all new nodes that list each other in
+            `join` have one, a node with the highest bootstraps the cluster, with its state.
 
     Raises:
         InvalidSettings: A setting is invalid.

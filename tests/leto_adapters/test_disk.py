@@ -4,14 +4,22 @@ import errno
 import os
 import time
 from contextlib import closing, nullcontext
-from threading import Semaphore
+from queue import SimpleQueue
+from threading import Semaphore, get_ident
 
 import pytest
 
 from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured, FilesDeleted
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto_adapters.directory import sync_directory
-from leto_adapters.disk import MEASURE_BUSY_S, MEASURE_BYTES, Disk, Files, FreeSpaceMonitor
+from leto_adapters.disk import (
+    LARGE_FILE_BYTES,
+    MEASURE_BUSY_S,
+    MEASURE_BYTES,
+    Disk,
+    Files,
+    FreeSpaceMonitor,
+)
 
 
 @pytest.fixture
@@ -373,3 +381,15 @@ def test_an_unreadable_sector_fails_a_read_but_not_a_verification(directory, mon
     assert perform(directory, ReadAt("log", 0, 3, is_check=True)) == [b""]
     with pytest.raises(OSError, match="Input/output"):
         perform(directory, ReadAt("log", 0, 3))
+
+
+def test_a_large_file_is_freed_by_another_thread(tmp_path, directory, monkeypatch):
+    (tmp_path / "large").touch()
+    os.truncate(tmp_path / "large", LARGE_FILE_BYTES)
+    closing_threads, close = SimpleQueue(), os.close
+    monkeypatch.setattr(os, "close", lambda file: (close(file), closing_threads.put(get_ident())))
+
+    Files(directory).perform(Delete("large"))
+
+    assert closing_threads.get() != get_ident()
+    assert not (tmp_path / "large").exists()

@@ -102,7 +102,7 @@ def build_settings(
         version=running_version(),
         pass_over=tuple(pass_over),
         program_version=program_version,
-        repairs=repair and not is_on_disk,
+        repairs=repair,
     )
 
 

@@ -28,11 +28,13 @@ from leto.raft.types import EntryId
 from leto.resp import Reply, Request
 from leto.server.log.machine_files import CopyFailed, MachineFiles
 from leto.server.program.change_log import END_OF_ENTRY
+from leto.server.program.consistency_check import ResultChecksum
 from leto.server.program.notes import Notes, NotesHeader
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
 from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
-from leto_adapters.directory import DirectoryUnusable, close_deleted_file
+from leto_adapters.directory import DirectoryUnusable
+from leto_adapters.disk import close_deleted_file, sync_descriptor
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
 
@@ -69,13 +71,22 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._machine = machine
         self._data_path = data_path.absolute()
         self._comparable_part = comparable_part
-        self._notes = Notes()
-        self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
+        self._directory = MachineDirectory(self._data_path)
+        self._forget_notes()
+        self._restart_count = 0  # how often the server has been restarted for a repair
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="leto-machine")
         self._is_open = False
         # The callbacks that wait for the open transaction to end; None if there is none.
         self._after_commit: list[Callable[[], None]] | None = None
         self._backup_numbers = itertools.count(1)
+
+    def _forget_notes(self) -> None:
+        """Continue with the notes of a new machine."""
+        self._notes = Notes()
+        self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
+        self.stamp_ms = 0
+        self.result_checksum.reset()
+        self.result_checksum.mark_complete()
 
     @property
     def applied(self) -> EntryId:
@@ -101,10 +112,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
             DirectoryUnusable: The machine's files were not written by this release of Leto.
             FileNotFoundError: The machine is new, and `initial` does not exist.
         """
-        directory = MachineDirectory(self._data_path)
-        restored_file = self._data_path / RESTORED_FILE
+        directory, restored_file = self._directory, self._data_path / RESTORED_FILE
         if directory.needs_setup:
-            await self._set_up(directory, restored_file if restored_file.exists() else initial)
+            await self._set_up(restored_file if restored_file.exists() else initial)
         else:
             rows = self._machine.open(directory.path)
             self._is_open = True
@@ -122,23 +132,27 @@ class DiskAdapter(SessionMachine, MachineFiles):
         if self.applied.index > 1:
             self.result_checksum.reset()  # the results of the earlier entries are unknown
 
-    async def _set_up(self, directory: MachineDirectory, source: Path | None) -> None:
+    async def _set_up(self, source: Path | None) -> None:
         """Create the machine's files from `source`, or empty, and commit the first notes.
 
         If `source` is a copy from another cluster, its sessions and its log time are kept.
         """
         if source is not None and not source.is_file():  # noqa: ASYNC240 - once, at the start
             raise FileNotFoundError(f"initial={str(source)!r}: there is no such file")
-        directory.begin_setup()
-        self._machine.open(directory.path)
-        self._is_open = True
+        self._open_empty()
         if source is not None and (
             rows := await asyncio.wrap_future(self._thread.submit(self._machine.install, source))
         ):
             self._notes.load(rows)
         self._machine.commit(self._notes.take_changes(NotesHeader(is_imported=source is not None)))
         await asyncio.wrap_future(self._thread.submit(self._machine.sync))
-        directory.finish_setup()
+        self._directory.finish_setup()
+
+    def _open_empty(self) -> None:
+        """Begin the setup of the machine's directory, and open the machine in it."""
+        self._directory.begin_setup()
+        self._machine.open(self._directory.path)
+        self._is_open = True
 
     def close(self) -> asyncio.Future[None]:
         """Close the machine once its thread is idle, and return a future for that."""
@@ -150,6 +164,39 @@ class DiskAdapter(SessionMachine, MachineFiles):
                 self._machine.close()
 
         return asyncio.ensure_future(close_when_idle())
+
+    # --- repair --------------------------------------------------------------------------
+
+    def save_first_state(self) -> None:
+        """Save nothing, because `set_aside` empties the machine."""
+
+    def return_to_first_state(self) -> None:
+        """Drop all callbacks of a server that has stopped; the next one calls `set_aside`."""
+        self._restart_count += 1
+        self._after_commit = None
+        self.result_checksum = ResultChecksum()
+
+    def set_aside(self, on_emptied: Callable[[], None]) -> None:
+        """Close the machine once its thread is idle, keep its files, and open it empty."""
+
+        def reopen(_result: object) -> None:
+            self._is_open = False
+            self._machine.close()
+            self._directory.set_aside()
+            self._forget_notes()
+            self._open_empty()
+            self._machine.commit(self._notes.take_changes(NotesHeader()))
+            self.sync(finish_setup)
+
+        def finish_setup() -> None:
+            self._directory.finish_setup()
+            on_emptied()
+
+        self._run_in_thread(bool, reopen)
+
+    def delete_set_aside(self) -> None:
+        """Delete the files that `set_aside` has kept, in the background."""
+        self._thread.submit(self._directory.delete_set_aside)
 
     # --- applying the log ----------------------------------------------------------------
 
@@ -204,7 +251,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
             try:
                 write_frozen(path)
                 with path.open("rb") as copy:
-                    os.fsync(copy.fileno())
+                    sync_descriptor(copy.fileno())
                 return partial(on_written, *_measure(path))
             except Exception as error:  # noqa: BLE001 - the machine's own files are intact
                 path.unlink(missing_ok=True)
@@ -251,9 +298,14 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
         An exception is raised in that turn instead, which stops the node.
         """
-        loop = asyncio.get_running_loop()
+        loop, restart_count = asyncio.get_running_loop(), self._restart_count
+
+        def report(finished: Future[ResultT]) -> None:
+            if restart_count == self._restart_count:
+                on_done(finished.result())
+
         self._thread.submit(work).add_done_callback(
-            lambda done: loop.call_soon_threadsafe(self.run_in_turn, lambda: on_done(done.result()))
+            lambda finished: loop.call_soon_threadsafe(self.run_in_turn, partial(report, finished))
         )
 
     # --- backups -------------------------------------------------------------------------

@@ -80,5 +80,5 @@ class DiskMachine(Protocol):
         ...
 
     def close(self) -> None:
-        """Discard an open transaction, and close the files."""
+        """Discard an open transaction, and close the files. In a repair, `open` follows."""
         ...

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from leto.server.log.machine_files import MACHINE_DIRECTORY
+from leto.server.log.repair.state import DAMAGED_PREFIX
 from leto_adapters.directory import sync_directory
 
 RESTORED_FILE: Final = "restored.backup"
@@ -23,6 +24,7 @@ class MachineDirectory:
 
     def __init__(self, data_path: Path) -> None:
         self.path = data_path / MACHINE_DIRECTORY
+        self._damaged_path = data_path / (DAMAGED_PREFIX + MACHINE_DIRECTORY)
         self._marker = self.path / _INCOMPLETE_MARKER
 
     @property
@@ -41,6 +43,15 @@ class MachineDirectory:
                 leftover.unlink()
         sync_directory(self.path)
         sync_directory(self.path.parent)
+
+    def set_aside(self) -> None:
+        """Rename the directory for a repair, unless an interrupted attempt has already done so."""
+        if not self._damaged_path.exists():
+            self.path.rename(self._damaged_path)
+
+    def delete_set_aside(self) -> None:
+        """Delete the directory that `set_aside` has kept."""
+        shutil.rmtree(self._damaged_path, ignore_errors=True)
 
     def finish_setup(self) -> None:
         """Mark the directory as complete. The machine must have synced its files."""

@@ -38,6 +38,7 @@ from leto.raft import Config
 from leto.raft.configuration import MemberRole
 from leto.replicated.machine import context_of
 from leto.server.admin.raft_command import PRIORITY_MAX
+from leto.server.log.repair.state import REPLACING_FILE
 from leto.server.program import NotDone, ObjectMachine
 from leto.server.program.base_machine import ProgramMachine
 from leto.server.program.replicated_machine import ReplicatedMachine
@@ -189,7 +190,7 @@ def replicate(
         initial: For a state machine on disk, a file with existing data, from which this node starts
             a new cluster. The file is copied. It is ignored once `directory` has data.
         repair: Whether a node with damaged data fetches a new copy from the nodes in `join`.
-            Otherwise it stops with `NodeStopped`, as a state machine on disk always does.
+            Otherwise it stops with `NodeStopped`.
 
     Returns:
         An async context manager. For a `Machine` or `Sqlite`, it yields the object itself, whose
@@ -335,7 +336,10 @@ async def _open_disk_machine(
         )
     else:
         adapter = DiskAdapter(machine, BytesCodec(), directory.path)
-    has_log = any(segment_number(file.name) is not None for file in directory.files())
+    has_log = any(
+        segment_number(file.name) is not None or file.name == REPLACING_FILE
+        for file in directory.files()
+    )
     try:
         await adapter.open(None if has_log else initial)
         yield adapter
@@ -348,15 +352,15 @@ async def _open_disk_machine(
 def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine) -> Settings:
     """Return settings under which the node with the cluster's initial state bootstraps it."""
     if isinstance(server_machine, DiskAdapter) and server_machine.is_imported:
-        return attrs.evolve(settings, bootstrap_priority=2)
+        return attrs.evolve(settings, bootstrap_priority=3)
     own_address = str(settings.advertised or settings.listen_address)
     is_listed_first = own_address in settings.join_addresses[:1]
-    return attrs.evolve(settings, bootstrap_priority=int(is_listed_first))
+    return attrs.evolve(settings, bootstrap_priority=2 if is_listed_first else 1)
 
 
 def _run_in_turn(runner: ServerRunner, work: Callable[[], None]) -> None:
     """Wake the node, and run `work` in its next turn."""
-    runner.server.program.schedule(work)
+    runner.server.program.call_soon(work)
     runner.runtime.post_fact(ClockTicked())
 
 

@@ -23,17 +23,21 @@ from leto.server.host.disk_queue import DiskJobs
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.randomness import generate_id
 from leto.server.host.turn import Turn
+from leto.server.log.machine_files import MachineFiles, resume_after_applied
 from leto.server.settings import Settings
 from leto.server.world import FileFound
 from leto.wal import Corrupt, Opened, Owner, Recovered, Recovery, SegmentHead, create_log, open_log
 from leto.wire import NO_CLUSTER, ClusterId
 
-_ID_BITS_PER_PRIORITY: Final = 20
 _EMPTY_SNAPSHOT: Final = SnapshotMark(configuration=EMPTY_CONFIGURATION)
 
 
 def boot(
-    turn: Turn, settings: Settings, rng: Rng, files: tuple[FileFound, ...]
+    turn: Turn,
+    settings: Settings,
+    rng: Rng,
+    files: tuple[FileFound, ...],
+    machine_files: MachineFiles | None,
 ) -> DiskJobs[tuple[Opened, NodeIdentity] | Corrupt | str]:
     """Recover or create the write-ahead log, yielding the disk jobs that this takes.
 
@@ -61,6 +65,11 @@ def boot(
     if outcome.head is not None and (wrong_owner := check_owner(outcome.head, settings)):
         return wrong_owner
     opened = _open_or_create_log(outcome, settings, rng)
+    if machine_files is not None:
+        resumed = resume_after_applied(machine_files, opened)
+        if not isinstance(resumed, Opened):
+            return resumed
+        opened = resumed
     restored, log = opened.restored, opened.log
     if not has_configuration(restored) and settings.join is None:
         return (
@@ -95,9 +104,11 @@ def _open_or_create_log(recovered: Recovered, settings: Settings, rng: Rng) -> O
         return open_log(recovered, segment_bytes=segment_bytes)
     if settings.join is None:
         return bootstrap_log(recovered, settings, rng)
-    # The blank node with the smallest id bootstraps the cluster; see `members.bootstrap`.
-    node_id = generate_id(rng) >> _ID_BITS_PER_PRIORITY * settings.bootstrap_priority
-    owner = Owner(NodeId(node_id or 1), settings.name)
+    node_id = generate_id(rng)
+    if settings.bootstrap_priority:
+        # The blank node with the smallest id bootstraps the cluster; see `members.bootstrap`.
+        node_id = (node_id | 1 << 63) >> settings.bootstrap_priority
+    owner = Owner(NodeId(node_id), settings.name)
     return create_log(recovered, owner, segment_bytes=segment_bytes)
 
 

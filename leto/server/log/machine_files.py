@@ -77,21 +77,26 @@ class MachineFiles(ABC):
     ) -> None:
         """Verify `file` against the metadata of its snapshot, and replace the state by it."""
 
+    @abstractmethod
+    def set_aside(self, on_emptied: Callable[[], None], /) -> None:
+        """Keep the files under another name, and continue with new, empty ones, for a repair."""
+
+    @abstractmethod
+    def delete_set_aside(self) -> None:
+        """Delete the files that `set_aside` has kept, if there are any."""
+
 
 def files_of(machine: object) -> MachineFiles | None:
     """Return a state machine as `MachineFiles`, or None if its state is in memory."""
     return machine if isinstance(machine, MachineFiles) else None
 
 
-def resume_after_applied(machine: object, opened: Opened) -> Opened | Corrupt | str:
+def resume_after_applied(files: MachineFiles, opened: Opened) -> Opened | Corrupt | str:
     """Return the opened log, with the entry after which a state machine on disk continues.
 
     Return the damage if the machine's files do not fit the log, or an error message if they belong
     to another cluster.
     """
-    files = files_of(machine)
-    if files is None:
-        return opened
     if files.cluster_id not in (NO_CLUSTER, opened.log.cluster_id):
         return (
             f"the files in the subdirectory {MACHINE_DIRECTORY!r} belong to another cluster"

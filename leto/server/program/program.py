@@ -51,6 +51,7 @@ class Program:
     ) -> None:
         """Connect to the node's log; compare results between nodes if given `checksum`."""
         self._machine = log.machine
+        self._timers = host.timers
         self._batches = log.batches
         self._admission = log.admission
         self._status = frontend.status
@@ -104,6 +105,10 @@ class Program:
     def schedule(self, work: Callable[[], None]) -> None:
         """Queue `work` to run in the node's next turn."""
         self.queued_work.append(lambda _node: work())
+
+    def call_soon(self, work: Callable[[], None]) -> None:
+        """Run `work` in the node's next turn, even if the node has not booted yet."""
+        self._timers.call_in(0, work)
 
     def submit_request(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
         """Submit a request to the log without a timeout. Call this only during a turn.

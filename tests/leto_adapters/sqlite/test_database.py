@@ -6,6 +6,7 @@ import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -75,6 +76,18 @@ async def test_the_machine_of_the_manual_applies_each_command_once(
 
     assert "b'1' b'2' 2.0 b'3' b'2' 3.0" == " ".join(capsys.readouterr().out.split())
     assert [] == list(tmp_path.glob("?/snapshot-*-wal"))
+
+
+async def test_the_manual_pushes_each_new_row(options, existing):
+    program, sent = program_of("replicate-sqlite.md", "push.py"), asyncio.Queue()
+    async with replicate(Sqlite(row_factory=sqlite3.Row), initial=existing, **options["a"]) as db:
+        pushing = asyncio.create_task(
+            program["push_notes"](db, SimpleNamespace(send_json=sent.put))
+        )
+        await program["add_note"](db, "new")
+
+        assert {"id": 2, "text": "new"} == await sent.get()
+        pushing.cancel()
 
 
 async def test_many_callers_share_commits_and_each_gets_its_own_result(options, existing):

@@ -25,7 +25,7 @@ ALL_ROWS = "select id, token, at from orders order by id"
 FAULTS = ("kill", "power", "power_in_sync", "power_everywhere", "pause", "partition")
 
 
-async def serve(join=ADDRESSES, initial=None):
+async def serve(join=ADDRESSES, initial=None, repair=False):  # noqa: FBT002
     """Run a node, and call the methods of its database for clients."""
 
     async def handle(reader, writer):
@@ -47,6 +47,7 @@ async def serve(join=ADDRESSES, initial=None):
         address=f"{name}:7000",
         join=join,
         initial=initial,
+        repair=repair,
         config=CONFIG,
         patience_s=None,
         timeout_s=2,
@@ -70,7 +71,7 @@ async def call(hosts, method, *arguments, **options):
 class Shop:
     """A cluster that starts from a file with one order, and the orders that it has acknowledged."""
 
-    def __init__(self, w, join=ADDRESSES):
+    def __init__(self, w, *, repair=False):
         self.hosts = w.hosts
         self.ids = {"existing": 1}
         with contextlib.closing(sqlite3.connect(w.hosts[1].directory / "app.db")) as existing:
@@ -79,7 +80,7 @@ class Shop:
                 "insert into orders (token) values ('existing')"
             )
         for host in w.hosts:
-            host.start(serve, join, "app.db" if host.name == "n2" else None)
+            host.start(serve, ADDRESSES, "app.db" if host.name == "n2" else None, repair)
 
     async def order(self, count=1, hosts=None):
         for _ in range(count):
@@ -252,6 +253,41 @@ def test_a_copy_that_fails_stops_no_node(monkeypatch):
     HostWorld().run(lambda w: Shop(w).check())
 
     assert [] == failures
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("damage", ["database deleted", "log damaged", "old copy"])
+def test_a_damaged_node_sets_its_database_aside_and_fetches_a_new_one(damage):
+    async def test(w):
+        shop, victim = Shop(w, repair=True), w.hosts[2]
+        data = victim.directory / "data"
+        await shop.check()
+        old_copy = {path: path.read_bytes() for path in data.rglob("*.*")}
+        await shop.order(12)
+        await shop.check()
+        await asyncio.sleep(1.5)
+        victim.kill()
+        if damage == "database deleted":
+            shutil.rmtree(data / "machine")
+        elif damage == "log damaged":
+            segment = max(data.glob("wal-*"), key=lambda path: path.stat().st_size)
+            content = bytearray(segment.read_bytes())
+            content[content.index(b"order 5")] ^= 1
+            segment.write_bytes(content)
+        else:
+            for path in list(data.rglob("*.*")):
+                path.unlink()
+            for path, content in old_copy.items():
+                path.write_bytes(content)
+        victim.start()
+
+        await shop.order(1, w.hosts[:2])
+        await shop.check()
+        await asyncio.sleep(1.5)
+        assert (True, []) == ((data / "last-repair").exists(), list(data.glob("damaged-*")))
+        assert shop.ids["order 3"] == await shop.insert("order 3", [victim])
+
+    HostWorld(check_raft=damage != "old copy", time_limit_s=40).run(test)
 
 
 def test_the_database_of_another_cluster_is_rejected():

@@ -9,7 +9,7 @@ import attrs
 
 from leto.raft.events import ReadPolicy
 from leto.replicated import comparable_outcome
-from leto.server.program import NodeStopped, Refused
+from leto.server.program import Refused
 from leto_adapters.replicated.objects import DiskObject
 from leto_adapters.replicated.sqlite.calls import (
     Parameters,
@@ -142,11 +142,10 @@ class Sqlite(DiskObject):
         )
         try:
             return await asyncio.wrap_future(started_query)
-        except (asyncio.CancelledError, sqlite3.OperationalError):
-            task = asyncio.current_task()
-            if self.node.is_running or (task is not None and task.cancelling()):
+        except sqlite3.OperationalError as error:
+            if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_INTERRUPT:
                 raise
-            raise NodeStopped("it has stopped during the query") from None
+            raise Refused("the node has closed its database during the query") from None
 
     def comparable_part(self, response: bytes) -> bytes:
         """Return results whole, but only the class of an error, whose message may vary."""

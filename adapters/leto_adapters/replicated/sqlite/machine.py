@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from leto_adapters.directory import sync_directory
+from leto_adapters.disk import sync_descriptor
 from leto_adapters.replicated.sqlite.readers import Readers, connect_read_only
 from leto_adapters.replicated.sqlite.writer import Writer
 
@@ -82,6 +83,7 @@ class SqliteMachine:
     def freeze(self) -> Callable[[Path], None]:
         """Begin a read transaction, and return the function that copies what it sees."""
         frozen = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
+        frozen.execute("pragma fullfsync = on")  # for its checkpoint on macOS
         _begin_reading(frozen)
         self._frozen_states.append(frozen)
         return partial(self._write_frozen, frozen)
@@ -153,6 +155,6 @@ def _sync_file(path: Path) -> None:
     """Make a file durable. Closing it drops this process's locks on it, so it must need none."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)

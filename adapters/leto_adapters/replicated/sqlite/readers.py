@@ -14,6 +14,7 @@ from leto_adapters.replicated.sqlite.calls import Parameters, RowFactory
 from leto_adapters.replicated.sqlite.writer import SCHEMA_PRAGMAS
 
 _THREAD_COUNT: Final = 4
+_INSTRUCTIONS_PER_CHECK: Final = 1_000_000  # a running query is interrupted within about 20 ms
 # These would change a connection for the queries that use it later.
 _DENIED_ACTIONS: Final = frozenset(
     {sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_SAVEPOINT, sqlite3.SQLITE_ATTACH}
@@ -31,10 +32,10 @@ class Readers:
 
     def __init__(self, path: Path) -> None:
         self._threads = ThreadPoolExecutor(_THREAD_COUNT, thread_name_prefix="leto-query")
-        self._lock = threading.Lock()  # protects the other attributes
+        self._is_closing = False
+        self._lock = threading.Lock()  # protects the following attributes
         self._path = path
         self._idle: list[sqlite3.Connection] = []
-        self._busy: list[sqlite3.Connection] = []
 
     def submit(
         self, sql: str, parameters: Parameters, row_factory: RowFactory | None
@@ -50,11 +51,8 @@ class Readers:
                 self._idle.pop().close()
 
     def close(self) -> None:
-        """Interrupt the running queries, and close all connections."""
-        self._threads.shutdown(wait=False, cancel_futures=True)
-        with self._lock:
-            for connection in self._busy:
-                connection.interrupt()
+        """Interrupt long queries, and close all connections."""
+        self._is_closing = True
         self._threads.shutdown()
         self.switch_to(self._path)
 
@@ -62,7 +60,6 @@ class Readers:
         """Run a query on a connection from the pool, and return its rows."""
         with self._lock:
             path, connection = self._path, self._idle.pop() if self._idle else self._connect()
-            self._busy.append(connection)
         cursor = connection.cursor()
         try:
             cursor.row_factory = row_factory
@@ -70,7 +67,6 @@ class Readers:
         finally:
             cursor.close()
             with self._lock:
-                self._busy.remove(connection)
                 if path == self._path:
                     self._idle.append(connection)
                 else:
@@ -82,6 +78,7 @@ class Readers:
         connection.execute("pragma query_only = on")
         connection.execute("pragma schema_version").fetchall()  # opens the WAL while it exists
         connection.set_authorizer(_authorize)
+        connection.set_progress_handler(lambda: self._is_closing, _INSTRUCTIONS_PER_CHECK)
         return connection
 
 

@@ -107,6 +107,7 @@ class Writer:
         """Configure the connection, create Leto's tables, and return whether to enforce keys."""
         self._run("pragma journal_mode = wal")
         self._run("pragma synchronous = normal")  # a commit is atomic, but is not synced
+        self._run("pragma fullfsync = on")  # on macOS, an ordinary sync is not durable
         self._run(f"pragma journal_size_limit = {_WAL_BYTES_KEPT}")
         self._run("create temp table _leto_rowid (unused)")
         self._run(

@@ -22,6 +22,7 @@ from leto.server.host.links import Links
 from leto.server.host.randomness import generate_id
 from leto.server.host.timers import Timer
 from leto.server.log.admission import AdmissionControl
+from leto.server.log.machine_files import MachineFiles
 from leto.server.log.repair.file_check import FileCheck
 from leto.server.log.repair.state import LAST_REPAIR_FILE, REPLACING_FILE, RepairState
 from leto.server.world import FilesDeleted
@@ -46,6 +47,7 @@ class Repairer:
         links: Links,
         admission: AdmissionControl,
         emit_event: Callable[[Event], None],
+        machine_files: MachineFiles | None,
     ) -> None:
         """Start the periodic work, if the settings enable automatic repair."""
         self._host = host
@@ -56,6 +58,7 @@ class Repairer:
         self._links = links
         self._admission = admission
         self._emit_event = emit_event
+        self._machine_files = machine_files
         self._is_restarting = False
         self._end_at_last_poll = self._confirmed_end = log.end
         self._poll_timer = Timer(host.timers, self._poll)
@@ -150,6 +153,8 @@ class Repairer:
         member = status.committed_configuration.member(self._identity.node_id)
         is_promoted = member is not None and member.role is not MemberRole.JOINING
         if is_promoted and status.last_applied >= status.configuration_index:
+            if self._machine_files is not None:
+                self._machine_files.delete_set_aside()
             self._submit((*map(Delete, state.damaged_files), SyncDirectory()))
             state.damaged_files = ()
             self._host.turn.log_info("repair: complete")

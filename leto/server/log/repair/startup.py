@@ -5,7 +5,8 @@ A replacement has three steps:
     1. Store the old and the new id in the file `replacing`.
     2. Send RAFT REPLACE until the leader has committed it; see `replace_request`.
     3. Rename the old files to `damaged-*`, create an empty log with the new id, and rename
-       `replacing` to `last-repair`. The node then catches up like any new member.
+       `replacing` to `last-repair`. The node then catches up like any new member. A state machine
+       on disk is set aside first.
 
 After a crash, the node repeats steps 2 and 3.
 
@@ -27,6 +28,7 @@ from leto.server.host.host import EXIT_BAD_DATA, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.randomness import generate_id
 from leto.server.log.boot import boot, check_owner
+from leto.server.log.machine_files import MachineFiles
 from leto.server.log.repair.replace_request import ReplaceRequest
 from leto.server.log.repair.state import (
     DAMAGED_PREFIX,
@@ -70,6 +72,7 @@ class Startup:
     _host: Host
     _state: RepairState
     _files: tuple[FileFound, ...]
+    _machine_files: MachineFiles | None
     _on_opened: Callable[[Opened, NodeIdentity], None]
 
     def run(self) -> None:
@@ -96,7 +99,9 @@ class Startup:
         """Recover the log, and begin a replacement if it is damaged."""
         host = self._host
         self._state.damaged_files = self._find_damaged_files()
-        outcome = yield from boot(host.turn, host.settings, host.rng, self._files)
+        outcome = yield from boot(
+            host.turn, host.settings, host.rng, self._files, self._machine_files
+        )
         if isinstance(outcome, Corrupt):
             return (yield from self._begin_replacement(outcome))
         return outcome
@@ -145,7 +150,14 @@ class Startup:
 
     def _on_replaced(self, record: RepairRecord, cluster_id: ClusterId) -> None:
         """Take step 3, because the cluster `cluster_id` has committed the replacement."""
-        self._host.disk_queue.submit_all(self._create_log(record, cluster_id), self._on_outcome)
+
+        def replace_log() -> None:
+            self._host.disk_queue.submit_all(self._create_log(record, cluster_id), self._on_outcome)
+
+        if self._machine_files is None:
+            replace_log()
+        else:
+            self._machine_files.set_aside(replace_log)
 
     def _create_log(self, record: RepairRecord, cluster_id: ClusterId) -> DiskJobs[_Outcome]:
         """Set the old files aside, and create the empty log of the new member."""
