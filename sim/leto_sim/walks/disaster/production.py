@@ -56,7 +56,14 @@ class Production:
     def update(self) -> None:
         """Follow the production nodes' shard maps, and accept the data of rightful replacements."""
         old_map, running_ids = self.shard_map, [machine.shard_id for machine in self.running]
-        maps = [machine.shard_map for machine in self.running if machine.shard_map is not None]
+        # A node without a leader knows a restored shard only from gossip, and not from its log.
+        views = [machine.view for machine in self.running if machine.view is not None]
+        known_ids = [shard_id for view in views for shard_id in view.identity.known_shard_ids]
+        maps = [
+            machine.shard_map
+            for machine in self._datacenter.running
+            if machine.shard_map is not None and machine.shard_id in known_ids
+        ]
         self.shard_map = ShardMap([row for each in (old_map, *maps) for row in each.rows], 0)
         self.replaced_ids += [
             shard.shard_id

@@ -188,7 +188,8 @@ class DisasterWalk(Walk):
         stopped = [each for each in datacenter.machines if each.shard_id and each.server is None]
         if not stopped:
             return
-        shard_id = rng.choice(stopped).shard_id
+        replaced = [each for each in stopped if each.shard_id in production.replaced_ids]
+        shard_id = rng.choice(rng.choice((stopped, replaced or stopped))).shard_id
         machines, witnesses = datacenter.machines_of(shard_id), production.running
         for machine in machines:
             datacenter.start(machine)
@@ -256,8 +257,15 @@ class DisasterWalk(Walk):
         """Follow the recipe for a lost shard, although the shard may be only stopped, or alive."""
         production, datacenter = self._production, self._datacenter
         if production.running and len(datacenter.machines) < _MACHINES_MAX:
-            machine = self._restore_newest_backup(rng.choice(production.shard_map.shards))
-            datacenter.run_for(rng.choice((0, 2 * _SETTLE_US)))  # a shard counts as alive for 10 s
+            shard = rng.choice(production.shard_map.shards)
+            old_machines = datacenter.machines_of(shard.shard_id)
+            if rng.randrange(2) and any(each not in old_machines for each in production.running):
+                for old_machine in old_machines:
+                    old_machine.stop()
+            machine = self._restore_newest_backup(shard)
+            datacenter.run_for(
+                rng.choice((0, 2, 2)) * _SETTLE_US
+            )  # a shard counts as alive for 10 s
             datacenter.execute(
                 machine.address, f"RAFT MEET {rng.choice(production.running).address}"
             )
