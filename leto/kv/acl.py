@@ -41,6 +41,7 @@ DEFAULT_USER: Final = b"default"
 _HASH: Final = re.compile(rb"[0-9a-f]{64}")
 _PATTERN: Final = re.compile(rb"(?:~|%([RWrw]+)~)(.*)", re.DOTALL)
 _COMMAND_RULE: Final = re.compile(rb"((?:^\(?|\s)[+-])([^\s)]+)")  # may be inside a selector
+_STORED_SELECTOR_START: Final = re.compile(rb" \((?=[~%&]|resetchannels )")
 _SPACE: Final = re.compile(rb"[\s\0]")
 
 _SYNTAX: Final = "Syntax error"
@@ -553,9 +554,44 @@ class Users:
 @lru_cache(maxsize=1024)
 def _parse_user(text: bytes) -> User:
     """Rebuild a user from its stored rules."""
-    user = User().with_rules(text.split(b" "))
+    user = parse_stored_user(text)
     assert isinstance(user, User), "stored rules come from a valid `User`"
     return user
+
+
+def parse_stored_user(text: bytes) -> User | ErrorReply:
+    """Return the user that `bytes(user)` has formatted, or an error if no user has this text.
+
+    The text is not always a valid list of rules. A pattern in a selector may end with `)`, which
+    does not close the selector. `_drop_stray_words` describes the other cases.
+    """
+    user = User().with_rules(text.split(b" "))
+    if isinstance(user, User):
+        return user
+    root, *selectors = _STORED_SELECTOR_START.split(text)
+    selector_rules = [b"(%b)" % b" ".join(_drop_stray_words(each[:-1])) for each in selectors]
+    return User().with_rules([*_drop_stray_words(root), *selector_rules])
+
+
+def _drop_stray_words(text: bytes) -> list[bytes]:
+    """Split a stored selector into rules, without the words that ACL SETUSER would reject.
+
+    Those are key patterns after `~*`, which arise if `%R~*` and `%W~*` add up to it, and the rest
+    of an argument with a space, as in `+select|a b`. Neither allows anything.
+    """
+    rules: list[bytes] = []
+    has_first_argument = False
+    for word in text.split():
+        is_redundant_pattern = rules[-1:] == [b"~*"] and word[:1] in {b"~", b"%"}
+        is_rest_of_argument = has_first_argument and not _is_valid_command_rule(word)
+        if not is_redundant_pattern and not is_rest_of_argument:
+            rules.append(word)
+            has_first_argument = has_first_argument or (word[:1] == b"+" and b"|" in word)
+    return rules
+
+
+def _is_valid_command_rule(word: bytes) -> bool:
+    return word[:1] in {b"+", b"-"} and isinstance(User().with_rules([word]), User)
 
 
 # --- rules ------------------------------------------------------------------------------------

@@ -23,7 +23,7 @@ from typing import Final, TypeAlias, TypeVar
 import attrs
 
 from leto.kv import KeyValueMachine
-from leto.kv.acl import User
+from leto.kv.acl import parse_stored_user
 from leto.kv.eviction import EVICTION_DEFAULTS, parse_eviction_parameter
 from leto.kv.lua.sandbox import strip_shebang
 from leto.kv.sharding.shared_state import (
@@ -315,7 +315,7 @@ class SharedStateSync:
         """Return whether the users, libraries and settings in `state` can be loaded."""
         load_library = partial(self._machine.sandbox.load_library, is_limited=True)
         loaded: list[object] = [
-            User().with_rules(rules.split(b" "))
+            parse_stored_user(rules)
             for name, rules in state.users.items()
             if own.users.get(name) != rules
         ]

@@ -78,3 +78,25 @@ def test_older_logs_keep_their_denial_of_a_sort_destination_named_get(level, is_
     request = b"AS ann SESSION PERFORM %d 1 1 SORT k STORE get ALPHA" % session
 
     assert is_denied == isinstance(machine.apply(tuple(request.split()), 1), ErrorReply)
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        [b"+get", b"%R~*", b"~a", b"%W~*"],
+        [b"+get", b"~a", b"%RW~*", b"~b"],
+        [b"(+get %R~* ~a %W~*)", b"(~b +set)"],
+        [b"(~x) ~a +get)"],
+        [b"(&x) ~a +select|0) +get)"],
+        [b"~a", b"+select|a b", b"+get"],
+        [b"~a", b"+select|a (b -nonsense", b"+get"],
+    ],
+)
+def test_a_user_whose_stored_text_is_no_valid_rule_list_keeps_its_permissions(rules):
+    machine = KeyValueMachine()
+
+    machine.apply(control_command(CHANGE_USERS, b"SETUSER", b"ann", *rules), 1)
+
+    user = machine.users[b"ann"]
+    assert user.check((b"GET", b"a")) is None
+    assert user.check((b"SET", b"a", b"1")) is not None
