@@ -75,6 +75,7 @@ command(
     "RAFT SERVE",
     "0.3.0",
     "Let this restored shard serve its slots although there is no other shard to meet",
+    known_level=7,
 )
 command(
     "RAFT FOUND WITHOUT address ...",
