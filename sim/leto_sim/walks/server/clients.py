@@ -253,6 +253,12 @@ class Clients:
         connection.queue(self._queue.create_push())
         connection.flush()
 
+    def pop_job(self, rng: Random, machine: ServerMachine) -> None:
+        """Start a blocking pop from the job list, on a new connection to `machine`."""
+        connection = self._connect(machine).connection
+        connection.queue(self._queue.create_pop(rng))
+        connection.flush()
+
     @property
     def committed_states(self) -> Sequence[KeyValueMachine]:
         """The state of each shard according to its committed log."""

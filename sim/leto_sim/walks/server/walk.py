@@ -235,7 +235,7 @@ class ShardWalk(ServerWalk):
         return WalkedShards(sharded_scenario(scenario), traced=traced)
 
     def _remove_memory_limit(self) -> None:
-        """Remove the limit through every node, because each shard has its own."""
+        """Remove the limit through every node, so that no shard keeps it."""
         for machine in self._cluster.machines:
             self._run.execute(words("CONFIG SET maxmemory 0"), [machine.client_address])
 
@@ -263,14 +263,18 @@ class ShardWalk(ServerWalk):
 
     @action(share=0.5, weight=6)
     def push_and_unblock(self, rng: Random) -> None:
-        """Push a job, and at about the same time send CLIENT UNBLOCK for each blocked client."""
+        """Push a job, and at about the same time send CLIENT UNBLOCK for each blocked client.
+
+        A new client starts a blocking pop, so that the next call has one to unblock.
+        """
         for machine in self._cluster.machines:
             node = machine.incarnation
             for client in list(node.server.status.clients.connected.values()) if node else ():
                 if client.blocked is not None and client.client_mode is ClientMode.PLAIN:
                     self._clients.push_job(self._choose_server(rng))
                     unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client.id}")
-                    self._cluster.scheduler.after(rng.randrange(10 * MS), unblock)
+                    self._cluster.scheduler.after(rng.randrange(4 * MS), unblock)
+        self._clients.pop_job(rng, self._choose_server(rng))
 
     @action(share=0.3)
     def change_splitting_node(self, rng: Random) -> None:

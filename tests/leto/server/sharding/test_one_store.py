@@ -199,17 +199,17 @@ def test_a_message_in_the_entry_of_a_split_arrives_once(store, lower, world):
     subscriber = world.client(new)
     subscriber.execute("SUBSCRIBE news")
     world.client(lower).send("RAFT SPLIT 8192 id2")
-    submit = lower.log.batches.submit
+    world.run(20)
+    lower.holds_disk = True  # so that the second message waits in the batch that gets the split
 
-    def submit_with_message(requests, *args, **kwargs):
-        if b"DIVIDE" in requests[-1]:
-            submit([(b"PUBLISH", b"news", b"hello")])
-        return submit(requests, *args, **kwargs)
-
-    lower.log.batches.submit = submit_with_message
+    for message in b"first", b"second":
+        lower.log.batches.submit([(b"PUBLISH", b"news", message)])
+        world.client(lower)
+    world.run(100)
+    lower.release_disk()
     world.run(1_000)
 
-    assert [(b"message", b"news", b"hello")] == subscriber.received()
+    assert [b"first", b"second"] == [message[2] for message in subscriber.received()]
 
 
 # --- whole answers ---
