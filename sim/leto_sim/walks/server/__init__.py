@@ -9,7 +9,7 @@ They use the simulated network, the disks and the checkers of `leto_sim.server_l
 - `operator`: the operator who changes the membership at any time.
 - `connection`: a client's connection, and the rules for any reply.
 - `operations`: the commands that clients send, and the ways to wrap them.
-- `twin`: the reference model that predicts each reply.
+- `reference`: the model that predicts each reply.
 - `client`, `clients`: the rules for one client's replies, and for all clients in the end.
 - `eviction`: the settings for eviction, and the rules for evicted keys.
 - `queue`: the rules for blocking pops.

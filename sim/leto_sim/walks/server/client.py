@@ -1,10 +1,10 @@
 """A simulated Redis client that checks all that it receives against a reference model.
-The model (the twin) records a new state after each committed change. A position is an index
+The model records a new state after each committed change. A position is an index
 into that list of states. A failed check raises `PropertyViolated`, which fails the test run.
 
 Invariants:
-    1. The reply to a write is the twin's reply at the write's position.
-    2. The reply to a read is the twin's reply in some state that is no older than what was
+    1. The reply to a write is the model's reply at the write's position.
+    2. The reply to a read is the model's reply in some state that is no older than what was
        committed when the read was sent.
     3. A connection's operations take effect in the order in which they were sent, also across
        shards.
@@ -34,10 +34,12 @@ from leto_sim.server_level.reply_checker import (
 )
 from leto_sim.walks.server.connection import Call, Connection, words
 from leto_sim.walks.server.operations import CHANNEL, Operation, Wrapping
-from leto_sim.walks.server.twin import TIME_SLACK_MS, Twin
+from leto_sim.walks.server.reference import TIME_SLACK_MS, ReferenceModel
 from leto_sim.world.result import PropertyViolated
 
-REPLY_MATCHES_TWIN: Final = "each reply is what a plain machine answers at that place in the log"
+REPLY_MATCHES_REFERENCE: Final = (
+    "each reply is what a plain machine answers at that place in the log"
+)
 READS_ARE_CURRENT: Final = "a read sees all that was committed before it was sent"
 WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
 ACCESS_CONTROLLED: Final = "a user is served only while its rules allow it"
@@ -95,13 +97,13 @@ class _Attempt:
 
 
 class Client:
-    """A connection that sends operations, and checks their replies against the twin."""
+    """A connection that sends operations, and checks their replies against the reference model."""
 
     def __init__(
         self,
         cluster: ServerCluster,
         machine: ServerMachine,
-        twin: Twin,
+        model: ReferenceModel,
         db_index: int,
         features: Sequence[Feature],
     ) -> None:
@@ -110,7 +112,7 @@ class Client:
         Args:
             cluster: The simulated cluster.
             machine: The simulated host of the server.
-            twin: The reference model. A position is an index into its list of states.
+            model: The reference model. A position is an index into its list of states.
             db_index: The database to select.
             features: The modes to enable, such as client-side caching or a subscription.
         """
@@ -118,8 +120,8 @@ class Client:
         self.db_index = db_index
         self.features = features
         self.result_count = 0
-        self._cluster, self._twin = cluster, twin
-        self._position = 0  # the twin's position that the last operation read or wrote
+        self._cluster, self._model = cluster, model
+        self._position = 0  # the reference model's position that the last operation read or wrote
         # A read of the watched key, and the replies that it may have had at the time of WATCH.
         self._watched: tuple[Request, Sequence[Reply]] | None = None
         self._cache: dict[Request, Reply] = {}
@@ -152,7 +154,7 @@ class Client:
         self.is_ready = True
         self.connection.flush()
         if Feature.SUBSCRIPTION in self.features:
-            self._subscribed_at = len(self._twin.messages)
+            self._subscribed_at = len(self._model.messages)
 
     # --- Sending ---
 
@@ -191,7 +193,7 @@ class Client:
 
         def on_replies(replies: Sequence[Reply]) -> None:
             """Record the replies that the read may have had when WATCH took effect."""
-            states = self._twin.states[attempt.committed_position :]
+            states = self._model.states[attempt.committed_position :]
             possible_replies = [state.replies[self.db_index, command] for state in states]
             while possible_replies and possible_replies[-1] != replies[0]:
                 possible_replies.pop()  # WATCH took effect no later than the read
@@ -215,9 +217,9 @@ class Client:
         applied_index = (
             incarnation.status.last_applied if incarnation and incarnation.has_started else 0
         )
-        attempt.committed_position = self._twin.position
-        attempt.node_applied_position = self._twin.position_at(applied_index)
-        later_states = self._twin.states[attempt.node_applied_position :]
+        attempt.committed_position = self._model.position
+        attempt.node_applied_position = self._model.position_at(applied_index)
+        later_states = self._model.states[attempt.node_applied_position :]
         attempt.outdated = [
             (read, cached_reply)
             for read, cached_reply in self._cache.items()
@@ -225,13 +227,13 @@ class Client:
         ]
         # Only under the first leader is the time in the log close to the true time: a new leader's
         # timestamps may lag a little behind its predecessor's.
-        if self._cluster.checker_set.elections == 1 and self._twin.true_time_ms is not None:
-            attempt.true_time_ms = self._twin.true_time_ms() - TIME_SLACK_MS
+        if self._cluster.checker_set.elections == 1 and self._model.true_time_ms is not None:
+            attempt.true_time_ms = self._model.true_time_ms() - TIME_SLACK_MS
 
     # --- Judging replies ---
 
     def _on_replies(self, attempt: _Attempt, replies: Sequence[Reply]) -> None:
-        """Check the replies to an attempt against the twin, and cache the results of reads.
+        """Check the replies to an attempt against the model, and cache the results of reads.
 
         A rejected operation must never be applied. An unknown outcome, such as a timeout, permits
         anything.
@@ -254,7 +256,7 @@ class Client:
             return
         results = operation.results_in(reply)
         if type(results) is not tuple or len(results) != len(operation.commands):
-            raise self._violation(REPLY_MATCHES_TWIN, operation, repr(reply))
+            raise self._violation(REPLY_MATCHES_REFERENCE, operation, repr(reply))
         start_position = (self._check_write if operation.writes else self._check_read)(
             attempt, results
         )
@@ -279,7 +281,7 @@ class Client:
             # PUBLISH counts the subscribers of one node.
             if result != expected and not (command[0] == b"PUBLISH" and type(result) is int):
                 raise self._violation(
-                    REPLY_MATCHES_TWIN, operation, f"{result!r}, not {expected!r}"
+                    REPLY_MATCHES_REFERENCE, operation, f"{result!r}, not {expected!r}"
                 )
         if position <= self._position and not attempt.is_retry:
             explanation = f"{results}, which precedes what the connection has sent before"
@@ -294,7 +296,7 @@ class Client:
         reads, than what was committed at the time of sending. Return the position (the index in the
         model's list of states) of the oldest such state.
         """
-        operation, states = attempt.operation, self._twin.states
+        operation, states = attempt.operation, self._model.states
         reads_and_results = [*zip(operation.commands, results, strict=True)]
 
         def matches_results(position: int) -> bool:
@@ -312,7 +314,9 @@ class Client:
             return position
         newest_match = next(filter(matches_results, reversed(range(len(states)))), None)
         if newest_match is None:
-            raise self._violation(REPLY_MATCHES_TWIN, operation, f"{results}, which fits no state")
+            raise self._violation(
+                REPLY_MATCHES_REFERENCE, operation, f"{results}, which fits no state"
+            )
         rule = READS_ARE_CURRENT if newest_match < committed_min else IN_CLIENT_ORDER
         explanation = f"{results}, which was outdated by entry {states[newest_match + 1].index}"
         raise self._violation(rule, operation, explanation)
@@ -326,7 +330,7 @@ class Client:
         operation = attempt.operation
         keys = [(operation.db_index, key) for key in operation.keys]
         for position in positions:
-            expiries_ms = self._twin.states[position].expiries_ms
+            expiries_ms = self._model.states[position].expiries_ms
             if all(expiries_ms[key] > attempt.true_time_ms for key in keys if key in expiries_ms):
                 return
         raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
@@ -339,7 +343,7 @@ class Client:
         """
         if attempt.is_watched and attempt.operation.writes and self._watched is not None:
             read, replies_at_watch = self._watched
-            current_reply = self._twin.states[position].replies[self.db_index, read]
+            current_reply = self._model.states[position].replies[self.db_index, read]
             if current_reply not in replies_at_watch:
                 explanation = (
                     f"results, although {replies_at_watch[-1]!r} has become {current_reply!r}"
@@ -368,7 +372,7 @@ class Client:
             if operation.writes
             else max(attempt.node_applied_position, position)
         )
-        if not any(state.admits_guest for state in self._twin.states[oldest_state_index:]):
+        if not any(state.admits_guest for state in self._model.states[oldest_state_index:]):
             raise self._violation(ACCESS_CONTROLLED, operation, "results, as the guest")
 
     def _violation(self, rule: str, operation: Operation, outcome: str) -> PropertyViolated:
@@ -397,7 +401,7 @@ class Client:
                 if read[1] not in keys
             }
             return
-        messages, index = self._twin.messages, self._next_message
+        messages, index = self._model.messages, self._next_message
         if index is None:  # the first message may be any up to the first after SUBSCRIBE's reply
             latest = len(messages) if self._subscribed_at is None else self._subscribed_at
             earlier = messages[: latest + 1]
@@ -410,13 +414,13 @@ class Client:
 
     def missing_pushes(self) -> Sequence[str]:
         """Describe the invalidations and messages that the client has yet to receive."""
-        current_replies, name = self._twin.states[-1].replies, self.connection.machine.name
+        current_replies, name = self._model.states[-1].replies, self.connection.machine.name
         missing = [
             f"a client of {name} has cached {cached_reply!r} for {b' '.join(read)!r}"
             for read, cached_reply in self._cache.items()
             if cached_reply != current_replies[self.db_index, read]
         ]
         if self._subscribed_at is not None:
-            undelivered = self._twin.messages[self._next_message or self._subscribed_at :]
+            undelivered = self._model.messages[self._next_message or self._subscribed_at :]
             missing += [f"a subscriber at {name} lacks {message!r}" for message in undelivered[:1]]
         return missing if self.connection.is_open and not self.connection.is_leaving else ()

@@ -1,5 +1,5 @@
 """The simulated Redis clients of a random walk (a short randomized test run), and final checks.
-Their replies are compared with a reference model (the twin), which executes the committed log.
+Their replies are compared with a reference model, which executes the committed log.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,7 +22,7 @@ from leto_sim.walks.server.cluster import WalkedServers
 from leto_sim.walks.server.connection import Call
 from leto_sim.walks.server.one_store import create_key_listing
 from leto_sim.walks.server.operations import Operation, Workload, Wrapping
-from leto_sim.walks.server.twin import LogReplay, Twin
+from leto_sim.walks.server.reference import LogReplay, ReferenceModel
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
@@ -40,7 +40,7 @@ class _Session:
 
 
 class Clients:
-    """The clients, their operations, and the twin that follows the committed log."""
+    """The clients, their operations, and the reference model that follows the committed log."""
 
     def __init__(self, run: WalkedServers, *, trusts_clocks: bool) -> None:
         """Draw the workload and the connection features from the seed, and observe the cluster.
@@ -48,8 +48,8 @@ class Clients:
         With `trusts_clocks`, all simulated clocks are right, so expiry is checked against the true
         time.
 
-        The reference model (the twin) is updated whenever the cluster commits entries. The
-        scenario's `divisions` are its planned shard splits.
+        The reference model is updated whenever the cluster commits entries. The scenario's
+        `divisions` are its planned shard splits.
         """
         self._trusts_clocks = trusts_clocks
         self._run, self._cluster = run, run.cluster
@@ -76,17 +76,17 @@ class Clients:
     # --- Following the log ---
 
     def _reset_model(self, entries: Sequence[Entry]) -> None:
-        """Start a new reference model (twin), and replay the committed `entries` into it.
+        """Start a new reference model, and replay the committed `entries` into it.
 
         Also forget the record of the job queue's pushes and pops, and the clients' shared session.
         """
         true_time_ms = self._true_time_ms if self._trusts_clocks else None
-        self._twin = Twin(self._workload, self._operations.get, true_time_ms)
+        self._model = ReferenceModel(self._workload, self._operations.get, true_time_ms)
         self._logs = [LogReplay()]  # one for each shard, in the order of their creation
         self._queue = queue.Queue()
         self._session: _Session | None = None
         for entry in entries:
-            self._twin.apply(entry, self._logs[0])
+            self._model.apply(entry, self._logs[0])
 
     def _true_time_ms(self) -> int:
         """Return the current Unix time according to a simulated clock without any error."""
@@ -123,7 +123,7 @@ class Clients:
             )
             if has_last_committed and node_log.before_log.index <= len(log.entries):
                 for entry in node_log.entries_between(len(log.entries), last_committed.index):
-                    self._twin.apply(entry, log)
+                    self._model.apply(entry, log)
                 return
 
     def _on_forced_recovery(self, last_kept_index: Index) -> None:
@@ -157,7 +157,7 @@ class Clients:
         self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
     ) -> Client:
         """Create a client that connects to `machine`, and register it for the final checks."""
-        self._all_clients.append(Client(self._cluster, machine, self._twin, db_index, features))
+        self._all_clients.append(Client(self._cluster, machine, self._model, db_index, features))
         return self._all_clients[-1]
 
     def _draw_operation(
@@ -245,7 +245,7 @@ class Clients:
 
     def queue_key_listing(self, rng: Random, client: Client) -> None:
         """Queue KEYS or SCAN, which must cover all shards."""
-        client.connection.queue(create_key_listing(rng, self._twin))
+        client.connection.queue(create_key_listing(rng, self._model))
 
     def push_job(self, machine: ServerMachine) -> None:
         """Push a job to the list, on a new connection to `machine`."""

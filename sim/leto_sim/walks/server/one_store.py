@@ -13,7 +13,7 @@ from leto.kv import KeyValueMachine
 from leto.resp import ErrorReply, Reply
 from leto_sim.server_level.redis_client import flatten_reply
 from leto_sim.walks.server.connection import Call, words
-from leto_sim.walks.server.twin import Twin
+from leto_sim.walks.server.reference import ReferenceModel
 from leto_sim.world.result import PropertyViolated
 
 LISTS_ALL_KEYS: Final = "a standalone node lists the keys of all shards"
@@ -48,18 +48,18 @@ class SharedUsers:
         )
 
 
-def create_key_listing(rng: Random, twin: Twin) -> Call:
+def create_key_listing(rng: Random, model: ReferenceModel) -> Call:
     """Return a call that lists all keys and checks the reply. The caller sends it."""
     first_position = 0
 
     def on_sent() -> None:
         nonlocal first_position
-        first_position = twin.position
+        first_position = model.position
 
     def on_replies(replies: Sequence[Reply]) -> None:
         if isinstance(replies[0], ErrorReply):
             return
-        listed, states = list(flatten_reply(replies[0])), twin.states[first_position:]
+        listed, states = list(flatten_reply(replies[0])), model.states[first_position:]
         for db_index, read in states[0].replies:
             has_existed = all(state.replies[db_index, read] for state in states)
             if has_existed and listed.count(read[1]) != 1:

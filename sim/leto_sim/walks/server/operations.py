@@ -1,6 +1,6 @@
 """The random Redis operations that simulated clients send in one randomized test run.
 An operation is a few commands that take effect atomically. Its unique token appears in all of
-its writes, so that the reference model (the twin) can find it in the log.
+its writes, so that the reference model can find it in the log.
 
 The commands have the same replies in RESP2, RESP3 and Lua. The `kv-walk` covers all other commands.
 """
@@ -51,7 +51,7 @@ class Wrapping(Enum):
 @attrs.define(eq=False, kw_only=True)
 class Operation:
     """Commands that take effect atomically, and what is known about their outcome.
-    A position is an index into the twin's list of states.
+    A position is an index into the reference model's list of states.
     """
 
     token: bytes
@@ -61,7 +61,7 @@ class Operation:
     wrapping: Wrapping
     writes: bool
     position: int | None = None  # of the state that its writes have led to
-    results: Sequence[Reply] = ()  # the twin's replies, once it has a position
+    results: Sequence[Reply] = ()  # the reference model's replies, once it has a position
     rejection: Reply = None  # the reply that said that it would never be applied
 
     def __str__(self) -> str:

@@ -19,7 +19,7 @@ from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, decode_reply, encode
 from leto_sim.server_level.applications.blocking_workers import POPPED_ONCE
 from leto_sim.server_level.redis_client import flatten_reply
 from leto_sim.server_level.reply_checker import RequestOutcome
-from leto_sim.walks.server.client import REPLY_MATCHES_TWIN, outcome_of
+from leto_sim.walks.server.client import REPLY_MATCHES_REFERENCE, outcome_of
 from leto_sim.walks.server.connection import Call, words
 from leto_sim.world.result import PropertyViolated
 
@@ -75,7 +75,9 @@ class Queue:
                 self.unresolved_pops.remove(call)
             has_result = outcome is RequestOutcome.ACKNOWLEDGED and reply not in (None, NULL_ARRAY)
             if has_result and len(_jobs_in(reply)) != 1:
-                raise PropertyViolated(REPLY_MATCHES_TWIN, f"{request} is answered with {reply!r}")
+                raise PropertyViolated(
+                    REPLY_MATCHES_REFERENCE, f"{request} is answered with {reply!r}"
+                )
             self._received.update(_jobs_in(reply))
 
         call = Call([request], on_replies)

@@ -34,7 +34,7 @@ from leto_sim.walks.server.limits import (
 )
 from leto_sim.walks.server.one_store import SharedUsers
 from leto_sim.walks.server.operations import Wrapping
-from leto_sim.walks.server.twin import GRANT
+from leto_sim.walks.server.reference import GRANT
 from leto_sim.walks.walk import action
 from leto_sim.world.time import MS
 

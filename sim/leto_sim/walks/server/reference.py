@@ -1,8 +1,8 @@
-"""The twin: a reference model that predicts the reply to each operation of simulated clients.
+"""A reference model that predicts the reply to each operation of simulated clients.
 It executes the operations in the order of the committed log, and after each change records
 the replies to all possible reads as a new state. A position is an index into those states.
 
-The twin executes the commands as the client has sent them, one by one, and never sees a script, a
+The model executes the commands as the client has sent them, one by one, and never sees a script, a
 transaction, a session or a snapshot.
 
 Invariants:
@@ -80,7 +80,7 @@ class LogReplay:
         return self.machine.apply(request, timestamp_ms)
 
 
-class Twin:
+class ReferenceModel:
     """The reference model, with the list of states that the committed operations have led to."""
 
     def __init__(
