@@ -164,7 +164,9 @@ class LeaderFinder:
         matches = [leader for leader in leaders if name in leader.members]
         if matches:
             return max(matches, key=lambda leader: leader.first_slot)
-        if not leaders or len(leaders) < int(leaders[0].info.get("groups", 1)):
+        # Right after a split, only the shard that has split may know of the new one.
+        shard_count = max([int(leader.info.get("groups", 1)) for leader in leaders], default=1)
+        if len(leaders) < shard_count:
             raise RetryLater(f"waiting for a leader in the shard of {name}")
         names = ", ".join(sorted([member for leader in leaders for member in leader.members]))
         raise NoSuchMember(f"no node is named '{name}': the members are {names}")
