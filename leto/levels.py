@@ -120,6 +120,9 @@ PORTABLE_PRODUCERS_LEVEL: Final = 7
 ORDERED_SCANS_LEVEL: Final = 7
 """ZSCAN of a small sorted set, and SSCAN of a small set of integers, give one sorted reply."""
 
+NAMED_DENIALS_LEVEL: Final = 7
+"""The ACL errors of scripts and sessions have the texts of Redis 7.4, which name the user."""
+
 
 def level_of_version(version: str) -> int:
     """Return the command level that is needed for the commands that `version` introduced.

@@ -41,7 +41,7 @@ from leto_adapters.commands import ALIASES, COMMANDS
 from leto_adapters.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.disk import SWITCH_INTERVAL_S
 from leto_adapters.gc_control import collect_garbage_between_turns
-from leto_adapters.listening import CannotListen, listen
+from leto_adapters.listening import CannotListen, listen, listen_on_unix_socket
 from leto_adapters.logs import LogThread, format_exit_message, write, write_exit_message
 from leto_adapters.option_values import (
     FileMissing,
@@ -134,7 +134,7 @@ def run_node(
     """
     with ExitStack() as exit_stack:
         listeners = {
-            Port.CLIENT: _listen("-listen", settings.listen_address, exit_stack),
+            Port.CLIENT: _listen_for_clients(settings, exit_stack),
             Port.PEER: _listen("-raftbind", settings.peer_bind_address, exit_stack),
         }
         http_sockets = _listen("-http", http, exit_stack) if http else []
@@ -250,9 +250,26 @@ def _listen(flag: str, address: Address, exit_stack: ExitStack) -> Sequence[sock
     try:
         return [exit_stack.enter_context(sock) for sock in listen(address)]
     except CannotListen as error:
-        exit_code = EXIT_TEMPORARY_FAILURE if error.may_pass else EXIT_WRONG_FLAGS
-        exit_code = EXIT_PORT_USED if error.in_use else exit_code
-        raise CannotStart(f"{error}; choose another {flag}", exit_code) from error
+        raise _explain_listen_failure(flag, error) from error
+
+
+def _listen_for_clients(settings: Settings, exit_stack: ExitStack) -> Sequence[socket.socket]:
+    """Listen on `-listen` and on any `-unixsocket`; otherwise like `_listen`."""
+    tcp_sockets = _listen("-listen", settings.listen_address, exit_stack)
+    if not settings.unix_socket:
+        return tcp_sockets
+    listener = listen_on_unix_socket(settings.unix_socket, settings.unix_socket_mode)
+    try:
+        return [*tcp_sockets, exit_stack.enter_context(listener)]
+    except CannotListen as error:
+        raise _explain_listen_failure("-unixsocket", error) from error
+
+
+def _explain_listen_failure(flag: str, error: CannotListen) -> CannotStart:
+    """Return the startup error, with its exit code, for a flag whose address cannot be bound."""
+    exit_code = EXIT_TEMPORARY_FAILURE if error.may_pass else EXIT_WRONG_FLAGS
+    exit_code = EXIT_PORT_USED if error.in_use else exit_code
+    return CannotStart(f"{error}; choose another {flag}", exit_code)
 
 
 def _open_directory(path: Path) -> DataDirectory:
@@ -273,10 +290,11 @@ def _format_banner(settings: Settings, directory: DataDirectory, tls: Tls | None
     address = settings.listen_address
     host_flag = f" -h {address.host}" if address.has_specific_host else ""
     tls_flags = f" --tls --cacert {tls.authority}" if tls is not None else ""
+    unix_socket = f" and {settings.unix_socket}" if settings.unix_socket else ""
     return "\n".join(
         (
             f"leto {settings.version}: node {settings.name}, process {os.getpid()}",
-            f"clients on {address}, peers on {settings.peer_bind_address}",
+            f"clients on {address}{unix_socket}, peers on {settings.peer_bind_address}",
             f"data in {directory.path.resolve()}",
             f"try: redis-cli{host_flag} -p {address.port}{tls_flags}",
         )

@@ -1,4 +1,4 @@
-"""One TCP connection, which reports its events (`Fact` objects) to the sans-IO server.
+"""One TCP or Unix connection, which reports its events (`Fact` objects) to the sans-IO server.
 
 The runtime decides when the events are handled, and `leto.server` interprets the bytes.
 
@@ -56,7 +56,7 @@ LARGE_OUTPUT_BYTES: Final = 1 << 20
 
 
 class Connection(asyncio.Protocol):
-    """An accepted or dialled TCP connection.
+    """An accepted or dialled connection.
 
     A client's connection (`is_client`) stays open for replies after the client has half-closed it.
     """
@@ -111,12 +111,12 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Configure the transport and report the new connection to `on_opened`."""
-        self.transport = cast("asyncio.Transport", transport)  # always true for TCP
+        self.transport = cast("asyncio.Transport", transport)  # true for all stream sockets
         # With a limit of 0, asyncio calls `resume_writing` whenever its buffer has drained
         # completely. The server enforces the real output limits itself.
         self.transport.set_write_buffer_limits(high=0)
         sock: socket.socket = transport.get_extra_info("socket")
-        with suppress(OSError):  # already disconnected; the transport will report it
+        with suppress(OSError):  # a Unix socket, or a disconnect that the transport will report
             _enable_keepalive(sock, self._keepalive_s)
         self._on_opened(self, self._format_endpoint("sockname"), self._format_endpoint("peername"))
 
@@ -159,7 +159,7 @@ class Connection(asyncio.Protocol):
         """
         if _CORK is not None and self._is_open:
             sock: socket.socket = self.transport.get_extra_info("socket")
-            with suppress(OSError):  # the client has disconnected
+            with suppress(OSError):  # a Unix socket, or the client has disconnected
                 sock.setsockopt(socket.IPPROTO_TCP, _CORK, 1)
 
     def transmit(self, data: bytes) -> None:
@@ -254,7 +254,13 @@ class Connection(asyncio.Protocol):
             self.transport.resume_reading()
 
     def _format_endpoint(self, info_name: str) -> str:
-        """Format the "sockname" or "peername" as `host:port`, or `unknown:0` if it is gone."""
+        """Format the "sockname" or "peername" as `host:port`, or `unknown:0` if it is gone.
+
+        The client of a Unix socket has no name, so both ends are `path:0`, as in Redis.
+        """
+        local_name = self.transport.get_extra_info("sockname")
+        if isinstance(local_name, str):
+            return f"{local_name}:0"
         address = cast("SocketAddress | None", self.transport.get_extra_info(info_name))
         return str(Address(host_of(address), address[1])) if address else "unknown:0"
 

@@ -1,12 +1,16 @@
 """Binding of a node's listening sockets.
 
-An empty host means all interfaces: IPv4, and IPv6 if it is available.
+An empty host means all interfaces: IPv4, and IPv6 if it is available. A Unix socket's file exists
+only while the node listens, unless the process is killed; the next start then replaces it.
 """
 
 import errno
+import os
 import socket
+import stat
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 from leto.server.addresses import Address
 
@@ -56,6 +60,59 @@ def listen(address: Address) -> Sequence[socket.socket]:
             ) from error
         exit_stack.pop_all()
     return sockets
+
+
+@contextmanager
+def listen_on_unix_socket(path: str, mode: int) -> Iterator[socket.socket]:
+    """Listen on a Unix socket with the permission bits `mode`, and remove its file afterwards.
+
+    Raises:
+        CannotListen: Another process listens there, or the file cannot be created.
+    """
+    file = Path(path).absolute()
+    with ExitStack() as exit_stack:
+        sock = exit_stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        try:
+            _remove_stale_socket(path)
+            sock.bind(path)
+            exit_stack.callback(_remove_own_socket, file, file.lstat())
+            file.chmod(mode)  # nobody can connect before `listen`
+            sock.listen(BACKLOG)
+        except OSError as error:
+            raise CannotListen(
+                f"cannot listen on {path}: {error.strerror or error}",
+                in_use=error.errno == errno.EADDRINUSE,
+            ) from error
+        yield sock
+
+
+def _remove_stale_socket(path: str) -> None:
+    """Remove the socket file that a killed process has left at `path`, if there is one.
+
+    Raises:
+        CannotListen: The file is not a socket, or a process still listens on it.
+    """
+    file = Path(path)
+    if not os.path.lexists(file):
+        return
+    if not stat.S_ISSOCK(file.lstat().st_mode):
+        raise CannotListen(f"cannot listen on {path}: it exists and is not a socket", in_use=False)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        probe.setblocking(False)  # noqa: FBT003 - positional only
+        try:
+            with suppress(BlockingIOError):  # the listener's backlog is full
+                probe.connect(path)
+        except ConnectionRefusedError:
+            file.unlink()
+            return
+    raise CannotListen(f"cannot listen on {path}: the socket is in use", in_use=True)
+
+
+def _remove_own_socket(file: Path, created: os.stat_result) -> None:
+    """Remove the socket file, unless another process has put its own there in the meantime."""
+    with suppress(OSError):
+        if os.path.samestat(created, file.lstat()):
+            file.unlink()
 
 
 def _hosts(address: Address) -> Iterator[str]:

@@ -4,6 +4,7 @@ An error for an invalid value shows the correct syntax. `options` collects the v
 sources, and `leto.server.settings` validates their combination.
 """
 
+import re
 import string
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
@@ -66,6 +67,8 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             reads=reads,
             writes=writes,
             standalone=_parse_yes_no(flags, "standalone"),
+            unix_socket=_parse_socket_path(flags["unixsocket"]),
+            unix_socket_mode=_parse_socket_mode(flags["unixsocketperm"]),
             secret=secrets[0] if secrets else "",
             also_secrets=secrets[1:],
             secret_optional=_parse_yes_no(flags, "secret-optional"),
@@ -104,6 +107,20 @@ def _parse_yes_no(flags: Mapping[str, str], name: str) -> bool:
     if flags[name] not in {"yes", "no"}:
         raise WrongOption(f"-{name} {flags[name]!r} is neither yes nor no")
     return flags[name] == "yes"
+
+
+def _parse_socket_path(text: str) -> str:
+    """Validate `-unixsocket`, which replies such as that of MONITOR show within one line."""
+    if not text.isprintable():
+        raise WrongOption(f"-unixsocket {text!r} contains a character that is not printable")
+    return text
+
+
+def _parse_socket_mode(text: str) -> int:
+    """Parse `-unixsocketperm` into permission bits."""
+    if not re.fullmatch("0?[0-7]{3}", text):
+        raise WrongOption(f"-unixsocketperm {text!r} is not three octal digits, such as 770")
+    return int(text, 8)
 
 
 def _parse_size_flag(flags: Mapping[str, str], name: str, examples: str) -> int:

@@ -112,6 +112,8 @@ FLAGS: Final = (
     Flag("tls-cert", "certificate of this node; with -tls-key and -tls-ca, both ports use TLS"),
     Flag("tls-key", "private key of this node"),
     Flag("tls-optional", "yes: accept connections without TLS, while you introduce it", "no"),
+    Flag("unixsocket", "path of a Unix socket on which clients can also connect, without TLS"),
+    Flag("unixsocketperm", "permissions of the Unix socket, in octal", "700"),
     Flag(
         "watchdog",
         "end the process if its event loop has not run for this long; 0: never",

@@ -116,9 +116,9 @@ class Runtime:
             self.post_fact(Started(self._directory.files()))
             for port, sockets in self._listeners.items():
                 for sock in sockets:
-                    server = await self._loop.create_server(
-                        self._protocol_factory(port), sock=sock, backlog=BACKLOG
-                    )
+                    is_unix_socket = sock.family == socket.AF_UNIX
+                    factory = self._protocol_factory(port, is_unix_socket=is_unix_socket)
+                    server = await self._loop.create_server(factory, sock=sock, backlog=BACKLOG)
                     servers.append(server)
             return await self._stop_future
         finally:
@@ -171,21 +171,28 @@ class Runtime:
 
     # --- connections ---------------------------------------------------------------------
 
-    def _protocol_factory(self, port: Port) -> Callable[[], asyncio.Protocol]:
-        """Return the factory of asyncio protocols for connections accepted on `port`."""
+    def _protocol_factory(
+        self, port: Port, *, is_unix_socket: bool
+    ) -> Callable[[], asyncio.Protocol]:
+        """Return the factory of asyncio protocols for connections accepted on `port`.
+
+        As in Redis, a Unix socket never uses TLS. The permissions of its file protect it.
+        """
+        tls = None if is_unix_socket else self._tls
 
         def on_opened(connection: Connection, local: str, remote: str) -> None:
             """Register an accepted connection, and report it to the program."""
             self._connections[connection.id] = connection
-            is_encrypted = self._tls is not None
-            self.post_fact(ConnectionAccepted(connection.id, port, local, remote, is_encrypted))
+            is_encrypted = tls is not None
+            self.post_fact(
+                ConnectionAccepted(connection.id, port, local, remote, is_encrypted, is_unix_socket)
+            )
             if self._has_closed:  # accepted just as the listeners were closing
                 connection.close(abort=True)
 
         def accept() -> Connection:
             return self._new_connection(on_opened, is_client=port is Port.CLIENT)
 
-        tls = self._tls
         if tls is None:
             return accept
         return lambda: AcceptedStream(accept(), tls, port, self._handshakes)

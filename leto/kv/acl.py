@@ -73,33 +73,42 @@ class Denial:
     reason: str
     name: bytes
 
-    @property
-    def error_in_script(self) -> ErrorReply:
-        """The error reply for a command that a script called."""
+    def describe(self, username: bytes) -> str:
+        """Say what is denied to whom, as ACL DRYRUN does."""
+        verb = "run" if self.reason == "command" else "access"
+        user, name = [text.decode("utf-8", "surrogateescape") for text in (username, self.name)]
+        return f"User {user} has no permissions to {verb} the '{name}' {self.reason}"
+
+    def error(self, username: bytes) -> ErrorReply:
+        """Return the error reply for a command that a client sent."""
+        return self._error_with_prefix("NOPERM", username)
+
+    def error_in_script(self, username: bytes) -> ErrorReply:
+        """Return the error reply for a command that a script called."""
+        return self._error_with_prefix("ERR ACL failure in script:", username)
+
+    def legacy_error_in_script(self) -> ErrorReply:
+        """Return the error reply for a script's command below `NAMED_DENIALS_LEVEL`."""
         if self.reason == "option":
-            return self.error
+            return self._sort_option_error()
         return ErrorReply(
             f"ERR The user executing the script can't {_SCRIPT_DENIAL_TEXTS[self.reason]}"
         )
 
-    def __str__(self) -> str:
-        verb = "run" if self.reason == "command" else "access"
-        name_text = self.name.decode("utf-8", "surrogateescape")
-        return f"This user has no permissions to {verb} the '{name_text}' {self.reason}"
-
-    @property
-    def error(self) -> ErrorReply:
-        """The error reply for a command that a client sent."""
-        if self.reason == "option":  # a pattern in BY or GET could read any key
-            option = self.name.decode()
-            return ErrorReply(
-                f"ERR {option} option of SORT denied due to insufficient ACL permissions."
-            )
+    def _error_with_prefix(self, prefix: str, username: bytes) -> ErrorReply:
+        """Build the error reply. As in Redis, it does not reveal which key or channel is denied."""
+        if self.reason == "option":
+            return self._sort_option_error()
         if self.reason == "command":
-            action = f"run the '{self.name.decode()}' command"
-        else:
-            action = f"access one of the {self.reason}s used as arguments"
-        return ErrorReply(f"NOPERM this user has no permissions to {action}")
+            return ErrorReply(f"{prefix} {self.describe(username)}")
+        return ErrorReply(f"{prefix} No permissions to access a {self.reason}")
+
+    def _sort_option_error(self) -> ErrorReply:
+        """Build the error for BY or GET of SORT, whose pattern could read any key."""
+        option = self.name.decode()
+        return ErrorReply(
+            f"ERR {option} option of SORT denied due to insufficient ACL permissions."
+        )
 
 
 class InvalidRule(ValueError):

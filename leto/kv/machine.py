@@ -282,8 +282,13 @@ class KeyValueMachine(KeyValueState):
             # get the same ACL check for SORT as in the release that wrote it.
             if self._fork_recorder is None and self.command_level < EXACT_SORT_CHECK_LEVEL:
                 acl_user = acl_user.with_legacy_sort_check()
-            execute = AsUser(acl_user, partial(_pass_user_to_scripts, username, execute))
+            execute = self._restricted_to_user(execute, username, acl_user)
         return execute
+
+    def _restricted_to_user(self, execute: Execute, username: bytes, user: User) -> Execute:
+        """Wrap `execute` so that it enforces the user's ACL rules, also in nested scripts."""
+        execute = partial(_pass_user_to_scripts, username, execute)
+        return AsUser(user, username, self.command_level, execute)
 
     def _restricted_to_shard(self, execute: Execute) -> Execute:
         """Wrap `execute` so that it rejects the keys of other shards, if there are any."""
@@ -480,10 +485,8 @@ class KeyValueMachine(KeyValueState):
         if command.group == "scripting":
             execute = self._restricted_to_shard(partial(self._read_to_end, unix_ms))
             if username is not None:
-                execute = AsUser(
-                    self.users[username] or User(),
-                    partial(_pass_user_to_scripts, username, execute),
-                )
+                user = self.users[username] or User()
+                execute = self._restricted_to_user(execute, username, user)
             return self._run_script(db_index, command, request, unix_ms, execute, ScriptMode.READ)
         assert command.kind_of(request) is Kind.READ, _NOT_A_READ_MESSAGE
         if command.function is not None:

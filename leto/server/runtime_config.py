@@ -22,6 +22,7 @@ class RuntimeConfig:
     keepalive_s: int = KEEPALIVE_S  # tcp-keepalive
     tuning: dict[bytes, bytes] = attrs.field(factory=dict)  # parameters that only matter to Redis
     keyspace_events: str = ""  # notify-keyspace-events, in the format of CONFIG GET
+    acl_log_entries_max: int = 128  # acllog-max-len
     latency_ms: int = 0  # latency-monitor-threshold; 0 disables the monitor
     slow_us: int = -1  # slowlog-log-slower-than; -1 disables the slow log
     slow_commands_max: int = 128  # slowlog-max-len

@@ -183,6 +183,8 @@ class Settings:
         writes: The way in which a follower handles writes.
         standalone: If true, the node presents itself as a standalone Redis primary, and answers for
             all shards. This requires `WriteMode.FORWARD`.
+        unix_socket: The path of a Unix socket on which clients can also connect, or empty.
+        unix_socket_mode: The permission bits of that socket's file.
         secret: The shared secret with which the nodes of the cluster authenticate each other.
         also_secrets: Further secrets to accept while the secret is being rotated.
         secret_optional: If true, also accept nodes that have no secret.
@@ -216,6 +218,8 @@ class Settings:
     reads: ReadMode = ReadMode.LINEARIZABLE
     writes: WriteMode = WriteMode.REFUSE
     standalone: bool = False
+    unix_socket: str = ""
+    unix_socket_mode: int = 0o700
     secret: str = attrs.field(default="", repr=False)
     also_secrets: tuple[str, ...] = attrs.field(default=(), repr=False)
     secret_optional: bool = False

@@ -69,13 +69,17 @@ class ClockTicked:
 
 @attrs.frozen
 class ConnectionAccepted:
-    """An incoming connection on `port`. `local` and `remote` have the format `host:port`."""
+    """An incoming connection on `port`. `local` and `remote` have the format `host:port`.
+
+    On a Unix socket, both are `path:0`, as in Redis.
+    """
 
     connection: ConnectionId
     port: Port
     local: str
     remote: str
     is_encrypted: bool = False  # the port accepts TLS, which needs more memory
+    is_unix_socket: bool = False
 
 
 @attrs.frozen

@@ -1,12 +1,14 @@
 """Binding the listening ports."""
 
 import socket
+import stat
+from pathlib import Path
 
 import pytest
 
 from leto.server.addresses import Address
 from leto_adapters import listening
-from leto_adapters.listening import CannotListen, listen
+from leto_adapters.listening import CannotListen, listen, listen_on_unix_socket
 
 
 def free_port():
@@ -78,3 +80,41 @@ def test_host_of_another_machine_is_refused():
         listen(Address("192.0.2.1", 5379))
 
     assert not refusal.value.in_use
+
+
+@pytest.fixture
+def socket_file(tmp_path, monkeypatch):
+    """Return a relative path, because the absolute one may be too long for a socket."""
+    monkeypatch.chdir(tmp_path)
+    return Path("leto.sock")
+
+
+def test_a_unix_socket_replaces_a_stale_file_and_removes_its_own(socket_file):
+    with socket.socket(socket.AF_UNIX) as killed:
+        killed.bind(str(socket_file))
+
+    with listen_on_unix_socket(str(socket_file), 0o660), socket.socket(socket.AF_UNIX) as client:
+        client.connect(str(socket_file))
+        assert 0o660 == stat.S_IMODE(socket_file.stat().st_mode)
+
+    assert not socket_file.exists()
+
+
+def test_a_unix_socket_in_use_is_left_alone(socket_file):
+    with listen_on_unix_socket(str(socket_file), 0o700):
+        with pytest.raises(CannotListen) as error, listen_on_unix_socket(str(socket_file), 0o700):
+            pass
+
+        assert error.value.in_use
+        assert socket_file.is_socket()
+
+
+@pytest.mark.parametrize("path", ["leto.sock", "missing/leto.sock", "x" * 200])
+def test_an_unusable_path_for_a_unix_socket_is_an_error_and_deletes_nothing(socket_file, path):
+    socket_file.write_text("data")
+
+    with pytest.raises(CannotListen, match=path) as error, listen_on_unix_socket(path, 0o700):
+        pass
+
+    assert not error.value.in_use
+    assert "data" == socket_file.read_text()

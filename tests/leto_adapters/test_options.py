@@ -146,3 +146,11 @@ def test_standalone_implies_forwarding_unless_another_mode_is_given():
     assert (True, "forward") == (settings.standalone, settings.writes.value)
     with pytest.raises(WrongOption, match="-writes refuse conflicts with -standalone yes"):
         read_options(["-id", "a", "-standalone", "yes", "-writes", "refuse"], {}).settings()
+
+
+@pytest.mark.parametrize(
+    "flag,value", [("unixsocketperm", "8"), ("unixsocketperm", "1777"), ("unixsocket", "a\nb")]
+)
+def test_a_wrong_setting_of_the_unix_socket_is_rejected(flag, value):
+    with pytest.raises(WrongOption, match=f"-{flag} "):
+        read_options(["-id", "a", f"-{flag}", value], {}).settings()

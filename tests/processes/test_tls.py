@@ -3,7 +3,9 @@
 import shutil
 import signal
 import subprocess
+import tempfile
 from contextlib import suppress
+from pathlib import Path
 
 import redis
 
@@ -78,3 +80,18 @@ TLS_ALONE = "ERR this port speaks TLS: redis-cli --tls, or rediss:// in a URL"
 def client_flags(directory):
     names = (("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key"))
     return [f"--{flag}={directory / name}" for flag, name in names]
+
+
+def test_the_unix_socket_serves_without_tls_until_the_node_stops(certificates, new_node, redis_cli):
+    with tempfile.TemporaryDirectory() as directory:  # a short path, as sockets need
+        path = Path(directory, "leto.sock")
+        node = new_node("id1", "-unixsocket", str(path), *flags_for(certificates))
+        node.start()
+
+        def set_key():
+            command = [redis_cli, "-s", path, "SET", "a", "1"]
+            return subprocess.run(command, capture_output=True, check=False).stdout == b"OK\n"
+
+        assert wait_until(set_key, 60), node.log.read_text()
+        assert 0 == node.stop()
+        assert not path.exists()

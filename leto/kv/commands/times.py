@@ -1,8 +1,14 @@
-"""The four time formats of commands: seconds or milliseconds, either relative or Unix time."""
+"""Times in commands: their four formats, and the timeout of WAIT.
+
+A time is in seconds or milliseconds, and is either relative or a Unix time.
+"""
 
 from typing import Final
 
 import attrs
+
+from leto.kv import errors
+from leto.resp import ErrorReply, Request, parse_integer
 
 
 @attrs.frozen
@@ -32,3 +38,13 @@ UNIX_MILLIS: Final = TimeFormat(1, is_relative=False)
 
 TIME_OPTIONS: Final = {b"EX": SECONDS, b"PX": MILLIS, b"EXAT": UNIX_SECONDS, b"PXAT": UNIX_MILLIS}
 """The time format of each option that sets the expiry of a key or a hash field."""
+
+
+def check_wait_arguments(args: Request) -> ErrorReply | None:
+    """Validate the counts and the final timeout of WAIT or WAITAOF; return the error, if any."""
+    if None in map(parse_integer, args[:-1]):
+        return errors.NOT_AN_INTEGER
+    timeout_ms = parse_integer(args[-1])
+    if timeout_ms is None:
+        return errors.TIMEOUT_NOT_AN_INTEGER
+    return errors.NEGATIVE_TIMEOUT if timeout_ms < 0 else None

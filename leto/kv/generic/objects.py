@@ -22,7 +22,7 @@ from leto.resp import OK, Reply, Request, parse_integer
 command = CommandGroup("generic")
 server_command = CommandGroup("server")
 
-# The limits up to which Redis 7.2 uses a compact encoding.
+# The limits up to which Redis uses a compact encoding.
 _EMBEDDED_BYTES_MAX: Final = 44
 _COMPACT_ELEMENTS_MAX: Final = 128
 _COMPACT_STRING_BYTES_MAX: Final = 64

@@ -13,7 +13,7 @@ Modules, in reading order:
 - `engines`: Lua 5.1 and LuaJIT, and the modes in which scripts run.
 - `legacy`: the engine for scripts in old logs.
 - `conversion`: converts between Redis replies and Lua values.
-- `libraries`: cjson, cmsgpack, struct and bit.
+- `libraries`: cjson, cmsgpack, struct, bit and os.
 - `registration`: implements `redis.register_function`.
 - `lupa_loader`: loads lupa, the Python binding of Lua, and the Lua code on first use.
 

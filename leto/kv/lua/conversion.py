@@ -4,6 +4,7 @@ The module also measures replies and estimates string hash collisions. `interpre
 numbers to enforce its limits.
 """
 
+from collections.abc import Callable
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
@@ -227,7 +228,14 @@ def to_integer(number: float) -> int:
     return int(number)
 
 
-def to_request(arguments: tuple[Value, ...]) -> Request | ErrorReply:
+def format_argument(number: float) -> bytes:
+    """Format a number that a script passes to a command, with as few digits as possible."""
+    return format_double(number) if number else b"0"  # Redis drops the sign of -0
+
+
+def to_request(
+    arguments: tuple[Value, ...], format_number: Callable[[float], bytes]
+) -> Request | ErrorReply:
     """Convert the arguments of `redis.call` to a request, or to an error if invalid."""
     if not arguments:
         return ErrorReply("ERR Please specify at least one argument for this redis lib call")
@@ -236,7 +244,7 @@ def to_request(arguments: tuple[Value, ...]) -> Request | ErrorReply:
         if isinstance(argument, bytes):
             request.append(argument)
         elif isinstance(argument, int | float) and not isinstance(argument, bool):
-            request.append(b"%.17g" % argument)
+            request.append(format_number(float(argument)))
         else:
             return ErrorReply("ERR Lua redis lib command arguments must be strings or integers")
     return tuple(request)

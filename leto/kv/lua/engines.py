@@ -15,6 +15,7 @@ from typing import Final
 
 import attrs
 
+from leto.kv.lua.conversion import format_argument
 from leto.kv.lua.libraries import LIBRARIES, Library, LuaContext
 from leto.kv.lua.limits import MEMORY_BYTES_MAX
 from leto.kv.lua.lupa_loader import LUA51_MODULE, LUAJIT_MODULE
@@ -46,6 +47,7 @@ class Engine:
         counts_collisions: Whether a script is stopped if too many of its strings collide.
         memory_bytes_max: The memory limit for one script.
         libraries: A function that builds each Python library, by its name in Lua.
+        format_number: Formats a number that a script passes to a command.
         adapt_reply: Rewrites a command's reply before it is converted for the script.
         ignored_reply_fields: Fields of a returned table that do not select a reply type.
     """
@@ -56,6 +58,7 @@ class Engine:
     counts_collisions: bool = False
     memory_bytes_max: int = MEMORY_BYTES_MAX
     libraries: Mapping[bytes, Callable[[LuaContext], Library]] = LIBRARIES
+    format_number: Callable[[float], bytes] = format_argument
     adapt_reply: Callable[[Reply], Reply] | None = None
     ignored_reply_fields: tuple[bytes, ...] = ()
 

@@ -487,7 +487,7 @@ class Interpreter:
             return self._abort_script(TOO_MUCH_MEMORY)
         if self._non_lua_steps >= STEPS_MAX:  # the script was unable to pause
             return self._abort_script(TOO_MANY_STEPS)
-        request = to_request(arguments)
+        request = to_request(arguments, self.engine.format_number)
         try:
             reply = request if isinstance(request, ErrorReply) else self._host.call(request)
             if isinstance(reply, Incremental) and self._host.may_pause:
@@ -734,7 +734,7 @@ class Interpreter:
 
     def _acl_check_cmd(self, *arguments: Value) -> bool:
         """Implement `redis.acl_check_cmd`: return whether the script's user may run the command."""
-        request = to_request(arguments)
+        request = to_request(arguments, self.engine.format_number)
         if isinstance(request, ErrorReply):
             raise LibraryError(request.message)
         return self._host.allows(request)

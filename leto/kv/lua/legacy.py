@@ -192,6 +192,7 @@ LEVEL_2: Final = Engine(
     is_guarded=False,
     memory_bytes_max=64 * 1024 * 1024,
     libraries={b"bit": _bit, b"cjson": _cjson, b"cmsgpack": _cmsgpack, b"struct": _struct},
+    format_number=lambda number: b"%.17g" % number,
     adapt_reply=_adapt_reply,
     ignored_reply_fields=(b"big_number", b"verbatim_string"),
 )

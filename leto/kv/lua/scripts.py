@@ -24,6 +24,7 @@ import attrs
 from leto.kv import errors
 from leto.kv.acl import User
 from leto.kv.commands.table import Command, Kind, find_command, help_or_error
+from leto.kv.commands.times import check_wait_arguments
 from leto.kv.errors import CommandError, call_or_error_reply, required
 from leto.kv.generic.dumps import dump_bytes_min
 from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, legacy
@@ -36,6 +37,7 @@ from leto.kv.lua.script_cache import SourceCache
 from leto.kv.requests.blocking import may_block
 from leto.kv.requests.classify import may_grow, runs_script
 from leto.kv.storage.databases import DATABASE_COUNT, SCRIPTS_DB, Databases, ScriptRecord
+from leto.levels import NAMED_DENIALS_LEVEL
 from leto.resp import OK, PONG, ErrorReply, Reply, Request, parse_integer
 from leto.steps import Incremental, Steps, run_to_end
 
@@ -47,6 +49,7 @@ _EVAL_CACHE_TTL_MS: Final = 3_600_000
 _CALL_STEPS: Final = 400
 _STEPS_PER_WORK_UNIT: Final = 5
 _CONNECTION_COMMANDS: Final = frozenset({"echo", "ping", "select", "time"})
+_WAIT_COMMANDS: Final = frozenset({"wait", "waitaof"})
 _SHEBANG: Final = b"#!"
 _UNKNOWN_COMMAND: Final = ErrorReply("ERR Unknown Redis command called from script")
 _WRONG_ARITY: Final = ErrorReply("ERR Wrong number of args calling Redis command from script")
@@ -289,12 +292,18 @@ class AsUser:
     """A command executor that enforces the ACL rules of one user."""
 
     user: User
+    username: bytes
+    command_level: int  # the level of the log, which selects the text of an error
     execute: Execute  # the unrestricted executor
 
     def __call__(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
         """Execute the request, or return a permission error if the user may not run it."""
         denial = self.user.check(request)
-        return self.execute(db_index, request) if denial is None else denial.error_in_script
+        if denial is None:
+            return self.execute(db_index, request)
+        if self.command_level < NAMED_DENIALS_LEVEL:
+            return denial.legacy_error_in_script()
+        return denial.error_in_script(self.username)
 
 
 @attrs.define(eq=False)
@@ -371,6 +380,8 @@ class ScriptContext:
             return _WRONG_ARITY
         if command.name in _CONNECTION_COMMANDS:
             return self._run_connection_command(command.name, request)
+        if command.name in _WAIT_COMMANDS and not is_legacy:
+            return _wait_reply(command.name, request)
         if (rejection := self._check_command(command, request)) is not None:
             return rejection
         if command.kind is Kind.WRITE and not self._may_write:
@@ -398,8 +409,8 @@ class ScriptContext:
         if not command.runs_in_machine:
             return _NOT_ALLOWED
         if self._mode is not ScriptMode.LEGACY:
-            if command.is_blocking and command.group != "stream":
-                return None  # as in a transaction, a blocking pop returns immediately
+            if command.is_blocking:
+                return None  # as in a transaction, a blocking command returns immediately
             if command.name == "session" and runs_script(request):
                 return _NOT_ALLOWED
         if "noscript" in command.flags:
@@ -452,6 +463,14 @@ class ScriptContext:
             self._db_index = db_index
             return OK
         return request[1] if len(request) > 1 else PONG
+
+
+def _wait_reply(name: str, request: Request) -> Reply:
+    """Execute WAIT or WAITAOF in a script, where they return at once.
+
+    They count no replica and no disk, because a script's writes enter the log only after its end.
+    """
+    return check_wait_arguments(request[1:]) or (0 if name == "wait" else (0, 0))
 
 
 def _sha1_hex(source: bytes) -> bytes:

@@ -195,6 +195,7 @@ class Keyspace:
         self._rows = _EMPTY_ROWS.copy() if rows is None else rows
         self._expiry = ExpiryIndex() if expiry is None else expiry
         self.expired_count = 0  # keys that have expired on this node since it started
+        self.expired_element_count = 0  # likewise for elements, such as the fields of hashes
         self.freed_count = 0  # large collections that this node has freed incrementally
         self._key_count = 0  # includes expired keys that have not been swept
         self._stored_bytes = 0
@@ -669,6 +670,7 @@ class Keyspace:
             assert isinstance(value, Collection), "a string has no elements"
             if value.generation != self._generation:
                 value = bucket.values[key] = self._writable_copy(value)
+            self.expired_element_count += value.count_expired(unix_ms)
             yield from value.remove_expired(unix_ms)
             self.save_collection(key, value)
 

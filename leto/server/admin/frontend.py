@@ -95,10 +95,8 @@ class AdminFrontend:
     ) -> AdminFrontend:
         """Create the frontend for a node that replicates a program's own state machine."""
         connected: dict[ConnectionId, ClientConnection] = {}
-        runtime_config, access_control = (
-            RuntimeConfig.from_limits(host.settings.limits),
-            AccessControl(host, connected),
-        )
+        runtime_config = RuntimeConfig.from_limits(host.settings.limits)
+        access_control = AccessControl(host, connected, runtime_config)
         pubsub, statistics = PubSub(), Statistics(host.turn, CommandStats(clock))
         dispatcher = CommandDispatcher(log, pubsub, statistics)
         clients = ClientTable(

@@ -11,13 +11,14 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from typing import Final
 
-from leto.kv import REDIS_VERSION, CommandGroup, errors
+from leto.kv import REDIS_VERSION, CommandGroup
 from leto.kv import Kind as CommandKind
+from leto.kv.commands.times import check_wait_arguments
 from leto.kv.eviction import POLICY_PARAMETER
 from leto.kv.storage.keyspace import EXPIRY_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES
 from leto.raft.configuration import Member
 from leto.raft.types import NodeId
-from leto.resp import Double, MapReply, Reply, Request, Verbatim, parse_integer
+from leto.resp import Double, MapReply, Reply, Request, Verbatim
 from leto.server.addresses import parse_address
 from leto.server.admin.condition import Severity
 from leto.server.admin.health import check_memory, find_conditions, is_serving
@@ -37,13 +38,13 @@ command(
 )
 generic_command(
     "WAIT numreplicas timeout",
-    "noscript no_multi @connection; 3.0.0",
+    "no_multi @connection; 3.0.0",
     "Return how many replicas have the writes of the connection",
-    differs="Answers at once, because a majority of the nodes has every acknowledged write.",
+    differs="Answers at once, because a majority of the nodes has every acknowledged write. In a script, the answer is 0.",
 )
 generic_command(
     "WAITAOF numlocal numreplicas timeout",
-    "noscript no_multi @connection; 7.2.0",
+    "no_multi @connection; 7.2.0",
     "Return how many disks have the writes of the connection",
     known_level=3,
 )
@@ -55,6 +56,12 @@ _SUBSCRIPTION_FIELDS: Final = {
     SubscriptionKind.CHANNEL: "pubsub_channels",
     SubscriptionKind.PATTERN: "pubsub_patterns",
     SubscriptionKind.SHARD: "pubsubshard_channels",
+}
+_DENIAL_FIELDS: Final = {  # by the reason in ACL LOG
+    "auth": "acl_access_denied_auth",
+    "command": "acl_access_denied_cmd",
+    "key": "acl_access_denied_key",
+    "channel": "acl_access_denied_channel",
 }
 _ZERO_MEMORY_STATS: Final[Mapping[bytes, Reply]] = dict.fromkeys(  # not applicable to Leto
     [
@@ -136,23 +143,15 @@ def wait(server: ServerStatus, request: Request) -> Reply:
     There is no need to block. Replies are sent in order, so those writes are acknowledged before
     this reply, and by then a majority of the voters has them.
     """
-    if parse_integer(request[1]) is None:
-        return errors.NOT_AN_INTEGER
-    timeout_ms = parse_integer(request[2])
-    if timeout_ms is None:
-        return errors.TIMEOUT_NOT_AN_INTEGER
-    if timeout_ms < 0:
-        return errors.NEGATIVE_TIMEOUT
+    if error := check_wait_arguments(request[1:]):
+        return error
     cluster_view = server.cluster_view
     return len(cluster_view.raft.configuration.voters) // 2 if cluster_view is not None else 0
 
 
 def waitaof(server: ServerStatus, request: Request) -> Reply:
-    """Serve WAITAOF: count the local disks (always 1) and replicas that have the earlier writes.
-
-    Without its first word, the request has the shape of WAIT, so `wait` validates it.
-    """
-    replicas = wait(server, request[1:])
+    """Serve WAITAOF: count the local disks (always 1) and replicas that have the earlier writes."""
+    replicas = wait(server, request)
     return (1, replicas) if isinstance(replicas, int) else replicas
 
 
@@ -254,6 +253,9 @@ def _clients_fields(server: ServerStatus) -> InfoFields:
         "tracking_clients",
         len([client for client in clients.connected.values() if client.tracking]),
     )
+    connected = clients.connected.values()
+    yield "pubsub_clients", sum([bool(client.subscriptions) for client in connected])
+    yield "watching_clients", sum([bool(client.watched_keys) for client in connected])
     yield "serves_everybody", int(server.access_control.is_open_to_network)
 
 
@@ -360,6 +362,8 @@ def _stats_fields(server: ServerStatus) -> InfoFields:
     yield "rejected_connections", server.clients.statistics.rejected_count
     yield "evicted_keys", server.evicted_key_count
     yield "evicted_clients", server.clients.memory_rejection_count
+    for reason, name in _DENIAL_FIELDS.items():
+        yield name, server.access_control.denial_counts[reason]
     for kind, name in _SUBSCRIPTION_FIELDS.items():
         yield name, len(server.clients.pubsub.subscribers[kind])
 

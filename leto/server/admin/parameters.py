@@ -72,6 +72,7 @@ _SIZE_UNITS: Final = {
     **{letter: 1000**power for power, letter in enumerate((b"k", b"m", b"g"), 1)},
 }
 _NUMERIC_PARAMETERS: Final = {
+    b"acllog-max-len": _NumericParameter("acl_log_entries_max", 0, (1 << 63) - 1),
     b"latency-monitor-threshold": _NumericParameter("latency_ms", 0, (1 << 63) - 1),
     b"maxclients": _NumericParameter("clients_max", 1, (1 << 32) - 1),
     b"maxmemory": _NumericParameter("memory_max_bytes", 0, (1 << 64) - 1, is_size=True),
@@ -85,7 +86,7 @@ _NUMERIC_PARAMETERS: Final = {
     b"tracking-table-max-keys": _NumericParameter("tracked_keys_max", 0, (1 << 63) - 1),
 }
 
-# The tuning parameters, with the defaults of Redis 7.2.
+# The tuning parameters, with the defaults of Redis.
 TUNING_DEFAULTS: Final = {
     b"active-expire-effort": b"1",
     b"busy-reply-threshold": b"5000",
@@ -340,6 +341,8 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
         ).encode(),  # Redis's format: "host port"
         b"requirepass": _HIDDEN if has_password else b"",  # set by `acl_command`
         b"save": b"",  # snapshots are triggered by log growth, not by time
+        b"unixsocket": settings.unix_socket.encode(),
+        b"unixsocketperm": b"%o" % settings.unix_socket_mode,
         **{
             name: b"%d" % attrs.asdict(runtime_config)[parameter.field]
             for name, parameter in _NUMERIC_PARAMETERS.items()

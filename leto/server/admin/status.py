@@ -135,6 +135,7 @@ class ServerStatus:
         """Reset the statistics in INFO, for CONFIG RESETSTAT."""
         self.clients.statistics.reset()
         self.clients.memory_rejection_count = 0
+        self.access_control.reset_denial_counts()
         self.applier.commands_applied = 0
         self.on_stats_reset()
 

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
     from leto.server.clients.connections import ClientConnection
     from leto.server.host.host import Host
+    from leto.server.runtime_config import RuntimeConfig
     from leto.server.world import ConnectionId
 
 WRONG_PASSWORD: Final = ErrorReply("WRONGPASS invalid username-password pair or user is disabled.")
@@ -64,7 +65,7 @@ _PROTECTED_MODE_DENIED: Final = ErrorReply(
 _BOOT_COMMANDS: Final = frozenset({"hello", "info", "quit", "reset", "role"})
 # Rejecting one of these would change the meaning of the commands that follow it in a pipeline.
 _CONTEXT_SETTING_COMMANDS: Final = frozenset({"discard", "multi", "select"})
-_ACL_LOG_LENGTH: Final = 128
+_DENIAL_REASONS: Final = ("auth", "command", "key", "channel")
 _ACL_LOG_MERGE_WINDOW_US: Final = 60_000_000
 
 
@@ -93,6 +94,7 @@ class AccessControl:
         self,
         host: Host,
         connected: Mapping[ConnectionId, ClientConnection],
+        runtime_config: RuntimeConfig,
         users: Users | None = None,
     ) -> None:
         """Set up the ACL for the `connected` clients; `users` is the replicated user table.
@@ -110,11 +112,14 @@ class AccessControl:
         self._uses_boot_acl = False  # True while the provisional users of `BootAcl` are in force
         self._are_users_loaded = False
         self._connected = connected
+        self._runtime_config = runtime_config
         self.bootstrap_password = hash_password(password.encode()) if password else b""
         # A copy, by name, because `_user_source` is empty while a snapshot is being restored.
         self.users = self._load_users()
         self.acl_log: list[AclLogEntry] = []  # newest first
         self._next_entry_id = 0
+        # The denials since the start or CONFIG RESETSTAT, by their reason in ACL LOG.
+        self.denial_counts = dict.fromkeys(_DENIAL_REASONS, 0)
 
     @property
     def are_users_unchanged(self) -> bool:
@@ -225,7 +230,8 @@ class AccessControl:
     def _is_blocked_by_protected_mode(self, connection: ClientState) -> bool:
         """Return whether protected mode is on and the client is not on this machine."""
         address = parse_address(connection.remote_address)
-        return self._is_protected and (address is None or not address.is_loopback)
+        is_local = connection.is_unix_socket or (address is not None and address.is_loopback)
+        return self._is_protected and not is_local
 
     def _update_guard(self, connection: ClientConnection) -> None:
         """Install the guard that matches the connection's current identity."""
@@ -289,7 +295,7 @@ class AccessControl:
         if denial is not None:
             if denial.reason != "option" and connection.has_passed_barrier:
                 self.log_denial(connection, denial.reason, denial.name)
-            return denial.error, request
+            return denial.error(connection.identity.name), request
         if runs_script(request) and command.subcommand_of(request).runs_in_machine:
             if self._uses_boot_acl:  # the state machine would check the script against stale users
                 return LOADING, request
@@ -343,6 +349,10 @@ class AccessControl:
 
     # --- ACL LOG ---------------------------------------------------------------------------
 
+    def reset_denial_counts(self) -> None:
+        """Restart the counts of denials from zero."""
+        self.denial_counts = dict.fromkeys(_DENIAL_REASONS, 0)
+
     def log_denial(
         self, connection: ClientConnection, reason: str, name: bytes, user: bytes | None = None
     ) -> None:
@@ -350,6 +360,7 @@ class AccessControl:
 
         `name` is the denied command, key or channel. `user` defaults to the connection's user.
         """
+        self.denial_counts[reason] += 1
         context = "toplevel" if connection.transaction is None else "multi"
         user = connection.identity.name if user is None else user
         entry_id, now = self._next_entry_id, self._turn.now
@@ -367,7 +378,7 @@ class AccessControl:
                 break
         else:
             self._next_entry_id += 1
-        self.acl_log = [entry, *self.acl_log][:_ACL_LOG_LENGTH]
+        self.acl_log = [entry, *self.acl_log][: self._runtime_config.acl_log_entries_max]
 
 
 def recheck_permissions(

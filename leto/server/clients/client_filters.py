@@ -9,7 +9,7 @@ import attrs
 from leto.kv import DATABASE_COUNT, errors
 from leto.resp import ErrorReply, Request, parse_integer
 from leto.server.clients.auth import AccessControl
-from leto.server.clients.client_info import format_client_flags
+from leto.server.clients.client_info import format_client_flags, format_local_address
 from leto.server.clients.connections import ClientConnection
 
 ClientPredicate: TypeAlias = Callable[[ClientConnection], bool]
@@ -22,7 +22,7 @@ _NEGATION_PREFIX: Final = b"NOT-"
 # For each equality filter, the function that gets the value to compare from a connection.
 _FIELD_GETTERS: Final[dict[bytes, Callable[[ClientConnection], bytes]]] = {
     b"ADDR": lambda one: one.remote_address.encode(),
-    b"LADDR": lambda one: one.local_address.encode(),
+    b"LADDR": lambda one: format_local_address(one).encode(),
     b"IP": lambda one: one.remote_address.rpartition(":")[0].strip("[]").encode(),
     b"NAME": lambda one: one.client_name,
     b"LIB-NAME": lambda one: one.library_info.get("lib-name", b""),

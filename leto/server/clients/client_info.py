@@ -22,7 +22,7 @@ def format_client_info(connection: ClientConnection, request: Request = ()) -> b
     fields = {
         "id": connection.id,
         "addr": connection.remote_address,
-        "laddr": connection.local_address,
+        "laddr": format_local_address(connection),
         "fd": connection.id,
         "name": connection.client_name.decode(),
         "age": connection.age_us // _SECOND_US,
@@ -49,6 +49,11 @@ def format_client_info(connection: ClientConnection, request: Request = ()) -> b
     return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
 
 
+def format_local_address(connection: ClientState) -> str:
+    """Return this node's end of the connection. Both ends of a Unix socket are `path:0`."""
+    return connection.remote_address if connection.is_unix_socket else connection.local_address
+
+
 def format_client_flags(connection: ClientState) -> str:
     """Return the connection's flag letters as in Redis, or "N" if no flag is set."""
     tracking = connection.tracking
@@ -56,6 +61,7 @@ def format_client_flags(connection: ClientState) -> str:
         ("P", bool(connection.subscriptions)),
         ("x", connection.transaction is not None),
         ("b", connection.blocked is not None),
+        ("U", connection.is_unix_socket),
         ("r", connection.reads_locally),
         ("t", tracking is not None),
         ("R", tracking is not None and tracking.is_redirect_broken),

@@ -123,7 +123,6 @@ def hello(
     "AUTH [username] password",
     "noscript loading stale fast no_auth allow_busy; 1.0.0",
     "Authenticate the connection",
-    differs="If the user `default` has no password, every password is accepted.",
 ).server_handler
 def auth(connection: ClientConnection, request: Request, access: AccessControl) -> Reply:
     """Serve AUTH [username] password."""

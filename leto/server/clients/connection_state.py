@@ -117,7 +117,9 @@ class ClientState:
         """Set the initial state of a client that has just connected."""
         self.memory = memory  # accounts for the memory of the state below
         self.id = accepted.connection
-        self.local_address = accepted.local
+        self.is_unix_socket = accepted.is_unix_socket
+        # The node learns its own host from this address, so it must never be a path.
+        self.local_address = "" if accepted.is_unix_socket else accepted.local
         self.remote_address = accepted.remote
         self.closing = Closing.NO  # see `connections`
         self.guard: Guard | None = None  # checks each request of a restricted connection

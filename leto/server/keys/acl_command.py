@@ -215,7 +215,7 @@ class AclCommands:
         denial = user.check_command(command, request)
         if denial is None or denial.reason == "option":  # SORT itself rejects a forbidden option
             return OK
-        return str(denial).encode("utf-8", "surrogateescape")
+        return denial.describe(name).encode("utf-8", "surrogateescape")
 
     def _log_reply(self, arg: bytes = b"%d" % _DEFAULT_LOG_COUNT) -> Reply:
         """Serve ACL LOG: return the newest entries, or clear the log. `arg` is a count or RESET."""

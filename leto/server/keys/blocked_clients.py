@@ -220,6 +220,19 @@ class BlockedClients:
                 self._start_attempt(blocked, command.keys)
                 return
 
+    def info_fields(self) -> dict[str, int]:
+        """Return INFO's counts of the keys on which clients wait.
+
+        The `nokey` count is that of the keys whose deletion unblocks a client, as in XREADGROUP.
+        """
+        group_read_key_count = 0
+        for queue in self._queues.values():
+            group_read_key_count += any(blocked.command.group is not None for blocked in queue)
+        return {
+            "total_blocking_keys": len(self._queues),
+            "total_blocking_keys_on_nokey": group_read_key_count,
+        }
+
     def serve_ready_keys(self) -> None:
         """Offer the keys that newly applied entries have changed to the clients blocked on them."""
         if self._queues:

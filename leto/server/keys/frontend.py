@@ -99,7 +99,7 @@ class KeyValueFrontend(AdminFrontend):
         self._slowlog = slowlog = SlowLog(turn, runtime_config, clock)
         self._interceptors = Interceptors(host, router, slowlog, machine, log.deadlines)
         self._tracking = ClientTracking(runtime_config, connected, machine)
-        access_control = AccessControl(host, connected, machine.users)
+        access_control = AccessControl(host, connected, runtime_config, machine.users)
         clients = KeyValueClientTable(
             host,
             runtime_config,
@@ -158,7 +158,8 @@ class KeyValueFrontend(AdminFrontend):
 
     def _register_status_hooks(self, machine: KeyValueMachine) -> None:
         """Connect the keyspace and the shards to the node's status, INFO and topology."""
-        status, keyspace_info = self.status, KeyspaceInfo(machine, self._tracking)
+        status = self.status
+        keyspace_info = KeyspaceInfo(machine, self._tracking, self._blocked_clients)
         shard_info = self._shard_manager.create_info(status)
         status.store, status.shard_fields, status.extra_conditions = (
             machine,

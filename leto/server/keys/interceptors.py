@@ -221,7 +221,10 @@ class Interceptors:
         command = command_for(request)
         if isinstance(command, ErrorReply) or "admin" in command.flags or command.name == "acl":
             return  # as in Redis; ACL may contain passwords
-        self._feed_monitors(f"{connection.db_index} {connection.remote_address}", request)
+        address = connection.remote_address
+        if connection.is_unix_socket:
+            address = f"unix:{address.removesuffix(':0')}"
+        self._feed_monitors(f"{connection.db_index} {address}", request)
 
     def _monitor_script_call(self, db_index: int, request: Request) -> None:
         """Report a command that a script has called to the MONITOR clients."""

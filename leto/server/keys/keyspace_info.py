@@ -3,21 +3,26 @@
 from leto.kv import KeyValueMachine
 from leto.kv.storage.databases import SCRIPTS_DB
 from leto.server.admin.status import InfoFields
+from leto.server.keys.blocked_clients import BlockedClients
 from leto.server.keys.tracking import ClientTracking
 
 
 class KeyspaceInfo:
     """The source of INFO's keyspace fields. Its counters restart at CONFIG RESETSTAT."""
 
-    def __init__(self, machine: KeyValueMachine, tracking: ClientTracking) -> None:
+    def __init__(
+        self, machine: KeyValueMachine, tracking: ClientTracking, blocked_clients: BlockedClients
+    ) -> None:
         self._machine = machine
         self._tracking = tracking
+        self._blocked_clients = blocked_clients
         # The state machine's counters at the last reset.
-        self._expired_at_reset = self._freed_at_reset = 0
+        self._expired_at_reset = self._expired_fields_at_reset = self._freed_at_reset = 0
 
     def reset(self) -> None:
-        """Restart the counters of expired keys, evicted keys and lazily freed values from zero."""
+        """Restart the counters of expiry, eviction and lazily freed values from zero."""
         self._machine.evicted_count = 0
+        self._expired_fields_at_reset = self._expired_field_count
         self._expired_at_reset, self._freed_at_reset = (
             self._machine.expired_count,
             self._lazily_freed_count,
@@ -27,6 +32,8 @@ class KeyspaceInfo:
         """Yield the additional fields for the INFO section with the given title."""
         machine = self._machine
         match section:
+            case "Clients":
+                yield from self._blocked_clients.info_fields().items()
             case "Memory":
                 keyspaces = [keyspace for _, keyspace in machine.keyspaces()]
                 yield (
@@ -39,12 +46,18 @@ class KeyspaceInfo:
                 yield from machine.script_counts().items()
             case "Stats":
                 yield "expired_keys", machine.expired_count - self._expired_at_reset
+                yield "expired_subkeys", self._expired_field_count - self._expired_fields_at_reset
                 yield from self._tracking.info_fields().items()
             case "Keyspace":
                 for db_index, keyspace in machine.keyspaces():
                     if keyspace.key_count:
                         expires = f"expires={keyspace.expiring_count},avg_ttl=0,subexpiry={keyspace.keys_with_expiring_elements_count}"
                         yield f"db{db_index}", f"keys={keyspace.key_count},{expires}"
+
+    @property
+    def _expired_field_count(self) -> int:
+        """The number of hash fields that have expired, in all databases."""
+        return sum([keyspace.expired_element_count for _, keyspace in self._machine.keyspaces()])
 
     @property
     def _lazily_freed_count(self) -> int:

@@ -199,6 +199,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "Proposer._last_batch_by_node": cluster.incarnation_count,
         "Timers._heap": 4 * CANCELLED_ENTRIES_MAX,  # cancelled timers from busier times
         "AccessControl.acl_log": DEFAULT_SIZE_MAX,  # the entries of ACL LOG
+        "AccessControl.denial_counts": 4,  # one per reason in ACL LOG
         "SlowLog._entries": DEFAULT_SIZE_MAX,  # the entries of SLOWLOG
         "LatencyMonitor._spikes": DEFAULT_SIZE_MAX,  # the entries of LATENCY HISTORY
         "Topology._requested_names": DEFAULT_SIZE_MAX,  # master names that clients sent to Sentinel

@@ -30,6 +30,11 @@ class LuaContext(Protocol):
     ignored_reply_fields: tuple[bytes, ...]  # see `Engine`
     json_settings: dict[bytes, Value]  # cjson settings that the script has changed
 
+    @property
+    def steps(self) -> int:
+        """The steps that the running script has taken; one is about one Lua instruction."""
+        ...
+
     def is_table(self, value: Value) -> bool:
         """Return whether the value is a Lua table."""
         ...

@@ -50,6 +50,7 @@ _PENDING_MAX: Final = 12  # unanswered calls
 _EXPECTED_ERRORS: Final = (
     "NOSCRIPT",
     "NOPERM",
+    "ACL failure in script",
     "user executing the script",
     "UNBLOCKED",
     "needs every node to speak",

@@ -11,7 +11,7 @@ from leto.server.world import Port
 from tests.leto.server.conftest import Client
 
 NO_AUTH = ErrorReply("NOAUTH Authentication required.")
-NO_COMMAND = ErrorReply("NOPERM this user has no permissions to run the 'set' command")
+NO_COMMAND = ErrorReply("NOPERM User bob has no permissions to run the 'set' command")
 
 
 def all_bytes(machine):
@@ -122,7 +122,7 @@ def test_a_script_may_do_what_its_user_may(world, script):
 
     reply = user(world, machine).execute(script.format("return(redis.call('set','a','b'))"))
 
-    assert "can't run this command" in reply.message
+    assert "has no permissions to run the 'set' command" in reply.message
     assert admin.execute("GET a") is None
 
 
