@@ -86,6 +86,7 @@ class Joiner:
         self._limits = host.settings.limits
         self._identity = identity
         self._log = log
+        self._status = status
         self._targets = host.settings.join_addresses
         self._target_index = 0  # the position in `_targets` within the current round
         self.bootstrap = Bootstrap(identity, status, emit_event, self._targets)
@@ -104,7 +105,7 @@ class Joiner:
         self._next_log_at: Micros = 0
         self._warn_after = self._turn.now + _WARNING_DELAY_US
         self._current_target = self._targets[0]  # may also be a leader that a target redirected to
-        self._timer = Timer(host.timers, self._probe_target)
+        self._timer = Timer(host.timers, self._probe_unless_admitted)
         self._probe_target()
 
     def finish(self) -> None:
@@ -152,6 +153,22 @@ class Joiner:
     def _clear_exclusions(self) -> None:
         """Forget the targets that the operator has declared dead."""
         self.bootstrap.excluded_targets = ()
+
+    def _probe_unless_admitted(self) -> None:
+        """Probe the current target, unless a leader is sending this node a snapshot.
+
+        The handshake of another JOIN would replace the link, and the transfer would lose a chunk.
+        """
+        leader_seen_at = self._status.leader_seen_at
+        if (
+            self._status.snapshot_arriving is not None
+            and leader_seen_at is not None
+            and self._turn.now - leader_seen_at < RESPONSE_TIMEOUT_US
+        ):
+            self.wait_reason = "it is receiving a snapshot from its leader"
+            self._timer.set_in(RESPONSE_TIMEOUT_US)
+        else:
+            self._probe_target()
 
     def _probe_target(self) -> None:
         """Connect to the current target and send `INFO raft`."""

@@ -2,6 +2,7 @@
 
 import pytest
 
+from leto.raft.config import Config
 from leto.raft.configuration import MemberRole
 from leto.resp import OK, ErrorReply, encode_reply
 from leto.server.log.errors import TLS_REQUIRED
@@ -227,3 +228,20 @@ def test_a_target_that_goes_while_its_cluster_is_written_down_is_not_asked(world
     joiner.release_disk()
 
     assert [] == joiner.messages("asking to join")
+
+
+def test_a_joiner_does_not_ask_again_during_a_slow_snapshot_transfer(world):
+    founder = world.founded(raft=Config(snapshot_chunk_bytes=8, trailing_entries=0))
+    client = world.client(founder)
+    client.execute(f"SET key {'x' * 2000}")
+    client.execute("SNAPSHOT")
+    joiner = world.machine(2, join=1)
+    joiner.start_with_held_disk()
+
+    for _ in range(100):
+        world.run(200)
+        if joiner.jobs:
+            joiner.do_one_job()
+
+    assert joiner.raft.snapshot_arriving is not None
+    assert 1 == len(joiner.messages("asking to join"))
