@@ -105,6 +105,6 @@ def _recommend_standalone(condition: str, target: Target, report: Report) -> Non
     """Recommend the flag `-standalone`, unless the cluster already runs with it."""
     if not target.looks_standalone:
         report.print_message(
-            f"{condition} start every node with -standalone: otherwise programs that detect"
+            f"{condition} start every node with -standalone yes: otherwise programs that detect"
             " clusters may look for their data under other key names"
         )
