@@ -248,7 +248,8 @@ class Archiver:
         written = _start_thread(lambda: write_backup(path, [description], chunks))
         try:
             while not (await asyncio.wait([written], timeout=STALL_S))[0]:
-                if self._backup_chunks and loop.time() - self._backup_progress_at_s > STALL_S:
+                is_stalled = loop.time() - self._backup_progress_at_s > STALL_S
+                if is_stalled and self._backup_chunks is not None:
                     self._backup_chunks = None  # it would keep every overwritten value in memory
                     self._set_error("backups", "the disk does not respond")
             await written
