@@ -27,7 +27,7 @@ from queue import Empty, SimpleQueue
 from threading import Event, Thread
 from typing import Final, TypeAlias, assert_never
 
-from leto.server.log.commit_latency import CommitLatency
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import (
     DiskJob,
     DiskJobDone,
@@ -93,7 +93,7 @@ class Files:
         self._reported_deleted: set[str] = set()  # open files that `find_deleted` has returned
         self.is_directory_deleted = False  # as of the last `find_deleted`
         self.written_bytes = 0  # the total since this object was created
-        self.sync_latency = CommitLatency()  # of each system call that makes data durable
+        self.sync_latency = LatencyHistogram()  # of each system call that makes data durable
 
     def perform(self, step: Step, following: Step | None = None) -> bytes | None:
         """Perform one file operation (a step), blocking until it is complete.

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeAlias, assert_never
 
-from leto.server.log.commit_latency import CommitLatency
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import (
     KEEPALIVE_S,
     Close,
@@ -130,7 +130,7 @@ class Runtime:
         self.post_fact(StopRequested(reason))
 
     @property
-    def sync_latency(self) -> CommitLatency:
+    def sync_latency(self) -> LatencyHistogram:
         """The histogram of the time that the disk takes to make a write durable."""
         return self._turn_runner.sync_latency
 

@@ -11,7 +11,7 @@ from leto.kv.commands.table import COMMANDS
 from leto.resp import Simple
 from leto.server.admin.parameters import TUNING_DEFAULTS, config_get
 from leto.server.admin.raft_command import parse_raft_command
-from leto.server.log.commit_latency import CommitLatency
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.settings import ReadMode
 from leto_adapters.commands import COMMANDS as COMMANDS_BESIDE_THE_SERVER
 from leto_adapters.http.metrics import render_metrics
@@ -98,7 +98,7 @@ def general(text):
 
 def table_of_metrics():
     server = Servers().machine.incarnation.server
-    told = render_metrics(server.status, CommitLatency()).decode()
+    told = render_metrics(server.status, LatencyHistogram()).decode()
     lines = ["| Metric | Type | Meaning |", "|---|---|---|"]
     for family in text_string_to_metric_families(told):
         if family.name.startswith("leto_"):

@@ -27,7 +27,7 @@ from leto.raft.actions import RoleName
 from leto.server.admin.condition import Condition
 from leto.server.admin.health import clock_skew_ms, find_conditions, is_serving, spare_voter_count
 from leto.server.admin.status import ServerStatus
-from leto.server.log.commit_latency import BUCKET_BOUNDS_US, CommitLatency
+from leto.server.log.latency_histogram import BUCKET_BOUNDS_US, LatencyHistogram
 from leto_adapters.http.status_document import member_views
 
 METRICS_TYPE: Final = CONTENT_TYPE_LATEST
@@ -62,7 +62,7 @@ _GAUGES: Final = {
 }
 
 
-def render_metrics(server: ServerStatus, sync_latency: CommitLatency) -> bytes:
+def render_metrics(server: ServerStatus, sync_latency: LatencyHistogram) -> bytes:
     """Return the node's and the process's metrics in Prometheus's text format."""
     registry = CollectorRegistry()
     registry.register(_NodeCollector(server, sync_latency))
@@ -75,7 +75,7 @@ class _NodeCollector(Collector):
     """A Prometheus collector that reads the node's current status."""
 
     _server: ServerStatus
-    _sync_latency: CommitLatency
+    _sync_latency: LatencyHistogram
 
     def collect(self) -> Iterator[Metric]:
         server = self._server
@@ -218,7 +218,7 @@ def _gauge_values(
         yield "leto_lag_seconds", server.commit_lag_us(raft.last_applied) / 1_000_000
 
 
-def _histogram(metric_name: str, description: str, latency: CommitLatency) -> Metric:
+def _histogram(metric_name: str, description: str, latency: LatencyHistogram) -> Metric:
     """Convert latencies to a Prometheus histogram with cumulative buckets."""
     bounds = [*(str(bound / 1_000_000) for bound in BUCKET_BOUNDS_US), "+Inf"]
     return HistogramMetricFamily(

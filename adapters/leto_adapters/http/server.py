@@ -25,7 +25,7 @@ import attrs
 
 from leto.server.admin.health import find_conditions, is_serving
 from leto.server.admin.status import ServerStatus
-from leto.server.log.commit_latency import CommitLatency
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto_adapters.http.metrics import METRICS_TYPE, render_metrics
 from leto_adapters.http.status_document import (
     SAMPLE_INTERVAL_S,
@@ -61,7 +61,7 @@ class HttpPort:
     """
 
     def __init__(
-        self, sockets: Sequence[socket.socket], server: ServerStatus, sync_latency: CommitLatency
+        self, sockets: Sequence[socket.socket], server: ServerStatus, sync_latency: LatencyHistogram
     ) -> None:
         """Start a server thread for each socket, and the periodic sampling of the node's status."""
         self._loop = asyncio.get_running_loop()

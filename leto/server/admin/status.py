@@ -24,7 +24,7 @@ from leto.server.host.turn import Turn
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.applier import Applier
 from leto.server.log.cluster_view import ClusterView
-from leto.server.log.commit_latency import CommitLatency
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.log.log_clock import LogClock
 from leto.server.log.machine import LoggedMachine
 from leto.server.log.member import LocalMember
@@ -49,7 +49,7 @@ class ServerStatus:
     clients: ClientTable
     access_control: AccessControl
     applier: Applier
-    commit_latency: CommitLatency
+    commit_latency: LatencyHistogram
     admission: AdmissionControl
     disk_space: DiskSpace
     repair_state: RepairState

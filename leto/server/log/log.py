@@ -10,8 +10,8 @@ from leto.raft.events import ReadPolicy
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.applier import Applier, ReplyObserver
 from leto.server.log.batches import WriteBatcher
-from leto.server.log.commit_latency import CommitLatency
 from leto.server.log.deadlines import ReplyDeadlines
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.log.log_clock import LogClock
 from leto.server.log.reads import ReadBatcher
 from leto.server.log.repair.state import RepairState
@@ -33,7 +33,7 @@ class ReplicatedLog:
     machine: LoggedMachine
     batches: WriteBatcher
     applier: Applier
-    commit_latency: CommitLatency
+    commit_latency: LatencyHistogram
     log_clock: LogClock
     reads: ReadBatcher
     deadlines: ReplyDeadlines
@@ -68,7 +68,7 @@ class ReplicatedLog:
             machine=machine,
             batches=batches,
             applier=Applier(machine, batches, settings.pass_over, on_reply),
-            commit_latency=CommitLatency(),
+            commit_latency=LatencyHistogram(),
             log_clock=log_clock,
             reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy),
             deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches),

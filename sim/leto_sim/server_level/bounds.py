@@ -69,7 +69,7 @@ _WALKER: Final = ObjectWalker(
         "KeyspaceStats._total_us",
         "KeyspaceStats._histograms",
         "DiskForecast._min_free_bytes",  # one per recent minute
-        "CommitLatency.bucket_counts",  # one per histogram bucket
+        "LatencyHistogram.bucket_counts",  # one per histogram bucket
         "ConnectionTable._acceptors",  # one per port
         "ClientConnection.reply_rounds",  # one for writes and one for reads
         "ClientConnection.is_closed_loop",  # one for writes and one for reads

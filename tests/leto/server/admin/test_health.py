@@ -7,7 +7,7 @@ from leto.server.admin.condition import Severity
 from leto.server.admin.health import LAG_MAX, find_conditions, is_serving, spare_voter_count
 from leto.server.admin.health_monitor import CHECK_INTERVAL_US
 from leto.server.host.disk_forecast import PERIOD_US, DiskForecast
-from leto.server.log.commit_latency import CommitLatency
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import DiskSpaceMeasured, FilesRead, ProcessUsage
 from leto_adapters.http.metrics import render_metrics
 
@@ -40,7 +40,7 @@ def test_a_node_whose_disk_hangs_is_not_ready_and_the_disk_is_named(world):
     assert (False, True) == (is_ready(follower), is_ready(leader))
     assert "problem0:the disk of id2 hangs" in str(world.client(follower).execute("INFO health"))
     assert "check the disk and the process of id2" in problems(leader)["member_unresponsive"]
-    metrics = render_metrics(follower.server.status, CommitLatency()).decode()
+    metrics = render_metrics(follower.server.status, LatencyHistogram()).decode()
     assert "leto_ready 0.0" in metrics
     assert '{condition="disk_hangs",severity="not_serving",subject=""} 1.0' in metrics
     world.run(20_000)

@@ -1,6 +1,7 @@
-"""A histogram of the time from proposing an entry to committing it, for monitoring.
+"""A histogram of latencies, for monitoring.
 
-Each entry is counted once, so there is no cost per command.
+A node has one for the time from proposing an entry to committing it, and one for its disk's syncs.
+Each entry or sync is counted once, so there is no cost per command.
 """
 
 from bisect import bisect_left
@@ -15,8 +16,8 @@ BUCKET_BOUNDS_US: Final = (
 """The upper bounds of the histogram's buckets. One more bucket counts all longer latencies."""
 
 
-class CommitLatency:
-    """The histogram of commit latencies since startup."""
+class LatencyHistogram:
+    """The number of operations in each range of latency, and their total time, since startup."""
 
     def __init__(self) -> None:
         self.bucket_counts = [0] * (len(BUCKET_BOUNDS_US) + 1)
@@ -24,7 +25,7 @@ class CommitLatency:
         self.total_us: Micros = 0
 
     def record(self, latency_us: Micros) -> None:
-        """Add the latency of one committed entry."""
+        """Add the latency of one operation."""
         self.bucket_counts[bisect_left(BUCKET_BOUNDS_US, latency_us)] += 1
         self.count += 1
         self.total_us += latency_us
