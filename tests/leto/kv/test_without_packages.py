@@ -54,7 +54,7 @@ assert "lupa" not in sys.modules
 
 def test_the_table_of_commands_is_complete_without_the_door_for_keys():
     program = """
-import leto.server
+from leto.server import Server
 from leto.kv import COMMANDS
 names = [command.name for command in COMMANDS]
 import leto.server.keys.frontend

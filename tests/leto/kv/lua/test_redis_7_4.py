@@ -2,7 +2,7 @@
 
 import pytest
 
-import leto.server  # noqa: F401 - declares WAIT
+import leto.server.admin.info  # noqa: F401 - declares WAIT
 from leto.kv import AS_USER, CHANGE_USERS
 from leto.kv.script_effects import ScriptEffects
 from leto.levels import COMMAND_LEVEL, NAMED_DENIALS_LEVEL
