@@ -348,12 +348,10 @@ class KeyValueState:
         """Return the Unix time at which a key expires, or None if it has no expiry."""
         return self._databases[db_index].expires_at_ms(key)
 
-    def last_stream_id(self, db_index: int, key: bytes, group: bytes | None = None) -> bytes | None:
-        """Return a stream's last ID, or None if the stream or this consumer group is missing."""
+    def last_stream_id(self, db_index: int, key: bytes) -> bytes | None:
+        """Return a stream's last ID, or None if the key holds no stream."""
         value = self._databases[db_index].get(key)
-        if not isinstance(value, Stream) or (group is not None and group not in value.groups):
-            return None
-        return value.last_id
+        return value.last_id if isinstance(value, Stream) else None
 
     def snapshot(self, chunk_bytes: int = SNAPSHOT_CHUNK_BYTES) -> Iterator[bytes]:
         """Freeze the state now, and return an iterator over the chunks of its snapshot.

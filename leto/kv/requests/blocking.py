@@ -16,11 +16,12 @@ from leto.kv import errors
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError, required
 from leto.kv.generic.dumps import dump
+from leto.kv.storage.collection import Collection
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types import lists
 from leto.kv.types.sorted_sets import commands as sorted_sets
 from leto.kv.types.streams.value import Stream
-from leto.kv.types.streams.xread import XreadOptions, resolve_last_ids
+from leto.kv.types.streams.xread import XreadOptions, count_after, resolve_last_ids
 from leto.resp import Double, ErrorReply, Reply, Request, Simple, parse_integer
 from leto.resp.doubles import format_double, parse_double
 from leto.steps import Incremental
@@ -32,6 +33,7 @@ _LIST: Final = lists.List.type_name
 _SORTED_SET: Final = sorted_sets.SortedSet.type_name
 _SECOND_MS: Final = 1000
 _TIMEOUT_MS_MAX: Final = 2**63
+_UNLIMITED: Final = 2**63
 
 _POPS: Final[Mapping[bytes, tuple[bytes, Simple, bytes]]] = {
     b"BLPOP": (b"LMPOP", _LIST, b"LEFT"),
@@ -59,11 +61,33 @@ class BlockingCommand:
     pops_one: bool = False  # the reply is a single element, not an array of elements
     is_stream_read: bool = False  # XREAD or XREADGROUP
     group: bytes | None = None  # the consumer group of XREADGROUP
+    takes_at_most: int = 1  # the elements that an attempt takes away from other clients
 
     @property
     def is_read_only(self) -> bool:
         """True if an attempt changes nothing, so that it can safely be repeated."""
         return self.is_stream_read and self.group is None
+
+    def count_available(self, keyspace: Keyspace, key: bytes, reply_bytes_max: int | None) -> int:
+        """Return how many elements of a key the clients that wait in such a command can share.
+
+        For a consumer group, these are its undelivered entries. The count is unlimited if all
+        clients get the same reply: the entries for XREAD, or an error if the group is gone. Pops
+        are limited to the elements that should fit into `reply_bytes_max`, because an element whose
+        reply is too large would be lost.
+        """
+        value = keyspace.get(key)
+        if self.group is not None:
+            if not isinstance(value, Stream) or self.group not in value.groups:
+                return _UNLIMITED
+            return count_after(value, value.groups[self.group].last_id)
+        if not isinstance(value, Collection) or value.type_name != self.type_name:
+            return 0
+        if self.is_stream_read:
+            return _UNLIMITED
+        if reply_bytes_max is None or value.size_bytes <= reply_bytes_max:
+            return len(value)
+        return max(1, len(value) * reply_bytes_max // value.size_bytes)
 
     def nonblocking_request(self, keys: Request) -> Request:
         """Build the non-blocking request that makes one attempt on these keys."""
@@ -216,6 +240,7 @@ def _parse_blocking_xread(arguments: Request) -> tuple[BlockingCommand, int]:
         group=options.group,
         args=arguments[1:],
         is_stream_read=True,
+        takes_at_most=0 if options.group is None else options.count or _UNLIMITED,
     )
     return blocking, options.block_ms or 0
 
@@ -230,11 +255,13 @@ def _parse_blocking_pop(arguments: Request) -> BlockingCommand:
     name = arguments[0].upper()
     if _has_timeout_first(arguments):  # BLMPOP and BZMPOP
         key_count = parse_integer(arguments[2]) or 0
+        args = arguments[3 + max(key_count, 0) :]  # the end, and perhaps COUNT with a number
         return BlockingCommand(
             keys=arguments[3 : 3 + max(key_count, 0)],
             type_name=_LIST if name == b"BLMPOP" else _SORTED_SET,
             name=name[1:],
-            args=arguments[3 + max(key_count, 0) :],
+            args=args,
+            takes_at_most=(parse_integer(args[-1]) if args else None) or 1,
         )
     if name in _POPS:
         pop_command, type_name, end = _POPS[name]

@@ -1,10 +1,10 @@
 """Blocking commands such as BLPOP: the clients that wait for an element, and their timeouts.
-An *attempt* is the non-blocking form of a waiting client's command, proposed to the log when a key
-may have an element.
 
-Each key has a FIFO queue of blocked clients. When a key has an element, the first client in its
-queue makes an *attempt*: the non-blocking form of its command is proposed to the log like any
-write. If another client has taken the element first, the client keeps waiting.
+Each key has FIFO queues of blocked clients: one for each type of value and each consumer group.
+When a key has elements, it is *offered* to them. The first clients of a queue, as many as there are
+elements for, each make an *attempt*: the non-blocking form of the command is proposed to the log
+like any write. These attempts share a log entry. If another client has taken the element first, the
+client keeps its place and waits on.
 
 Each node queues only its own clients, so there is no global order, and the leader's attempts would
 always win. For fairness, a node that has popped from a key counts the other nodes' attempts that
@@ -17,6 +17,8 @@ Invariants:
     2. If an attempt pops an element for a client that has disconnected, the element is pushed back
        to the same end of the list for the next client, and the key keeps its expiry. An element
        that BLMOVE has moved stays at its destination.
+    3. No wake-up is lost. A client is passed over only for attempts that are in flight. Each of
+       those finds the key empty, or changes it, or is followed by a new offer.
 """
 
 from collections.abc import Callable
@@ -56,6 +58,9 @@ _FAIRNESS_DELAY_US: Final = 20_000  # a follower may apply a push 10 ms after th
 _FAIRNESS_DELAYS_MAX: Final = 8
 _FAIRNESS_KEYS_MAX: Final = 1_000
 
+_QueueId: TypeAlias = tuple[Simple, bytes | None]
+"""The type of value and the consumer group of the clients that compete for the same elements."""
+
 ReadBarrier: TypeAlias = Callable[[Callable[[], None]], None]
 """A function that runs a callback once this node has applied every write acknowledged so far.
 
@@ -69,7 +74,6 @@ class BlockedClient(PendingBlocked):
     __slots__ = (
         "attempted_keys",
         "blocked_clients",
-        "changed_during_attempt",
         "client",
         "command",
         "db_index",
@@ -77,6 +81,8 @@ class BlockedClient(PendingBlocked):
         "fallback_reply",
         "is_attempt_pending",
         "last_ids",
+        "queue_id",
+        "reserved_key",
         "retry_timer",
         "timeout_ms",
         "timeout_timer",
@@ -94,6 +100,7 @@ class BlockedClient(PendingBlocked):
         self.blocked_clients = blocked_clients
         self.client = connection
         self.command = command
+        self.queue_id: _QueueId = command.type_name, command.group
         self.db_index = connection.db_index
         self.timeout_ms = 0  # the client's timeout, until its timer starts; otherwise 0
         self.timeout_timer = Timer(
@@ -105,10 +112,9 @@ class BlockedClient(PendingBlocked):
         self.is_attempt_pending = False  # an attempt is in flight
         self.attempted_keys: Request = ()  # the keys of the latest attempt
         self.expires_at_ms: dict[bytes, int] = {}  # their expiry when the attempt started
+        self.reserved_key = b""  # the one whose elements the attempt is expected to take
         # Each stream's last id after the last attempt.
         self.last_ids: dict[bytes, bytes | None] = {}
-        # Keys that have changed since the attempt was proposed.
-        self.changed_during_attempt: dict[bytes, None] = {}
         # The reply if the attempt finds nothing. None means that the client keeps waiting.
         self.fallback_reply: Reply = None
 
@@ -174,12 +180,14 @@ class BlockedClients:
     _after_read_barrier: ReadBarrier
     attempt_timeout_us: Micros  # how long to wait for an attempt after the client's timeout
     _shard_manager: ShardManager
-    # The blocked clients in arrival order, by database index and key.
-    _queues: dict[tuple[int, bytes], dict[BlockedClient, None]] = attrs.field(
+    # The blocked clients in arrival order, by database index and key, and then by queue.
+    _queues: dict[tuple[int, bytes], dict[_QueueId, dict[BlockedClient, None]]] = attrs.field(
         factory=dict, init=False
     )
     # The keys that `serve_ready_keys` is currently offering, in the order of their changes.
     _ready_keys: list[tuple[int, bytes]] = attrs.field(factory=list, init=False)
+    # The attempts of disconnected clients with their replies, until the entry has been applied.
+    _pops_to_undo: list[tuple[BlockedClient, Reply]] = attrs.field(factory=list, init=False)
     # For each key that this node's clients have popped from: how many attempts of other nodes have
     # found it empty since. This node delays that many of its own attempts.
     _fairness_debts: dict[tuple[int, bytes], int] = attrs.field(factory=dict, init=False)
@@ -200,24 +208,24 @@ class BlockedClients:
         connection.add_pending(blocked)
         self._batches.stop_expecting(connection)
         for key in command.keys:
-            self._queues.setdefault((blocked.db_index, key), {})[blocked] = None
+            queues = self._queues.setdefault((blocked.db_index, key), {})
+            queues.setdefault(blocked.queue_id, {})[blocked] = None
             self._machine.add_blocking_key(blocked.db_index, key)
         blocked.timeout_ms = timeout_ms
         if connection.pending[0] is blocked:
             blocked.on_head_of_queue()
         if command.is_stream_read:
-            self._start_attempt(blocked, command.keys)
+            self._start_attempt(blocked, command.keys, command.keys[0])
             return
         for key in command.keys:
             type_name = self._machine.type_of(blocked.db_index, key)
             if type_name == command.type_name:
-                self._start_next_attempt(
-                    blocked.db_index, key
-                )  # an earlier client in the queue goes first
-                return
-            if type_name != _TYPE_NONE:
+                self._offer_key(blocked.db_index, key)  # earlier clients in the queue go first
+                if blocked.is_attempt_pending:
+                    return
+            elif type_name != _TYPE_NONE:
                 # The attempt produces the WRONGTYPE error.
-                self._start_attempt(blocked, command.keys)
+                self._start_attempt(blocked, command.keys, key)
                 return
 
     def info_fields(self) -> dict[str, int]:
@@ -226,22 +234,26 @@ class BlockedClients:
         The `nokey` count is that of the keys whose deletion unblocks a client, as in XREADGROUP.
         """
         group_read_key_count = 0
-        for queue in self._queues.values():
-            group_read_key_count += any(blocked.command.group is not None for blocked in queue)
+        for queues in self._queues.values():
+            group_read_key_count += any(group is not None for _, group in queues)
         return {
             "total_blocking_keys": len(self._queues),
             "total_blocking_keys_on_nokey": group_read_key_count,
         }
 
     def serve_ready_keys(self) -> None:
-        """Offer the keys that newly applied entries have changed to the clients blocked on them."""
+        """Offer the keys that newly applied entries have changed to the clients blocked on them.
+
+        First push back what these entries have popped for clients that are gone. Undoing the last
+        pop first restores the order of the elements.
+        """
+        while self._pops_to_undo:
+            blocked, pop_reply = self._pops_to_undo.pop()
+            self._undo_pop(blocked, pop_reply)
         if self._queues:
             self._ready_keys = self._machine.pop_ready_keys()
             for db_index, key in self._ready_keys:
-                for blocked in self._queues.get((db_index, key), ()):
-                    if blocked.is_attempt_pending:
-                        blocked.changed_during_attempt[key] = None
-                self._schedule_attempt_on_key(db_index, key)
+                self._schedule_offer(db_index, key)
             self._ready_keys = []
 
     def on_remote_empty_pop(self, request: Request) -> None:
@@ -278,7 +290,7 @@ class BlockedClients:
             return
         ready_keys = [key for key in blocked.command.keys if self._may_have_element(blocked, key)]
         if ready_keys:
-            self._start_attempt(blocked, tuple(ready_keys))
+            self._start_attempt(blocked, tuple(ready_keys), ready_keys[0])
         else:
             self.reply_and_unblock(blocked, NULL_ARRAY)
 
@@ -298,7 +310,11 @@ class BlockedClients:
 
     def _all_blocked(self) -> list[BlockedClient]:
         """Return every blocked client once, even if it waits on several keys."""
-        return list({blocked: None for queue in self._queues.values() for blocked in queue})
+        clients: dict[BlockedClient, None] = {}
+        for queues in self._queues.values():
+            for queue in queues.values():
+                clients.update(queue)
+        return list(clients)
 
     def reply_and_unblock(self, blocked: BlockedClient, reply: Reply) -> None:
         """Remove a client from all queues, send it the reply, and resume its requests."""
@@ -312,43 +328,52 @@ class BlockedClients:
         blocked.client.blocked = None
         blocked.timeout_timer.set(None)
         for key in blocked.command.keys:
-            queue = self._queues.get((blocked.db_index, key), {})
+            queues = self._queues.get((blocked.db_index, key), {})
+            queue = queues.get(blocked.queue_id, {})
             queue.pop(blocked, None)
-            if not queue and self._queues.pop((blocked.db_index, key), None) is not None:
+            if not queue:
+                queues.pop(blocked.queue_id, None)
+            if not queues and self._queues.pop((blocked.db_index, key), None) is not None:
                 self._machine.remove_blocking_key(blocked.db_index, key)
 
-    def _schedule_attempt_on_key(self, db_index: int, key: bytes) -> None:
-        """Start the next attempt on a key, after a delay if other nodes' clients should go first.
+    def _schedule_offer(self, db_index: int, key: bytes) -> None:
+        """Offer a key to its clients, after a delay if other nodes' clients should go first.
 
         The fairness debt of a key is the number of their attempts that this node has beaten.
         """
         if self._fairness_debts.get((db_index, key)):
             self._fairness_debts[db_index, key] -= 1
-            self.timers.call_in(_FAIRNESS_DELAY_US, lambda: self._start_next_attempt(db_index, key))
+            self.timers.call_in(_FAIRNESS_DELAY_US, lambda: self._offer_key(db_index, key))
         else:
-            self._start_next_attempt(db_index, key)
+            self._offer_key(db_index, key)
 
-    def _start_next_attempt(self, db_index: int, key: bytes) -> None:
-        """Start an attempt for the key's first client that may succeed and has none in flight.
+    def _offer_key(self, db_index: int, key: bytes) -> None:
+        """Start attempts for the first clients of each queue of a key, until no element is left.
 
-        Stream reads do not remove entries, so they do not stop the search: each of them gets an
-        attempt.
+        The attempts that are already in flight count too.
         """
-        for blocked in self._queues.get((db_index, key), ()):
-            if blocked.is_attempt_pending or not self._may_have_element(blocked, key):
-                continue
-            if not blocked.command.is_stream_read:
-                self._start_attempt(blocked, self._candidate_keys(blocked, key))
-                return
-            self._start_attempt(blocked, (key,))
+        for queue in self._queues.get((db_index, key), {}).values():
+            element_count = self._count_available(next(iter(queue)), key)
+            for blocked in queue:
+                if element_count <= 0:
+                    break
+                if not blocked.is_attempt_pending and self._may_have_element(blocked, key):
+                    self._start_attempt(blocked, self._candidate_keys(blocked, key), key)
+                if blocked.is_attempt_pending and blocked.reserved_key == key:
+                    element_count -= blocked.command.takes_at_most
+
+    def _count_available(self, blocked: BlockedClient, key: bytes) -> int:
+        """Return how many elements of a key the clients in this client's queue can share."""
+        keyspace = self._machine.keyspace(blocked.db_index)
+        return blocked.command.count_available(keyspace, key, self._machine.read_bytes_max)
 
     def _candidate_keys(self, blocked: BlockedClient, ready_key: bytes) -> Request:
         """Return the client's keys that may have an element, with the earliest changed key first.
 
-        `ready_key` is the key that has triggered the attempt.
+        `ready_key` is the key that has triggered the attempt. A stream read always reads all keys.
         """
         blocked_keys = blocked.command.keys
-        if len(blocked_keys) == 1:
+        if len(blocked_keys) == 1 or blocked.command.is_stream_read:
             return blocked_keys
         changed_keys = [key for db_index, key in self._ready_keys if db_index == blocked.db_index]
         candidates = dict.fromkeys([*changed_keys, ready_key, *blocked_keys])
@@ -363,27 +388,25 @@ class BlockedClients:
     def _may_have_element(self, blocked: BlockedClient, key: bytes) -> bool:
         """Return whether an attempt of this client on the key may succeed.
 
-        For a stream, only a new last id indicates a new entry, because the attempts of consumer
-        groups also modify the stream.
+        XREAD needs a new last id. A consumer's first attempt may always succeed, because it may ask
+        for its pending entries.
         """
-        if blocked.command.is_stream_read:
-            last_id = self._last_stream_id_for(blocked, key)
-            if last_id is None and blocked.command.group is None:
-                return False  # the key is missing; keep waiting until it is a stream again
-            return key not in blocked.last_ids or last_id != blocked.last_ids[key]
-        return self._machine.type_of(blocked.db_index, key) == blocked.command.type_name
+        if blocked.command.is_read_only:
+            last_id = self._machine.last_stream_id(blocked.db_index, key)
+            return last_id is not None and last_id != blocked.last_ids.get(key)
+        if blocked.command.is_stream_read and not blocked.last_ids:
+            return True
+        return self._count_available(blocked, key) > 0
 
-    def _last_stream_id_for(self, blocked: BlockedClient, key: bytes) -> bytes | None:
-        """Return the last id of a stream for this client's command, or None if there is none."""
-        return self._machine.last_stream_id(blocked.db_index, key, blocked.command.group)
-
-    def _start_attempt(self, blocked: BlockedClient, keys: Request) -> None:
+    def _start_attempt(self, blocked: BlockedClient, keys: Request, reserved_key: bytes) -> None:
         """Propose the non-blocking form of the client's command on the given keys.
 
+        The elements that it should take from `reserved_key` are not offered to other clients.
         The keys' expiry times are saved, in case the pop has to be undone. The attempt's
         `transform` callback receives its reply.
         """
         blocked.is_attempt_pending, blocked.attempted_keys = True, keys
+        blocked.reserved_key = reserved_key
         expiries = [(key, self._machine.key_expires_at_ms(blocked.db_index, key)) for key in keys]
         blocked.expires_at_ms = {
             key: expiry_ms for key, expiry_ms in expiries if expiry_ms is not None
@@ -413,7 +436,7 @@ class BlockedClients:
 
         A retriable error schedules a retry. An element or any other error goes to the client; if
         the client is gone, the pop is undone. After an empty result, the client gets its fallback
-        reply if it has one, attempts again if a key has changed meanwhile, or keeps waiting.
+        reply if it has one, or keeps waiting.
         """
         blocked.is_attempt_pending = False
         if isinstance(reply, ErrorReply) and (
@@ -429,34 +452,33 @@ class BlockedClients:
                 self._fairness_debts.pop((blocked.db_index, key), None)  # another node won
         if blocked.command.is_stream_read:
             blocked.last_ids = {
-                key: self._last_stream_id_for(blocked, key) for key in blocked.command.keys
+                key: self._machine.last_stream_id(blocked.db_index, key)
+                for key in blocked.command.keys
             }
-        ready_keys = [
-            key for key in blocked.changed_during_attempt if self._may_have_element(blocked, key)
-        ]
-        blocked.changed_during_attempt = {}
         if blocked.encoded_reply is not None:  # the client has disconnected
-            self._undo_pop(blocked, reply)
+            self._pops_to_undo.append((blocked, reply))
         elif reply is not None and reply != NULL_ARRAY:
             self._deliver_result(blocked, reply)
         elif blocked.fallback_reply is not None:
             self.reply_and_unblock(blocked, blocked.fallback_reply)
-        elif ready_keys:
-            self._start_attempt(blocked, tuple(ready_keys))
         else:
             blocked.client.schedule_flush()  # the client may have half-closed meanwhile
+        # A failed attempt has taken nothing. A pop has used at most one of its keys, and the others
+        # may have changed while it was in flight.
+        may_have_left_elements = (
+            len(blocked.command.keys) > 1 and not blocked.command.is_stream_read
+        )
+        if may_have_left_elements or isinstance(reply, ErrorReply):
+            for key in blocked.command.keys:
+                if self._count_available(blocked, key):
+                    self._schedule_offer(blocked.db_index, key)
         return reply
 
     def _deliver_result(self, blocked: BlockedClient, reply: Reply) -> None:
-        """Unblock a client with an element or an error, and offer what is left to the next ones."""
+        """Unblock a client with an element or an error."""
         if not blocked.command.is_stream_read:
             self._record_pop(blocked.db_index, blocked.attempted_keys[0])
         self.reply_and_unblock(blocked, blocked.command.to_client_reply(reply))
-        # The attempt popped from at most one key, so the others may still have elements.
-        is_error = isinstance(reply, ErrorReply)
-        if is_error or len(blocked.attempted_keys) > 1:
-            for key in blocked.command.keys if is_error else blocked.attempted_keys:
-                self._schedule_attempt_on_key(blocked.db_index, key)
 
     def retry_attempt(self, blocked: BlockedClient) -> None:
         """Retry after a rejected attempt: offer its keys again, to this client or the next one.
@@ -468,8 +490,12 @@ class BlockedClients:
             blocked.fallback_reply is NULL_ARRAY
         ):  # the client has timed out, but an element may be available
             self._after_read_barrier(partial(self._time_out_unless_ready, blocked))
-        for key in blocked.attempted_keys:
-            self._start_next_attempt(blocked.db_index, key)
+        is_waiting = blocked.encoded_reply is None and not blocked.is_attempt_pending
+        if is_waiting and blocked.command.group is not None and not blocked.last_ids:
+            # A consumer's first attempt does not depend on new entries.
+            self._start_attempt(blocked, blocked.command.keys, blocked.reserved_key)
+        for key in blocked.command.keys:
+            self._offer_key(blocked.db_index, key)
         if blocked.encoded_reply is None:
             blocked.client.schedule_flush()  # the client may have half-closed meanwhile
 

@@ -144,7 +144,11 @@ class Records:
     def count_before(self, stream_id: StreamId) -> int:
         """Return the number of records whose ids are less than `stream_id`."""
         block_index, record_index, _ = self._locate(stream_id)
-        return sum([len(block.records) for block in self.blocks[:block_index]]) + record_index
+        if 2 * block_index <= len(self.blocks):
+            return sum([len(block.records) for block in self.blocks[:block_index]]) + record_index
+        # Consumers are usually near the end of a long stream, so count from there.
+        tail_count = sum([len(block.records) for block in self.blocks[block_index:]])
+        return self.count - tail_count + record_index
 
     def put(self, record: bytes) -> None:
         """Insert a record in id order, replacing any record with the same id."""

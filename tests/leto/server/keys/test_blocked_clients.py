@@ -3,6 +3,7 @@
 import attrs
 import pytest
 
+from leto.kv import KeyValueMachine
 from leto.resp import OK, ErrorReply
 from leto.server import Limits, WriteMode
 from leto.server.keys.blocked_clients import UNBLOCKED, UNBLOCKED_NOT_LEADER, BlockedClients
@@ -53,6 +54,102 @@ def test_first_come_first_served(clients):
     other.send("MULTI", "RPUSH k 3", "RPUSH k 4", "EXEC")
 
     assert [[(b"k", b"4")], [], [(b"k", b"3")]] == [client.received() for client in waiting]
+
+
+def count_applied(client):
+    """Return how many entries and how many commands the client's node has applied."""
+    status = client.world.machines[0].node.status
+    return status.raft.last_applied, status.applier.commands_applied
+
+
+def waiting_clients(world, commands):
+    clients = [world.client(world.machines[0]) for _ in commands]
+    for client, command in zip(clients, commands, strict=True):
+        client.send(command)
+    return clients
+
+
+@pytest.mark.parametrize("command", ["BRPOP k 0", "BRPOP none k 0", "BLMOVE k done RIGHT LEFT 0"])
+def test_a_burst_of_pushes_is_handed_out_in_one_entry_and_in_order(world, clients, command):
+    waiting = waiting_clients(world, [command] * 60)
+    jobs = [b"%d" % number for number in range(50)]
+    entries_before, commands_before = count_applied(clients[0])
+
+    clients[0].send(*[f"LPUSH k {job.decode()}" for job in jobs])
+
+    replies = [[job if "MOVE" in command else (b"k", job)] for job in jobs]
+    assert replies + [[]] * 10 == [client.received() for client in waiting]
+    assert (entries_before + 2, commands_before + 100) == count_applied(clients[0])
+
+
+@pytest.mark.parametrize(
+    "option, taken_counts", [("COUNT 1", [1, 1, 1]), ("COUNT 2", [2, 1]), ("NOACK", [3])]
+)
+def test_new_entries_wake_only_the_consumers_that_get_some(world, clients, option, taken_counts):
+    producer = clients[0]
+    producer.send("XGROUP CREATE s g $ MKSTREAM")
+    commands = [f"XREADGROUP GROUP g c{n} {option} BLOCK 0 STREAMS s >" for n in range(20)]
+    waiting = waiting_clients(world, commands)
+    _, commands_before = count_applied(producer)
+
+    producer.send(*["XADD s * f v"] * 3)
+
+    replies = [client.received() for client in waiting]
+    assert taken_counts == [len(reply[0][0][1]) for reply in replies[: len(taken_counts)]]
+    assert commands_before + 3 + len(taken_counts) == count_applied(producer)[1]
+
+
+def test_a_consumer_that_claims_an_old_entry_leaves_the_new_one_to_the_next(world, clients):
+    claiming, next_, other, _ = clients
+    other.send("XGROUP CREATE s g $ MKSTREAM", "XADD s 1-1 f v", "XREADGROUP GROUP g x STREAMS s >")
+    claiming.send("XREADGROUP GROUP g a COUNT 1 CLAIM 50 BLOCK 0 STREAMS s >")
+    next_.send("XREADGROUP GROUP g b COUNT 1 BLOCK 0 STREAMS s >")
+    world.run(100)
+
+    other.send("XADD s 1-2 f v")
+
+    assert [b"1-1", b"1-2"] == [client.received()[0][0][1][0][0] for client in (claiming, next_)]
+
+
+def test_an_element_that_the_first_client_cannot_move_goes_to_the_next(clients):
+    failing, next_, other, _ = clients
+    failing.send("BLMOVE k text LEFT LEFT 0")
+    next_.send("BLPOP k 0")
+
+    other.send("SET text a", "RPUSH k 1")
+
+    assert failing.received()[0].message.startswith("WRONGTYPE")
+    assert [(b"k", b"1")] == next_.received()
+
+
+@pytest.mark.parametrize("expiry", ["PERSIST k", "EXPIRE k 100"])
+@pytest.mark.parametrize("length", [3, 4])
+def test_elements_taken_for_several_clients_that_are_gone_return_in_order(clients, expiry, length):
+    *gone, other = clients
+    (machine,) = other.world.machines
+    jobs = "abcd"[:length]
+    for client in gone:
+        client.send("BLPOP k 0")
+    machine.holds_disk = True
+    other.send(f"RPUSH k {' '.join(jobs)}", expiry)
+    machine.do_one_job()  # applied, and the attempts are on their way
+    for client in gone:
+        client.disconnect()
+
+    machine.release_disk()
+
+    other.received()
+    assert jobs.encode() == b"".join(other.execute("LRANGE k 0 -1"))
+    assert (other.execute("TTL k") > 0) == expiry.startswith("EXPIRE")
+
+
+def test_large_elements_are_handed_out_only_as_fast_as_their_replies_fit():
+    machine = KeyValueMachine()
+    machine.apply((b"RPUSH", b"k", *[b"x" * 100_000] * 10), 0)
+    command, _ = machine.parse_blocking(0, (b"BLPOP", b"k", b"0"))
+
+    limits = (None, 350_000, 1)
+    assert [10, 3, 1] == [command.count_available(machine.keyspace(0), b"k", n) for n in limits]
 
 
 def test_clients_of_several_keys_are_served_from_the_one_that_was_filled_first(clients):
@@ -189,14 +286,15 @@ def test_what_was_taken_for_a_client_that_is_gone_is_offered_to_the_next(world, 
     gone, next_, other, third = clients
     gone.send(command)
     next_.send("BLMPOP 0 1 k LEFT COUNT 9")
+    elements = (b"1", b"2") if "COUNT" in command else (b"1",)  # none is left for the next client
     world.machines[0].holds_disk = True
-    other.send("RPUSH k 1 2")
+    other.send(f"RPUSH k {b' '.join(elements).decode()}")
     world.machines[0].do_one_job()  # applied, and the first attempt is on its way
     gone.disconnect()
 
     world.machines[0].release_disk()
 
-    assert [(b"k", (b"1", b"2"))] == next_.received()
+    assert [(b"k", elements)] == next_.received()
     assert 0 == third.execute("EXISTS k")
 
 
