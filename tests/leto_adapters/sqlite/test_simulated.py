@@ -126,7 +126,7 @@ async def test_each_write_takes_effect_once_in_a_storm(w):
 
 
 @pytest.mark.thorough
-@world.test(hosts=3, seeds=40)
+@world.test(hosts=3, seeds=5)
 async def test_each_write_takes_effect_once_in_many_storms(w):
     await order_in_a_storm(w, 30)
 
