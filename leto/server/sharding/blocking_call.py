@@ -20,8 +20,8 @@ from leto.server.sharding.routes import ConnectionPool
 _LEADER_CHECK_INTERVAL_US: Final = 2_000_000
 _UNBLOCK_RETRY_US: Final = 10_000
 _UNBLOCKED_PREFIX: Final = b"-UNBLOCKED "
-_WAS_BLOCKED: Final = b":1\r\n"
-_MOVED_TO_LEADER: Final = b"-CLUSTERDOWN the leader of the shard has changed, not applied\r\n"
+_UNBLOCK_SUCCEEDED: Final = b":1\r\n"
+_LEADER_CHANGED_ERROR: Final = b"-CLUSTERDOWN the leader of the shard has changed, not applied\r\n"
 
 
 class BlockingCall(ShardCall):
@@ -64,21 +64,26 @@ class BlockingCall(ShardCall):
             self._send_unblock(in_flight)
 
     def _send_unblock(self, in_flight: InFlight) -> None:
-        """Send CLIENT UNBLOCK, again and again if it arrives before the command has blocked."""
+        """Send CLIENT UNBLOCK for the command in flight, on a second connection.
+
+        It is repeated until it succeeds, because it may arrive before the command has blocked.
+        """
         if in_flight is not self._in_flight:
             return
-        host, blocked = self._routes.host, in_flight.connection
-        connection = ShardConnection(host, blocked.address, in_flight.route.shard.shard_id)
-        give_up = partial(connection.fail, "no answer in time")
+        host, blocked_connection = self._routes.host, in_flight.connection
+        connection = ShardConnection(
+            host, blocked_connection.address, in_flight.route.shard.shard_id
+        )
+        fail_on_timeout = partial(connection.fail, "no answer in time")
 
         def on_response(response: list[bytes] | ConnectionFailure) -> None:
-            if response != [_WAS_BLOCKED]:
+            if response != [_UNBLOCK_SUCCEEDED]:
                 host.timers.call_in(_UNBLOCK_RETRY_US, partial(self._send_unblock, in_flight))
 
-        unblock = (b"CLIENT", b"UNBLOCK", b"%d" % blocked.client_id, b"ERROR")
-        connection.send_requests([unblock], on_response)
+        unblock_request = (b"CLIENT", b"UNBLOCK", b"%d" % blocked_connection.client_id, b"ERROR")
+        connection.send_requests([unblock_request], on_response)
         connection.retire()
-        host.timers.call_in(self._routes.retry_timeout_us, give_up)
+        host.timers.call_in(self._routes.retry_timeout_us, fail_on_timeout)
 
     def _next_check_at(self) -> Micros:
         """Return the time of the next periodic check, or the end of the command's timeout."""
@@ -86,7 +91,12 @@ class BlockingCall(ShardCall):
         return min(check_at, self._deadline + self._timeout_us) if self._timeout_us else check_at
 
     def _check_in_flight(self, in_flight: InFlight) -> None:
-        """Keep waiting while the node responds to gossip; follow the leader if it has changed."""
+        """Check periodically whether to keep waiting for the reply to the blocking command.
+
+        The connection is failed if CLIENT UNBLOCK or the command has timed out, or if gossip with
+        the node has failed. If the shard has a new leader, the command is unblocked, so that it can
+        be retried there.
+        """
         self._has_waited = in_flight.connection.is_ready
         check_at = self._next_check_at()
         if (
@@ -102,7 +112,11 @@ class BlockingCall(ShardCall):
             self._begin_unblocking(in_flight)
 
     def _on_response(self, in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> None:
-        """Treat the answer to this node's own CLIENT UNBLOCK as a rejection."""
+        """Handle the response to the blocking command.
+
+        If this node has ended the wait with CLIENT UNBLOCK, the resulting error is replaced by a
+        retriable one, so that the base class calls `_retry_or_fail`.
+        """
         if self._has_waited:  # the time for retries starts only now
             self._deadline = self._turn.now + self._routes.retry_timeout_us
         was_unblocking = self._unblock_deadline is not None
@@ -111,7 +125,7 @@ class BlockingCall(ShardCall):
             # A late CLIENT UNBLOCK must not hit the client's next blocking command.
             self._pool.discard(in_flight.route.shard.shard_id)
             if isinstance(response, list) and response[0].startswith(_UNBLOCKED_PREFIX):
-                response = [_MOVED_TO_LEADER]
+                response = [_LEADER_CHANGED_ERROR]
         super()._on_response(in_flight, response)
 
     def _retry_or_fail(self, error: bytes) -> None:
@@ -130,7 +144,7 @@ def push_back_request(command: BlockingCommand, reply: Reply) -> Request | None:
     if command.is_stream_read or not isinstance(reply, tuple):
         return None
     key, popped = reply[0], reply[1:] if command.pops_one else reply[1]
-    assert isinstance(popped, tuple), "a pop replies with its key and elements"
+    assert isinstance(popped, tuple), "the popped elements in the reply must be an array"
     if command.name == b"ZMPOP":
         popped = tuple(map(_with_parsed_score, [popped] if command.pops_one else popped))
     return command.undo_request((key, popped))

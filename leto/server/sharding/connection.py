@@ -99,7 +99,7 @@ class ShardConnection(Endpoint):
 
     def send_requests(self, requests: Sequence[Request], on_response: ResponseCallback) -> None:
         """Send requests together after the handshake, and pass the replies to `on_response`."""
-        assert not self.is_closed, "the connection is open"
+        assert not self.is_closed, "cannot send requests on a closed connection"
         if self.is_ready:
             self._transmit(requests, on_response)
         else:
@@ -111,6 +111,7 @@ class ShardConnection(Endpoint):
         self._close_if_retired()
 
     def _close_if_retired(self) -> None:
+        """Close the connection if `retire` was called and no request still awaits its reply."""
         if self._is_retired and not (self._unsent or (self.is_ready and self._sent)):
             self.fail("the connection is no longer needed")
 
@@ -182,7 +183,7 @@ class ShardConnection(Endpoint):
 
     def _transmit(self, requests: Sequence[Request], on_response: ResponseCallback) -> None:
         """Write requests to the socket, and queue the callback for their replies."""
-        assert self._connection is not None, "the dial has succeeded"
+        assert self._connection is not None, "cannot transmit before the connection is established"
         self._sent.append(_PendingRequest(requests, on_response, []))
         self._host.connection_table.transmit(self._connection, encode_requests(list(requests)))
 

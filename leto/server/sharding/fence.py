@@ -52,13 +52,20 @@ class Fence:
         self._cluster_view: ClusterView | None = None
 
     def await_confirmation(self, cluster_view: ClusterView) -> None:
-        """Reject requests until each other shard has answered or failed, or a timeout expires."""
+        """Reject requests for keys after a restart, until gossip confirms this shard's slots.
+
+        The wait ends when each other shard has answered or failed, or after a timeout.
+        """
         self._cluster_view = cluster_view
         self._confirm_by = self._host.turn.now + _CONFIRMATION_TIMEOUT_US
         self._poll_confirmation()
 
     def on_expected_by_shard(self, slots: range, sender: Address) -> None:
-        """Stop serving, because the node at `sender` expects the owner of `slots` here."""
+        """Stop serving keys, because a sharded cluster expects one of its shards at this address.
+
+        The node at `sender` expects the owner of `slots` here. That is ignored if this node has a
+        shard map; otherwise this node has probably replaced a shard that lost its disks.
+        """
         if self._gossip.shard_map is not None or self.lost_shard_warning:
             return
         slots_text = format_slot_range(slots)
@@ -78,19 +85,22 @@ class Fence:
             self._set_error(None)
 
     def _poll_confirmation(self) -> None:
-        """Lift the fence of a starting node if the wait is over, or else check again shortly."""
-        view, remotes = self._cluster_view, self._gossip.remote_shards.values()
-        assert view is not None, "`await_confirmation` has stored the view"
+        """Stop rejecting requests once all other shards are polled or time is up; else retry."""
+        cluster_view, remotes = self._cluster_view, self._gossip.remote_shards.values()
+        assert cluster_view is not None, "`await_confirmation` must be called before polling"
         # Without any addresses so far, the rest of the log may still contain some.
         is_confirmed = (
-            all(remote.has_been_polled for remote in remotes) if remotes else view.has_replayed_log
+            all(remote.has_been_polled for remote in remotes)
+            if remotes
+            else cluster_view.has_replayed_log
         )
-        is_over = is_confirmed or self._host.turn.now >= self._confirm_by
-        if not is_over:
+        is_wait_over = is_confirmed or self._host.turn.now >= self._confirm_by
+        if not is_wait_over:
             self._timer.set_in(_CONFIRMATION_POLL_US)
         if not self.lost_shard_warning:
-            self._set_error(None if is_over else _UNCONFIRMED)
+            self._set_error(None if is_wait_over else _UNCONFIRMED)
 
     def _set_error(self, error: ErrorReply | None) -> None:
+        """Set the error for requests with keys (None to serve them), and notify the listener."""
         self.error = error
         self.on_change()

@@ -35,10 +35,11 @@ class ForeignNodes:
         self._nodes = [node for node in self._nodes if node in suspects]
 
     def investigate(self, shard: Shard, slots: range, node: ShardNode) -> None:
-        """Find out who is at the address of `node`, which denies that it serves `shard`.
+        """Probe the address of `node`, which denies that it serves `shard`, for a foreign node.
 
-        Nodes also deny that while they start, or move to a new shard. If the node is foreign, the
-        shard's other addresses are probed at once.
+        Our own nodes also deny that while they start, or move to a new shard. A foreign node is
+        recorded, and is sent RAFT EXPECT so that it stops serving `slots`. The shard's other
+        addresses are then probed too.
         """
         if node in self._probes:
             return
@@ -52,8 +53,10 @@ class ForeignNodes:
                 end_probe()
                 return
             self._identity.learn_host(self._probes[node].local_address)
-            notice = (node.name, format_slot_range(slots), str(self._identity.client_address))
-            self._probes[node].send_request(b"RAFT", b"EXPECT", *[text.encode() for text in notice])
+            expect_args = (node.name, format_slot_range(slots), str(self._identity.client_address))
+            self._probes[node].send_request(
+                b"RAFT", b"EXPECT", *[text.encode() for text in expect_args]
+            )
             if not self.includes(node):
                 self._nodes.append(node)
                 for other_node in shard.nodes:

@@ -43,7 +43,7 @@ WRONG_SHARD: Final = ErrorReply("CLUSTERDOWN this node does not serve that shard
 
 
 def gossip_request(shard_id: int, rows: Iterable[Shard]) -> Request:
-    """Build the request that sends these rows to a node of `shard_id`, which returns its report."""
+    """Build the gossip request, RAFT TELL, that sends shard map `rows` to a node of `shard_id`."""
     return b"RAFT", b"TELL", b"%x" % shard_id, encode_shards(rows)
 
 
@@ -208,7 +208,10 @@ class RemoteShard:
             self._gossip.merge_rows(report.rows)  # last, because the merge may close this object
 
     def _record_report(self, report: GossipReport) -> None:
-        """Store a report, which also shows which nodes are certainly not foreign."""
+        """Store a gossip report, and clear the foreign mark of the nodes that it lists as up.
+
+        A node is marked as foreign if a node of another cluster has answered at its address.
+        """
         now = self._host.turn.now
         self.report, self.last_error, self.last_seen_at, self._failure_count = report, "", now, 0
         if report.leader_id:
@@ -218,7 +221,11 @@ class RemoteShard:
         )
 
     def _record_failure(self, node: ShardNode, reason: str) -> None:
-        """Store why a request failed, and check whether the shard has lost or left its address."""
+        """Record that a gossip request to `node` has failed, and investigate the cause.
+
+        If the node denies serving the shard, check whether it belongs to another cluster. Once the
+        backoff is at its maximum, also look for the shard at the `-join` addresses, in turn.
+        """
         self.last_failure = node, self._host.turn.now
         self.last_error = reason
         self._failure_count += 1
@@ -364,7 +371,7 @@ class ShardGossip:
         The `digests` cover the users, functions and settings, which should be equal in all shards.
         """
         cluster_view = self._cluster_view
-        assert cluster_view is not None, "only a node that serves a shard reports"
+        assert cluster_view is not None, "cannot build a gossip report before the node has booted"
         identity, members = cluster_view.identity, cluster_view.raft.configuration.members
         up_ids = [member.node_id for member in members if cluster_view.links.is_up(member.node_id)]
         alive_ids = [

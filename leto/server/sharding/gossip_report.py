@@ -54,25 +54,25 @@ def parse_report(reply: Reply) -> GossipReport | None:
     match reply:
         case (
             bytes(encoded_rows),
-            bytes(ids),
-            bytes(up),
-            bytes(alive),
+            bytes(node_and_leader_ids),
+            bytes(up_node_ids),
+            bytes(alive_shard_ids),
             int(key_count),
             bytes(digests),
             *newer_fields,
         ):
             rows = decode_shards(encoded_rows)
-            if rows is None or not alive.split():
+            if rows is None or not alive_shard_ids.split():
                 return None
             try:
-                node_id, leader_id = _decode_hex_list(ids)
+                node_id, leader_id = _decode_hex_list(node_and_leader_ids)
                 store_id, pending_split_slot = _decode_optional_pair(newer_fields)
                 return GossipReport(
                     rows=rows,
                     node_id=node_id,
                     leader_id=leader_id,
-                    up_node_ids=_decode_hex_list(up),
-                    alive_shard_ids=_decode_hex_list(alive),
+                    up_node_ids=_decode_hex_list(up_node_ids),
+                    alive_shard_ids=_decode_hex_list(alive_shard_ids),
                     key_count=key_count,
                     digests=_decode_hex_list(digests),
                     store_id=store_id,
@@ -84,7 +84,7 @@ def parse_report(reply: Reply) -> GossipReport | None:
 
 
 def _decode_optional_pair(fields: Sequence[Reply]) -> tuple[int, ...]:
-    """Decode the two numbers in the first of `fields`, or return zeros if there is none."""
+    """Decode the two hex numbers in `fields[0]`; return zeros if an older release omits it."""
     return _decode_hex_list(fields[0]) if fields and isinstance(fields[0], bytes) else (0, 0)
 
 

@@ -30,7 +30,7 @@ SLOTS_CHANGED: Final = ErrorReply("CLUSTERDOWN the slots of the shard have chang
 
 
 @attrs.define
-class _Sender:
+class _RemoteProxy:
     """What this node knows about the proxy at the other end of a connection."""
 
     slots_end: int
@@ -52,15 +52,18 @@ class InboundProxyConnections:
 
     def __init__(self, machine: KeyValueMachine) -> None:
         self._machine = machine
-        self._senders: dict[ClientConnection, _Sender] = {}
+        self._senders: dict[ClientConnection, _RemoteProxy] = {}
 
     def register(self, connection: ClientConnection, slots_end: bytes) -> Reply:
-        """Serve RAFT PROXY."""
-        parsed = parse_integer(slots_end)
-        if parsed is None:
+        """Serve RAFT PROXY: record that a connection comes from another node's shard proxy.
+
+        `slots_end` is the slot after the last one that the proxy believes this shard to own.
+        """
+        parsed_slots_end = parse_integer(slots_end)
+        if parsed_slots_end is None:
             return NOT_AN_INTEGER
         connection.client_mode = ClientMode.SHARD
-        self._senders[connection] = _Sender(parsed)
+        self._senders[connection] = _RemoteProxy(parsed_slots_end)
         return OK
 
     def forget(self, connection: ClientConnection) -> None:
@@ -68,7 +71,10 @@ class InboundProxyConnections:
         self._senders.pop(connection, None)
 
     def halt(self, connection: ClientConnection) -> None:
-        """Halt a connection that has been redirected, if it comes from a proxy."""
+        """Reject all further requests with keys on a proxy's connection, after one was redirected.
+
+        The proxy can then retry them in order. Connections of ordinary clients are not affected.
+        """
         if connection in self._senders:
             self._senders[connection].is_halted = True
 
@@ -78,19 +84,23 @@ class InboundProxyConnections:
 
     def has_outdated_slots(self, connection: ClientConnection, own_slots: range) -> bool:
         """Return whether a connection comes from a proxy that expects other slots here."""
-        sender = self._senders.get(connection)
-        return sender is not None and sender.slots_end != own_slots.stop
+        remote_proxy = self._senders.get(connection)
+        return remote_proxy is not None and remote_proxy.slots_end != own_slots.stop
 
     def resolve_with_marks(
         self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> None:
-        """Resolve a pending reply with the state machine's replies, and mark scripts' errors."""
-        encoded: list[bytes] = []
+        """Resolve `pending` with the state machine's replies, for another node's proxy.
+
+        Errors from scripts get the prefix `EXECUTED_MARK`, so that the proxy does not mistake them
+        for rejections and run the script again.
+        """
+        encoded_replies: list[bytes] = []
         for request, reply in zip(pending.requests, replies, strict=True):
-            marked = reply
+            outgoing_reply = reply
             if isinstance(reply, ErrorReply):
                 connection.on_request_failed(request, reply)
                 if is_script_result(self._machine, request):
-                    marked = ErrorReply(EXECUTED_MARK + reply.message)
-            encoded.append(encode_reply(marked, pending.protocol))
-        pending.resolve_encoded(encoded)
+                    outgoing_reply = ErrorReply(EXECUTED_MARK + reply.message)
+            encoded_replies.append(encode_reply(outgoing_reply, pending.protocol))
+        pending.resolve_encoded(encoded_replies)

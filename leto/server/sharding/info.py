@@ -86,9 +86,9 @@ class ShardInfo:
         yield "writes", self._status.settings.writes.value
         for position, fields in enumerate(self.shard_fields()):
             yield f"group{position}", ",".join([f"{key}={value}" for key, value in fields.items()])
-        for name, stats in sorted(self._redirector.cross_slot_stats.items()):
+        for command_name, stats in sorted(self._redirector.cross_slot_stats.items()):
             ago_s = max(self._status.turn.unix_ms - stats.last_seen_ms, 0) // 1000
-            yield f"crossslot_{name}", f"calls={stats.count},seconds_ago={ago_s}"
+            yield f"crossslot_{command_name}", f"calls={stats.count},seconds_ago={ago_s}"
 
     def shard_fields(self) -> list[dict[str, str]]:
         """Return the fields of each shard in slot order; empty if the cluster has never split."""
@@ -165,7 +165,11 @@ class ShardInfo:
                 yield from self._check_shard(shard, format_slot_range(shard_map.slots_of(shard)))
 
     def _held_condition(self, held: HeldSlots) -> Condition:
-        """Return the condition of a restored shard that waits for the operator."""
+        """Return the health condition of a *held* shard.
+
+        Such a shard was restored from a backup, and serves no keys until the operator sends RAFT
+        MEET or RAFT SERVE. `held` says which slots it will take.
+        """
         slots_text = (
             f"the slots {format_slot_range(held.slots)}"
             if held.chosen_slot is None
@@ -178,19 +182,17 @@ class ShardInfo:
             " send it RAFT MEET with the address of another shard, or RAFT SERVE if none is left",
         )
 
-    def _describe_stalled_split(self, names: list[str]) -> str:
+    def _describe_stalled_split(self, node_names: list[str]) -> str:
         """Return the warning text for a split that waits for the named nodes, with a remedy.
 
         `pending_split_slot` is None once the new shard is known to be running.
         """
-        name_list = " and ".join(names)
+        name_list = " and ".join(node_names)
         problem = (
             f"the split waits for {name_list}, and the log grows until then: start {name_list}."
         )
         if self._machine.stored_shard_map.pending_split_slot is None:
-            return (
-                f"{problem} If {names[0]} is lost for good, send LEAVE {names[0]} to the new shard"
-            )
+            return f"{problem} If {node_names[0]} is lost for good, send LEAVE {node_names[0]} to the new shard"
         return (
             f"{problem} The slots of the new shard are not served until a majority of its nodes runs. Only if"
             " all of them are lost for good: RAFT SPLIT CANCEL"

@@ -53,12 +53,16 @@ from leto.server.sharding.split_point import find_split_point
 from leto.steps import Steps
 from leto.wire import ClusterId
 
-_USER_NOT_ADOPTED: Final = ErrorReply("CLUSTERDOWN this shard does not know that user")
+_USER_NOT_REPLICATED_YET: Final = ErrorReply("CLUSTERDOWN this shard does not know that user")
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
-def _changes_shards(entries: Sequence[Entry]) -> bool:
-    """Return whether a log contains the start of a split, or begins as a restored shard's does."""
+def _log_changes_shards(entries: Sequence[Entry]) -> bool:
+    """Return whether a log contains the start of a split, or is that of a restored shard.
+
+    A split starts with a configuration that has splitting members. A restored shard's first entry
+    contains `HOLD_MARKER`.
+    """
     first_payload = entries[0].payload if entries else None
     if isinstance(first_payload, Command) and changes.HOLD_MARKER in first_payload.data:
         return True
@@ -68,7 +72,10 @@ def _changes_shards(entries: Sequence[Entry]) -> bool:
 
 
 def _expects_node(shard: Shard, name: str) -> bool:
-    """Return whether a shard has a node of this name, or began with it and is short of nodes."""
+    """Return whether a node with this name belongs to `shard`.
+
+    The shard's initial nodes also count while it has fewer nodes than it started with.
+    """
     is_short_of_nodes = len(shard.nodes) < len(shard.initial_nodes)
     nodes = shard.nodes + shard.initial_nodes if is_short_of_nodes else shard.nodes
     return any(node.name == name for node in nodes)
@@ -108,9 +115,14 @@ class ShardManager:
         return ShardInfo(status, self._machine, self.gossip, self.redirector, self.fence)
 
     def on_boot(self, member: LocalMember, entries: Sequence[Entry]) -> None:
-        """Finish the setup once the node has booted; `entries` is the log that it has restored."""
+        """Finish the setup once the node has booted; `entries` is the log that it has restored.
+
+        The ids of the other shards are known only after the snapshot is loaded or, if the log
+        changes the shards, after the log is replayed. In the latter case, keys are not served until
+        the other shards have confirmed this shard's slots.
+        """
         snapshot = member.raft_driver.status.snapshot
-        if _changes_shards(entries):
+        if _log_changes_shards(entries):
             member.identity.shard_ids_known_at_index = entries[-1].id.index
             self.fence.await_confirmation(member.cluster_view)
         elif snapshot is not None:
@@ -179,8 +191,8 @@ class ShardManager:
         pauses until that shard is serving, because both shards would redirect its clients.
         """
         member, splitter = self._member, self._splitter
-        assert member is not None, "the node has booted"
-        assert splitter is not None, "the node has booted"
+        assert member is not None, "`on_boot` must have been called"
+        assert splitter is not None, "`on_boot` must have been called"
         is_splitting = member.identity.node_id in member.raft_driver.status.configuration.splitting
         self.set_clients_paused(is_splitting or self._is_moving or splitter.is_split_imminent)
         splitter.schedule_poll()
@@ -204,7 +216,7 @@ class ShardManager:
             )
             self._host.timers.call_in(0, self.on_slots_changed)  # not while applying an entry
 
-    def _on_publish(self, request: Request) -> None:
+    def _on_publish(self, publish_request: Request) -> None:
         """Relay an applied PUBLISH to the other shards, if this node is the caught-up leader.
 
         Messages from earlier terms are not relayed, because the previous leader may have done so.
@@ -214,7 +226,7 @@ class ShardManager:
             return
         for shard_id, remote in self.gossip.remote_shards.items():
             if (self._log.applier.running_index, shard_id) != self._last_split:
-                remote.relay(request)
+                remote.relay(publish_request)
 
     # --- commands from other shards ---
 
@@ -235,14 +247,14 @@ class ShardManager:
             elif subcommand == b"RELAY" and len(args) == len(("PUBLISH", "channel", "message")):
                 connection.reply(self._publish_relayed(args) or OK)
             elif subcommand == b"EXPECT" and len(args) == len(("name", "slots", "address")):
-                self._on_expected(*[decode_arg(arg) for arg in args])
+                self._serve_raft_expect(*[decode_arg(arg) for arg in args])
                 connection.reply(OK)
             elif subcommand == b"PROXY" and len(args) == 1:
                 connection.reply(self.proxy.inbound.register(connection, args[0]))
             elif subcommand == b"SHARED":
                 self._shared_state.serve(connection, request)
             elif subcommand == b"AS" and self._must_wait_for_user(connection, args):
-                connection.reply(_USER_NOT_ADOPTED)
+                connection.reply(_USER_NOT_REPLICATED_YET)
             elif subcommand == b"REPLACE" and (redirect := self._redirect_to_shard_of(args)):
                 connection.reply(redirect)
             else:
@@ -251,13 +263,15 @@ class ShardManager:
         return serve
 
     def _must_wait_for_user(self, connection: ClientConnection, args: Request) -> bool:
-        """Return whether RAFT AS names an unknown user, although the shards share their users.
+        """Return whether `RAFT AS user` from another node names a user who has not arrived here
+        yet.
 
-        The usual error would make the sender continue as the default user.
+        That is assumed for any unknown user if the shards replicate their users to each other. The
+        usual error would make the sender continue as the default user.
         """
-        is_unknown = len(args) == 1 and self._machine.users[args[0]] is None
-        is_sharing = self.shared_changes.would_undo_local_changes
-        return is_unknown and is_sharing and connection.identity.is_node
+        is_unknown_user = len(args) == 1 and self._machine.users[args[0]] is None
+        are_users_shared = self.shared_changes.would_undo_local_changes
+        return is_unknown_user and are_users_shared and connection.identity.is_node
 
     def _redirect_to_shard_of(self, node_ids_hex: Request) -> ErrorReply | None:
         """Return a redirect if one of these nodes is in another shard, and none is in this one.
@@ -269,12 +283,15 @@ class ShardManager:
         if shard_map is None or member is None:
             return None
         if any(
-            each.node_id in node_ids for each in member.raft_driver.status.configuration.members
+            raft_member.node_id in node_ids
+            for raft_member in member.raft_driver.status.configuration.members
         ):
             return None
         for shard in sorted(shard_map.shards, key=lambda shard: -shard.created_at_ms):
             remote = self.gossip.remote_shards.get(shard.shard_id)
-            if remote and any(n.node_id in node_ids for n in (*shard.nodes, *shard.initial_nodes)):
+            if remote and any(
+                node.node_id in node_ids for node in (*shard.nodes, *shard.initial_nodes)
+            ):
                 return errors.not_leader(remote.likely_leader.inner_address)
         return None
 
@@ -288,8 +305,13 @@ class ShardManager:
             own_id
         )
 
-    def _on_expected(self, node_name: str, slots_text: str, sender_text: str) -> None:
-        """Serve RAFT EXPECT. A node with another name has merely inherited the address."""
+    def _serve_raft_expect(self, node_name: str, slots_text: str, sender_text: str) -> None:
+        """Serve RAFT EXPECT, by which another node says that it expects a shard's node here.
+
+        `node_name` is the expected node, `slots_text` its shard's slots, and `sender_text` the
+        sender's address. If the name is this node's, the fence decides whether to stop serving
+        keys. A node with another name has merely inherited the address.
+        """
         member = self._member
         if member is None or not member.cluster_view.has_replayed_log:
             return  # the log may still reveal a shard map; the sender will repeat its notice
@@ -348,9 +370,10 @@ class ShardManager:
         return serve
 
     def _shard_of_node(self, name: str) -> Shard | None:
-        """Return the newest shard that has a node of this name, or lacks a replacement for it.
+        """Return the other shard to which a joining node belongs, judging by its name.
 
-        Return None if there is none, or if the node is a member of this shard.
+        If several shards expect the name, the newest wins. Return None if none does, or if the node
+        is a member of this shard.
         """
         shard_map, member = self.gossip.shard_map, self._member
         if (
@@ -371,8 +394,8 @@ class ShardManager:
         DIVIDE is the former name of SPLIT.
         """
         splitter, subcommand, args = self._splitter, request[1].upper(), request[2:]
-        assert splitter is not None, "the node has booted"
-        assert self._member is not None, "the node has booted"
+        assert splitter is not None, "`on_boot` must have been called"
+        assert self._member is not None, "`on_boot` must have been called"
         meet_commands = MeetCommands(self._host, self._member.identity, self._machine, splitter)
         if not self._log.log_clock.is_leader_clock_running:
             on_reply(errors.LOADING)  # this leader may not have applied the last split yet

@@ -41,10 +41,10 @@ from leto.server.sharding.meet_plan import (
 from leto.server.sharding.split import ReplyCallback, ShardSplitter, admin_error
 
 _REPORT_TIMEOUT_US: Final = 1_500_000  # two rounds must fit into the deadline of a reply
-_NO_ADDRESSES: Final = ErrorReply(
+_SHARD_STILL_STARTING: Final = ErrorReply(
     "BUSY the shard at that address is still starting: try again; nothing was changed"
 )
-_REPLACED: Final = (
+_SHARD_REPLACED_REASON: Final = (
     "a restored shard has replaced this one. To use its data, save it with leto backup --local,"
     " and restore that file with --slots"
 )
@@ -88,17 +88,20 @@ class MeetCommands:
     _splitter: ShardSplitter  # writes the shard map
 
     def serve_alone(self, on_reply: ReplyCallback) -> None:
-        """Serve RAFT SERVE: let a held shard serve its slots without meeting another shard."""
-        held, own_id = (
+        """Serve RAFT SERVE: let a restored shard serve its slots without meeting another shard.
+
+        Until then, the shard is *held*: `held_slots` records the slots that it will take.
+        """
+        held_slots, own_shard_id = (
             self._machine.stored_shard_map.held_slots,
             self._own_side.shard_map.own_shard_id,
         )
-        if held is None:
+        if held_slots is None:
             is_replaced = self._splitter.shard_map.own_shard is None
-            on_reply(admin_error(_REPLACED) if is_replaced else OK)
+            on_reply(admin_error(_SHARD_REPLACED_REASON) if is_replaced else OK)
             return
-        rows = plan_serving_alone(self._new_own_row(held.slots), held.slots)
-        self._splitter.propose(changes.release_shard_command(own_id, rows), on_reply)
+        rows = plan_serving_alone(self._new_own_row(held_slots.slots), held_slots.slots)
+        self._splitter.propose(changes.release_shard_command(own_shard_id, rows), on_reply)
 
     def meet(self, args: Sequence[str], on_reply: ReplyCallback) -> None:
         """Serve RAFT MEET, given the arguments after the subcommand."""
@@ -112,7 +115,7 @@ class MeetCommands:
             if isinstance(report, str):
                 on_reply(admin_error(f"cannot meet {request.address}: {report}"))
             else:
-                self._run_checked(request, partial(self._compare_sides, request, report))
+                self._run_step_or_reject(request, partial(self._compare_sides, request, report))
 
         if not self._identity.client_address.has_specific_host:
             self._learn_own_host(request.address)
@@ -133,22 +136,28 @@ class MeetCommands:
 
     @property
     def _own_side(self) -> MeetSide:
-        """This node's view. A cluster that has never split is identified by its only shard."""
+        """This node's shard map and store id, for comparison with those of the other node.
+
+        A cluster that has never split uses the id of its only shard as its store id.
+        """
         shard_map, store_id = self._splitter.shard_map, self._machine.stored_shard_map.store_id
         if self._machine.shard_map is None:
             store_id = shard_map.own_shard_id
         return MeetSide(shard_map=shard_map, store_id=store_id)
 
     def _new_own_row(self, slots: range) -> Shard:
-        """Build the first row of this held shard. The leader adds the nodes once it is stored."""
+        """Build the shard map row of this restored shard. Its nodes are added by a later update."""
         return Shard(
             first_slot=slots.start,
             shard_id=self._splitter.shard_map.own_shard_id,
             created_at_ms=self._host.turn.unix_ms,
         )
 
-    def _run_checked(self, request: _MeetRequest, meet_step: Callable[[], None]) -> None:
-        """Run a step of RAFT MEET if this node may still write the map; reply if it is rejected."""
+    def _run_step_or_reject(self, request: _MeetRequest, meet_step: Callable[[], None]) -> None:
+        """Run `meet_step` if this node can still write the shard map.
+
+        If it cannot, or if the step raises `MeetRejected`, send the error to the operator.
+        """
         error = self._splitter.check_can_write_shard_map()
         try:
             if error is None:
@@ -159,7 +168,11 @@ class MeetCommands:
             request.on_reply(error)
 
     def _compare_sides(self, request: _MeetRequest, report: GossipReport) -> None:
-        """Find out how the two sides are related, and take the next step for that case."""
+        """Continue RAFT MEET with the other node's `report`, by comparing its shard map with ours.
+
+        If either shard already knows the other's nodes, the maps are simply merged. Otherwise they
+        are joined after further checks. Raise `MeetRejected` if either shard has lost its slots.
+        """
         ours = self._own_side
         theirs = MeetSide(
             shard_map=ShardMap(report.rows, report.shard_id), store_id=report.store_id
@@ -170,17 +183,23 @@ class MeetCommands:
                 " RAFT MEET to it instead, with the address of a shard that serves"
             )
         if ours.shard_map.own_shard is None and self._machine.stored_shard_map.held_slots is None:
-            raise MeetRejected(_REPLACED)
+            raise MeetRejected(_SHARD_REPLACED_REASON)
         if not theirs.shard_map.own_shard.nodes:
-            request.on_reply(_NO_ADDRESSES)
+            request.on_reply(_SHARD_STILL_STARTING)
         elif ours.knows_nodes_of(theirs) or theirs.knows_nodes_of(ours):
-            self._propose(request, report.rows)  # what gossip would do with the right addresses
+            self._propose_rows(
+                request, report.rows
+            )  # what gossip would do with the right addresses
         else:
             self._check_same_cluster(request, ours, theirs)
             self._join_sides(request, ours, theirs)
 
     def _check_same_cluster(self, request: _MeetRequest, ours: MeetSide, theirs: MeetSide) -> None:
-        """Raise `MeetRejected` if the sides are unrelated, unless a newcomer is sent INTO it."""
+        """Raise `MeetRejected` if the two nodes belong to different clusters.
+
+        The operator can override this for a restored shard that knows no others (`is_alone`), by
+        giving the other cluster's store id after INTO.
+        """
         their_id = f"{theirs.store_id:016x}"
         is_confirmed = ours.is_alone and request.confirmed_store_id == their_id
         if is_confirmed or not ours.is_unrelated_to(theirs):
@@ -196,21 +215,33 @@ class MeetCommands:
         raise MeetRejected(reason)
 
     def _join_sides(self, request: _MeetRequest, ours: MeetSide, theirs: MeetSide) -> None:
-        """Join two sides that do not know each other, after a survey if one is a newcomer."""
+        """Join the shard maps of two nodes that do not know each other's shards.
+
+        If one side is a restored shard that knows no others (`is_alone`), it may replace a shard of
+        the other side, so that side's nodes are first surveyed to see which shards are alive.
+        """
         if ours.is_alone:
-            self._survey(request, theirs, partial(self._join_as_newcomer, request, theirs.store_id))
+            self._survey_nodes(
+                request, theirs, partial(self._join_as_newcomer, request, theirs.store_id)
+            )
         elif theirs.is_alone:
-            self._survey(request, ours, partial(self._admit_newcomer, request, theirs.shard_map))
+            self._survey_nodes(
+                request, ours, partial(self._admit_newcomer, request, theirs.shard_map)
+            )
         else:
             joined_map = ShardMap((*ours.shard_map.rows, *theirs.shard_map.rows), 0)
             for side in (ours, theirs):
                 check_no_slots_change(side.shard_map, joined_map, range(0))
-            self._propose(request, joined_map.rows)
+            self._propose_rows(request, joined_map.rows)
 
-    def _survey(
+    def _survey_nodes(
         self, request: _MeetRequest, established: MeetSide, on_survey: Callable[[Survey], None]
     ) -> None:
-        """Ask all nodes of the established side for their reports, and summarize the answers."""
+        """Fetch a gossip report from every node in the shard map of `established`.
+
+        `established` is the side that a restored shard wants to join. When all nodes have answered
+        or timed out, `on_survey` receives the summary, which says which shards are alive.
+        """
         shard_map = established.shard_map
         targets = [(shard.shard_id, node) for shard in shard_map.shards for node in shard.nodes]
         responses: list[GossipReport | str] = []
@@ -218,42 +249,54 @@ class MeetCommands:
         def on_response(response: GossipReport | str) -> None:
             responses.append(response)
             if len(responses) == len(targets):
-                reports = [each for each in responses if isinstance(each, GossipReport)]
-                self._run_checked(request, partial(on_survey, _summarize(shard_map, reports)))
+                reports = [answer for answer in responses if isinstance(answer, GossipReport)]
+                self._run_step_or_reject(
+                    request, partial(on_survey, _summarize_reports(shard_map, reports))
+                )
 
         for shard_id, node in targets:
             fetch_report(
                 self._host, node.inner_address, shard_id, (), _REPORT_TIMEOUT_US, on_response
             )
         if not targets:
-            request.on_reply(_NO_ADDRESSES)
+            request.on_reply(_SHARD_STILL_STARTING)
 
     def _join_as_newcomer(self, request: _MeetRequest, store_id: int, survey: Survey) -> None:
         """Propose a map in which this restored shard has taken its slots in the surveyed map."""
-        own_map, held = self._splitter.shard_map, self._machine.stored_shard_map.held_slots
-        slots = own_map.own_slots if held is None else choose_slots(held, survey.shard_map)
+        own_map, held_slots = self._splitter.shard_map, self._machine.stored_shard_map.held_slots
+        slots = (
+            own_map.own_slots if held_slots is None else choose_slots(held_slots, survey.shard_map)
+        )
         own_row = own_map.own_shard or self._new_own_row(slots)
-        self._propose(request, _join_maps(request, own_row, slots, own_map, survey), store_id)
+        self._propose_rows(request, _join_maps(request, own_row, slots, own_map, survey), store_id)
 
-    def _admit_newcomer(self, request: _MeetRequest, newcomer: ShardMap, survey: Survey) -> None:
+    def _admit_newcomer(
+        self, request: _MeetRequest, newcomer_map: ShardMap, survey: Survey
+    ) -> None:
         """Propose a map in which the restored shard at the other side has taken its slots."""
-        assert newcomer.own_shard is not None, "a shard without slots was rejected"
-        rows = _join_maps(request, newcomer.own_shard, newcomer.own_slots, newcomer, survey)
-        self._propose(request, rows)
+        assert newcomer_map.own_shard is not None, (
+            "RAFT MEET must already have rejected a shard without slots"
+        )
+        rows = _join_maps(
+            request, newcomer_map.own_shard, newcomer_map.own_slots, newcomer_map, survey
+        )
+        self._propose_rows(request, rows)
 
-    def _propose(self, request: _MeetRequest, rows: Sequence[Shard], store_id: int = 0) -> None:
+    def _propose_rows(
+        self, request: _MeetRequest, rows: Sequence[Shard], store_id: int = 0
+    ) -> None:
         """Propose to merge `rows` into this shard's map, and to adopt `store_id` unless it is 0."""
         own_map = self._splitter.shard_map
         joined_map = ShardMap((*own_map.rows, *rows), own_map.own_shard_id)
         if joined_map.own_shard is None:
-            raise MeetRejected(_REPLACED)
+            raise MeetRejected(_SHARD_REPLACED_REASON)
         is_held = self._machine.stored_shard_map.held_slots is not None
         build_command = changes.release_shard_command if is_held else changes.merge_rows_command
         command = build_command(own_map.own_shard_id, joined_map.rows)
         self._splitter.propose(command, request.on_reply, store_id=store_id)
 
 
-def _summarize(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:
+def _summarize_reports(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:
     """Combine the reports of the nodes in `shard_map`, which may know newer rows than it has."""
     alive_ids = [shard_id for report in reports for shard_id in report.alive_shard_ids]
     reported_rows = [row for report in reports for row in report.rows]
@@ -275,7 +318,11 @@ def _summarize(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:
 def _join_maps(
     request: _MeetRequest, newcomer: Shard, slots: range, newcomer_map: ShardMap, survey: Survey
 ) -> tuple[Shard, ...]:
-    """Return the rows of both maps after `newcomer` has taken `slots`, or raise `MeetRejected`."""
+    """Return the merged rows of a restored shard's map and the surveyed cluster's map.
+
+    `newcomer` is the restored shard's row, and takes `slots` from their present owners. Raise
+    `MeetRejected` if they must not be replaced, or if any other shard's slots would change.
+    """
     new_rows = plan_replacement(newcomer, slots, survey, request.confirmed_slots)
     joined_map = ShardMap((*survey.shard_map.rows, *newcomer_map.rows, *new_rows), 0)
     check_no_slots_change(survey.shard_map, joined_map, slots)

@@ -44,15 +44,15 @@ class MeetSide:
         ids = [self.store_id, *[shard.shard_id for shard in self.shard_map.shards]]
         return [known_id for known_id in ids if known_id not in {NO_SHARD, MISSING_SHARD}]
 
-    def knows_nodes_of(self, other: "MeetSide") -> bool:
+    def knows_nodes_of(self, other_side: "MeetSide") -> bool:
         """Return whether this side already gossips with the shard of the other side."""
-        shard = self.shard_map.find_shard(other.shard_map.own_shard_id)
+        shard = self.shard_map.find_shard(other_side.shard_map.own_shard_id)
         return shard is not None and bool(shard.nodes)
 
-    def is_unrelated_to(self, other: "MeetSide") -> bool:
+    def is_unrelated_to(self, other_side: "MeetSide") -> bool:
         """Return whether the two sides certainly belong to different clusters."""
-        have_store_ids = bool(self.store_id and other.store_id)
-        return have_store_ids and set(self.known_ids).isdisjoint(other.known_ids)
+        have_store_ids = bool(self.store_id and other_side.store_id)
+        return have_store_ids and set(self.known_ids).isdisjoint(other_side.known_ids)
 
 
 @attrs.frozen(kw_only=True)
@@ -65,7 +65,11 @@ class Survey:
 
 
 def choose_slots(held: HeldSlots, established: ShardMap) -> range:
-    """Return the slots that a held shard asks for, given the current shards."""
+    """Return the slots that a restored shard will take in the cluster that it joins.
+
+    These are the slots given to `leto restore` or, if it was given a single `chosen_slot`, all
+    slots of the shard that owns that slot in the `established` map.
+    """
     if held.chosen_slot is None:
         return held.slots
     return established.slots_of(established.owner_of(held.chosen_slot))
@@ -74,12 +78,15 @@ def choose_slots(held: HeldSlots, established: ShardMap) -> range:
 def plan_replacement(
     newcomer: Shard, slots: range, survey: Survey, confirmed_slots: range | None
 ) -> list[Shard]:
-    """Return the rows that give `slots` to a newcomer, and take them from their present owners.
+    """Return the shard map rows that give `slots` to a restored shard, the `newcomer`.
+
+    A replaced owner's slots outside `slots` get a `MISSING_SHARD` row, which means that no shard
+    serves them. A `NO_SHARD` row cancels a row that starts inside `slots`.
 
     Args:
         newcomer: The newcomer's row, which starts at the first of `slots`.
         slots: The slots for which the newcomer has data.
-        survey: The present owners.
+        survey: The shard map of the cluster that it joins, and which of those shards are silent.
         confirmed_slots: The argument of the operator's REPLACE, or None.
 
     Raises:
@@ -95,11 +102,14 @@ def plan_replacement(
             rows.append(Shard(first_slot=shard.first_slot, shard_id=successor_id))
     if slots.stop < established.slots_of(owners[-1]).stop:
         rows.append(Shard(first_slot=slots.stop, shard_id=MISSING_SHARD))
-    return [_superseding(row, established) for row in rows]
+    return [_with_newer_creation_time(row, established) for row in rows]
 
 
 def plan_serving_alone(newcomer: Shard, slots: range) -> list[Shard]:
-    """Return a shard map in which a newcomer owns `slots`, and all other slots are missing."""
+    """Return the rows of a shard map in which the restored shard `newcomer` owns `slots`.
+
+    The slots below and above get `MISSING_SHARD` rows, which means that no shard serves them.
+    """
     missing_rows = [
         Shard(first_slot=first_slot, shard_id=MISSING_SHARD)
         for first_slot in (0, slots.stop)
@@ -124,13 +134,17 @@ def check_no_slots_change(before: ShardMap, after: ShardMap, replaced_slots: ran
 def _check_replaceable(
     owners: Sequence[Shard], slots: range, survey: Survey, confirmed_slots: range | None
 ) -> None:
-    """Raise `MeetRejected` unless a newcomer with `slots` may replace all these shards."""
+    """Raise `MeetRejected` unless a restored shard with `slots` may replace all the `owners`.
+
+    Each owner must be silent, and must have served before. Together they must have exactly `slots`,
+    or else the `confirmed_slots` that the operator gave after REPLACE.
+    """
     if not owners:
         return
     owned_slots = [survey.shard_map.slots_of(shard) for shard in owners]
     is_exact_match = owned_slots == [slots]
     for shard, shard_slots in zip(owners, owned_slots, strict=True):
-        subject = (
+        shard_description = (
             f"the shard of the slots {format_slot_range(shard_slots)} ({_node_names([shard])})"
         )
         if shard.shard_id not in survey.silent_shard_ids:
@@ -141,15 +155,15 @@ def _check_replaceable(
                 else f"The restored shard has the slots {format_slot_range(slots)}: restore only"
                 " the lost ones, with leto restore --slots FIRST-LAST"
             )
-            raise MeetRejected(f"{subject} is alive there. {remedy}")
+            raise MeetRejected(f"{shard_description} is alive there. {remedy}")
         if shard.first_slot in survey.pending_split_slots:
             raise MeetRejected(
-                f"{subject} has never served, so the shard that it was split from still has all"
+                f"{shard_description} has never served, so the shard that it was split from still has all"
                 " its keys: send RAFT SPLIT CANCEL to that shard"
             )
     lost_slots = range(owned_slots[0].start, owned_slots[-1].stop)
     if not is_exact_match and confirmed_slots != lost_slots:
-        ranges_text = " and ".join([format_slot_range(each) for each in owned_slots])
+        ranges_text = " and ".join([format_slot_range(slot_range) for slot_range in owned_slots])
         raise MeetRejected(
             f"the restored shard has the slots {format_slot_range(slots)}, but {_node_names(owners)}"
             f" had {ranges_text}. Restore each lost shard with leto restore --slots FIRST-LAST. Or,"
@@ -158,12 +172,12 @@ def _check_replaceable(
         )
 
 
-def _superseding(row: Shard, shard_map: ShardMap) -> Shard:
+def _with_newer_creation_time(row: Shard, shard_map: ShardMap) -> Shard:
     """Return `row`, with a creation time that makes it win against the map's row at its slot."""
-    rival = shard_map.row_at(row.first_slot)
-    if rival is None or rival.created_at_ms < row.created_at_ms:
+    existing_row = shard_map.row_at(row.first_slot)
+    if existing_row is None or existing_row.created_at_ms < row.created_at_ms:
         return row
-    return attrs.evolve(row, created_at_ms=rival.created_at_ms + 1)
+    return attrs.evolve(row, created_at_ms=existing_row.created_at_ms + 1)
 
 
 def _overlap(slots: range, other_slots: range) -> bool:

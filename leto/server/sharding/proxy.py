@@ -67,7 +67,11 @@ _EVALSHA_TO_EVAL: Final = {b"EVALSHA": b"EVAL", b"EVALSHA_RO": b"EVAL_RO"}
 
 
 def _slot_of_log_request(request: Request) -> int:
-    """Return the slot of a request in its log form, which may be a transaction."""
+    """Return the hash slot of a request as the log stores it.
+
+    It may have a prefix with its database or user. A transaction is stored as `TRANSACTION
+    watched_keys commands`.
+    """
     inner_request = unwrap_envelope(request)
     if inner_request[0] == TRANSACTION:
         return run_steps(slot_of_transaction(inner_request[1], inner_request[2]))
@@ -75,7 +79,11 @@ def _slot_of_log_request(request: Request) -> int:
 
 
 def _database_of(request: Request) -> int:
-    """Return the database of a request in its log form; for a transaction, of its first key."""
+    """Return the database index of a request as the log stores it.
+
+    A transaction is stored as `TRANSACTION watched_keys commands`. Its database is that of its
+    first command or, if it has none, of its first watched key.
+    """
     inner_request = unwrap_envelope(request)
     if inner_request[0] != TRANSACTION:
         return split_database(request)[0]
@@ -85,7 +93,7 @@ def _database_of(request: Request) -> int:
 
 
 def _is_blocking(request: Request) -> bool:
-    """Return whether a request without a prefix is a command that may block."""
+    """Return whether a request is a command that may block, such as BLPOP."""
     command = command_for(request)
     return isinstance(command, Command) and command.is_blocking and may_block(request)
 
@@ -164,7 +172,7 @@ class _PendingProxiedBlock(PendingProxied):
 
     @property
     def may_block(self) -> bool:
-        """True until the client is unblocked, after which a reply comes in time."""
+        """True until `unblock` has interrupted the wait; from then on, the reply has a deadline."""
         return not self._is_unblocked
 
     def unblock(self, reply: Reply) -> None:
@@ -182,7 +190,7 @@ class _PendingProxiedBlock(PendingProxied):
 
 
 class ProxyRun:
-    """The run that is being collected from a client's pipeline."""
+    """A batch of one client's consecutive requests that are proxied to one shard together."""
 
     def __init__(self, first: ProxyRequest, slots: range, reads_max: int) -> None:
         self.requests = [first]
@@ -190,7 +198,11 @@ class ProxyRun:
         self._reads_left = reads_max - first.is_read
 
     def try_add(self, request: ProxyRequest) -> bool:
-        """Append a request if it can travel with the others, and return whether it can."""
+        """Append a request to the batch if it fits, and return whether it did.
+
+        It must be for the same shard, run as the same user, not block, and stay within the limit on
+        the number of reads.
+        """
         first = self.requests[0]
         can_join = (
             request.slot in self._slots
@@ -223,7 +235,7 @@ class ShardProxy:
     # --- deciding ---
 
     def serves(self, client: ClientConnection) -> bool:
-        """Return whether this client leaves it to the node to find the right shard."""
+        """Return whether this node proxies the client's requests, instead of replying MOVED."""
         return self._log.admission.forwards_writes and client.client_mode not in REDIRECTABLE_MODES
 
     def obstacle_for(self, client: ClientConnection, requests: Sequence[Request] = ()) -> str:
@@ -277,27 +289,30 @@ class ShardProxy:
     def submit(
         self, client: ClientConnection, request: Request, followers: Iterator[Request] | None = None
     ) -> int:
-        """Proxy a request in its log form, and suspend the client until the reply arrives.
+        """Proxy a request to its shard, and suspend the client until the reply arrives.
 
-        `followers` yields the client's next requests that must be proxied. They are taken as long
-        as they can travel with the first one. Return how many were taken.
+        `request` is in the form in which the log would store it. `followers` yields the client's
+        next pipelined requests that must be proxied, which join the same batch (a `ProxyRun`) as
+        long as they fit. Return how many of them joined.
         """
-        first, db_index = self._to_proxy_request(client, request), _database_of(request)
-        if _is_blocking(first.commands[0]):
-            self._submit_blocking(client, first, db_index)
+        first_request, db_index = self._to_proxy_request(client, request), _database_of(request)
+        if _is_blocking(first_request.commands[0]):
+            self._submit_blocking(client, first_request, db_index)
             return 0
-        route = self.routes.find(first.slot)
-        run = ProxyRun(first, route.slots if route else range(0), self.pool_for(client).reads_max)
-        for follower in followers or ():
-            if not run.try_add(self._to_proxy_request(client, follower)):
+        route = self.routes.find(first_request.slot)
+        batch = ProxyRun(
+            first_request, route.slots if route else range(0), self.pool_for(client).reads_max
+        )
+        for next_request in followers or ():
+            if not batch.try_add(self._to_proxy_request(client, next_request)):
                 break
         self.suspend_for(
             client,
-            [each.commands[-1] for each in run.requests],
-            partial(self._start_run, run.requests, db_index),
-            is_read=all(each.is_read for each in run.requests),
+            [batched.commands[-1] for batched in batch.requests],
+            partial(self._send_batch, batch.requests, db_index),
+            is_read=all(batched.is_read for batched in batch.requests),
         )
-        return len(run.requests) - 1
+        return len(batch.requests) - 1
 
     def suspend_for(
         self,
@@ -307,7 +322,10 @@ class ShardProxy:
         *,
         is_read: bool,
     ) -> None:
-        """Suspend a client for requests that `start` executes after the earlier ones."""
+        """Suspend a client until `requests` have their replies.
+
+        `start` is called once the client's earlier requests are answered, and must execute them.
+        """
 
         def start_with_deadline(pending: PendingProxied) -> None:
             self._start_deadline(pending)
@@ -332,10 +350,14 @@ class ShardProxy:
         pending.received_at = self._host.turn.now
         self._log.deadlines.add_pending(pending)
 
-    def _start_run(
+    def _send_batch(
         self, requests: list[ProxyRequest], db_index: int, pending: PendingProxied
     ) -> None:
-        """Send a run. The keys of a WATCH get a stand-in token in place of the real one."""
+        """Send a batch of requests to their shard, and resolve `pending` with the replies.
+
+        After a successful WATCH, the other node holds the real watch tokens, so the client's
+        watched keys get the pool's placeholder token.
+        """
         client, pool = pending.client, self.pool_for(pending.client)
         command = requests[0].commands[0]
 
@@ -357,7 +379,9 @@ class ShardProxy:
     ) -> None:
         """Send requests on a client's connections, and retry them while `pending` is unresolved."""
         for request in requests:
-            request.commands = [self._expand_evalsha(client, each) for each in request.commands]
+            request.commands = [
+                self._expand_evalsha(client, command) for command in request.commands
+            ]
         ShardCall(
             self.pool_for(client),
             requests,
@@ -440,8 +464,8 @@ class ShardProxy:
         def on_replies(replies: list[bytes]) -> None:
             if pending.is_unresolved():
                 pending.finish(replies)
-            elif undo := push_back_request(command, decode_reply(replies[0])):
-                self._push_back(in_database(db_index, undo))
+            elif undo_request := push_back_request(command, decode_reply(replies[0])):
+                self._push_back(in_database(db_index, undo_request))
 
         def interrupt(reply: Reply) -> None:
             self._start_deadline(pending)
@@ -478,10 +502,14 @@ class ShardProxy:
     def take_over(
         self, client: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
-        """Inspect the state machine's replies to `pending`, which include an error.
+        """Handle the state machine's replies to `pending`, which include an error, if that is
+        needed.
 
-        Return True if the proxy resolves `pending`, now or later: because it must reroute requests,
-        or because the replies go to another node's proxy.
+        Requests that were rejected with MOVED, because the shard split while they were in flight,
+        are rerouted to the new shard. Only the trailing ones can be; earlier ones fail with
+        `OVERTAKEN`. Replies for another node's proxy get their script errors marked.
+
+        Return True if this proxy resolves `pending`, now or later, and False if the caller must.
         """
         if pending in self._rerouted.get(client, ()):
             return True  # a read that was executed again with a later write's batch
@@ -510,7 +538,11 @@ class ShardProxy:
     def _reroute(
         self, client: ClientConnection, pending: PendingReply, final_replies: list[bytes]
     ) -> None:
-        """Proxy the requests of `pending` that have no final reply, unless they are overtaken."""
+        """Proxy the remaining requests of `pending`, whose keys have moved in a split.
+
+        `final_replies` answers the requests before them. They fail with `OVERTAKEN` instead if this
+        shard executes a later request of the client, because they would take effect out of order.
+        """
         moved_requests = pending.requests[len(final_replies) :]
         if not moved_requests or self._is_overtaken(client, pending):
             overtaken = encode_reply(OVERTAKEN, pending.protocol)
@@ -531,13 +563,13 @@ class ShardProxy:
 
     def _is_overtaken(self, client: ClientConnection, pending: PendingReply) -> bool:
         """Return whether this shard executes a request of the client that follows `pending`."""
-        later = list(dropwhile(lambda item: item is not pending, client.pending))[1:]
+        later_replies = list(dropwhile(lambda queued: queued is not pending, client.pending))[1:]
         if isinstance(pending, PendingRead) and pending.remainder is not None:
-            later.append(pending.remainder)
+            later_replies.append(pending.remainder)
         shard_map = self._machine.shard_map
         return shard_map is not None and any(
             _slot_of_log_request(request) in shard_map.own_slots
-            for item in later
-            if isinstance(item, PendingReply) and not isinstance(item, PendingProxied)
-            for request in item.requests
+            for queued in later_replies
+            if isinstance(queued, PendingReply) and not isinstance(queued, PendingProxied)
+            for request in queued.requests
         )

@@ -53,32 +53,43 @@ class Redirector:
         self._turn = turn
         self._gossip = gossip
         self._fence = fence
-        with_keys = [
+        keyed_commands = [
             command
             for command in COMMANDS
             if command.runs_in_machine and (command.key_specs or command.subcommands)
         ]
-        self._keyed_commands = frozenset([command.name for command in with_keys])
-        self._multi_key_commands = frozenset([c.name for c in with_keys if not has_one_key(c)])
-        self._script_commands = frozenset([c.name for c in with_keys if c.group == "scripting"])
+        self._keyed_commands = frozenset([command.name for command in keyed_commands])
+        self._multi_key_commands = frozenset(
+            [command.name for command in keyed_commands if not has_one_key(command)]
+        )
+        self._script_commands = frozenset(
+            [command.name for command in keyed_commands if command.group == "scripting"]
+        )
         self.checked_commands = self._multi_key_commands
         # By command, since this process started.
         self.cross_slot_stats: dict[str, CrossSlotStats] = {}
 
     def update_checked_commands(self) -> None:
-        """Check all keyed commands after a split or behind the fence, else only multi-key ones."""
+        """Choose the commands whose slots are checked.
+
+        These are all commands with keys if the cluster is sharded, or if the fence rejects all
+        keys. Otherwise only multi-key commands are checked, for the cross-slot statistics.
+        """
         checks_all = self._gossip.shard_map is not None or self._fence.error is not None
         self.checked_commands = self._keyed_commands if checks_all else self._multi_key_commands
 
-    def are_served_here(self, name: str, requests: list[Request]) -> bool:
-        """Return whether this shard serves all these requests, which share the command `name`."""
+    def are_served_here(self, command_name: str, requests: list[Request]) -> bool:
+        """Return whether this shard serves all these requests, which are all of one command.
+
+        If the cluster has never split, also update the cross-slot statistics.
+        """
         shard_map = self._gossip.shard_map
         if self._fence.error is not None:
             return False
         if shard_map is None:
-            self._count_if_cross_slot(name, requests[0])
+            self._count_if_cross_slot(command_name, requests[0])
             return True
-        is_single_key = name not in self._multi_key_commands
+        is_single_key = command_name not in self._multi_key_commands
         for request in requests:
             if not shard_map.serves_slot(
                 slot_of(request[1]) if is_single_key else slot_of_request(request)
@@ -86,10 +97,10 @@ class Redirector:
                 return False
         return True
 
-    def check_request(self, name: str, request: Request) -> ErrorReply | None:
+    def check_request(self, command_name: str, request: Request) -> ErrorReply | None:
         """Return the redirect or error if this shard does not serve the request, or else None."""
         if self._gossip.shard_map is None and self._fence.error is None:
-            self._count_if_cross_slot(name, unwrap_envelope(request))
+            self._count_if_cross_slot(command_name, unwrap_envelope(request))
             return None
         return self.check_slot(slot_of_request(request))
 
@@ -129,17 +140,17 @@ class Redirector:
         target = remote.redirect_target
         return SLOT_NOT_SERVED if target is None else moved_error(slot, target.address)
 
-    def _count_if_cross_slot(self, name: str, request: Request) -> None:
+    def _count_if_cross_slot(self, command_name: str, request: Request) -> None:
         """Count a request in the cross-slot statistics if its keys span several hash slots."""
         if len(request) < _SCRIPT_ARGS_MIN or (
-            name in self._script_commands and request[2] in _AT_MOST_ONE_KEY
+            command_name in self._script_commands and request[2] in _AT_MOST_ONE_KEY
         ):
             return  # at most one key, as with most scripts
         if slot_of_request(request[: INSPECTED_ARGS_MAX + 1]) == SEVERAL_SLOTS:
-            self._record_cross_slot(name)
+            self._record_cross_slot(command_name)
 
-    def _record_cross_slot(self, name: str) -> None:
+    def _record_cross_slot(self, command_name: str) -> None:
         """Count one cross-slot call of a command, and record its time."""
-        stats = self.cross_slot_stats.setdefault(name, CrossSlotStats())
+        stats = self.cross_slot_stats.setdefault(command_name, CrossSlotStats())
         stats.count += 1
         stats.last_seen_ms = self._turn.unix_ms

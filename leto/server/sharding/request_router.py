@@ -97,13 +97,16 @@ def _changes_shared_state(command: Request) -> bool:
 
 
 def _commands_in(request: Request) -> Iterable[Request]:
-    """Return the command of a request in its log form, or the commands of a transaction."""
+    """Return the commands in a request as the log stores it, without database or user prefixes.
+
+    There are several if the request is a transaction, and otherwise one.
+    """
     command = unwrap_envelope(request)
     is_transaction = command[0] == TRANSACTION
     return map(unwrap_envelope, decode_requests(command[2])) if is_transaction else [command]
 
 
-def _fail_pending(client: ClientConnection, matches: Callable[[Request], bool]) -> None:
+def _fail_matching_requests(client: ClientConnection, matches: Callable[[Request], bool]) -> None:
     """Fail those pending reads and writes of a client that contain a matching command."""
     for pending in list(client.pending):
         if isinstance(pending, PendingRead | PendingWrite) and any(
@@ -182,7 +185,7 @@ class ShardRouter:
                 outcome := self._route_keyless(client, command.name, inner_request)
             ):
                 return outcome
-            if command.name == "session" and (error := self._check_session(inner_request)):
+            if command.name == "session" and (error := self._check_session_perform(inner_request)):
                 return error
         if command.name not in self._redirector.checked_commands:
             return None
@@ -205,15 +208,19 @@ class ShardRouter:
         rejection = self._redirector.check_transaction(watched, requests)
         outcome = self._route_keys(client, rejection, requests)
         if outcome is Destination.ONE_SHARD and has_local_commands:
-            return rejection and self._explain(rejection, _LOCAL_COMMANDS_OBSTACLE)
+            return rejection and self._cannot_proxy_error(rejection, _LOCAL_COMMANDS_OBSTACLE)
         return outcome
 
     def _route_keys(
         self, client: ClientConnection, rejection: ErrorReply | None, requests: Sequence[Request]
     ) -> Destination | ErrorReply | None:
-        """Route requests with keys, which the redirector has accepted or rejected.
+        """Route requests with keys: return None to serve them here, `ONE_SHARD` to proxy, or an
+        error.
 
-        Behind rerouted requests, even those for this shard are proxied, to keep their order.
+        `rejection` is the result of the slot check, such as MOVED, or None if this shard owns the
+        keys. Even then they are proxied while earlier requests of the client are being rerouted
+        after a split, to keep their order. For the same reason, another node's proxy connection is
+        *halted* after its first MOVED: all its later requests are rejected.
         """
         if rejection is None:
             if self._inbound.is_halted(client):
@@ -228,10 +235,13 @@ class ShardRouter:
             self._inbound.halt(client)
             return rejection
         obstacle = self._proxy.obstacle_for(client, requests)
-        return self._explain(rejection, obstacle) if obstacle else Destination.ONE_SHARD
+        return self._cannot_proxy_error(rejection, obstacle) if obstacle else Destination.ONE_SHARD
 
-    def _explain(self, redirect: ErrorReply, obstacle: str) -> ErrorReply:
-        """Return the error for a request that cannot be proxied: MOVED, or the reason."""
+    def _cannot_proxy_error(self, redirect: ErrorReply, obstacle: str) -> ErrorReply:
+        """Return the error for a request that cannot be proxied because of `obstacle`.
+
+        That is `redirect`, except with `-standalone`, whose clients cannot follow redirects.
+        """
         if not self._is_standalone:
             return redirect
         return ErrorReply(f"ERR this request needs another shard, but {obstacle}")
@@ -244,7 +254,7 @@ class ShardRouter:
         if not is_enabled or client.transaction is not None or not self._proxy.serves(client):
             return CROSS_SLOT
         if obstacle := self._proxy.obstacle_for(client):
-            return self._explain(CROSS_SLOT, obstacle)
+            return self._cannot_proxy_error(CROSS_SLOT, obstacle)
         if len(request) - 1 > _SCATTERED_KEYS_MAX:
             return too_many_arguments(command_name, _SCATTERED_KEYS_MAX)
         return Destination.SEVERAL_SHARDS
@@ -252,14 +262,18 @@ class ShardRouter:
     def _route_keyless(
         self, client: ClientConnection, command_name: str, request: Request
     ) -> Destination | ErrorReply | None:
-        """Route one of the `_KEYLESS_COMMANDS` in a cluster of several shards."""
+        """Route a command without keys, such as KEYS or ACL, in a cluster of several shards.
+
+        Return `SEVERAL_SHARDS` if all shards must execute it, None if this node serves it alone, or
+        an error if it cannot be executed for the whole cluster.
+        """
         if command_name in SHARED_SUBCOMMANDS:
             return self._route_shared_change(client, command_name, request)
         if command_name in WHOLE_CLUSTER_COMMANDS and self._inbound.has_outdated_slots(
             client, self._own_slots
         ):
             return SLOTS_CHANGED
-        if not self._expects_whole_answers(client):
+        if not self._expects_all_shards(client):
             return None
         if command_name in _ONE_SHARD_COMMANDS:
             return _one_shard_error(command_name, request)
@@ -269,40 +283,50 @@ class ShardRouter:
                 " transaction: send it on its own"
             )
         obstacle = self._proxy.obstacle_for(client)
-        return self._explain(CROSS_SLOT, obstacle) if obstacle else Destination.SEVERAL_SHARDS
+        return (
+            self._cannot_proxy_error(CROSS_SLOT, obstacle)
+            if obstacle
+            else Destination.SEVERAL_SHARDS
+        )
 
     @property
     def _own_slots(self) -> range:
         shard_map = self._gossip.shard_map
         return range(0) if shard_map is None else shard_map.own_slots
 
-    def _expects_whole_answers(self, client: ClientConnection) -> bool:
+    def _expects_all_shards(self, client: ClientConnection) -> bool:
+        """Return whether a client expects commands such as KEYS to cover all shards."""
         return self._is_standalone and self._proxy.serves(client)
 
     def _route_shared_change(
         self, client: ClientConnection, command_name: str, request: Request
     ) -> Destination | ErrorReply | None:
-        """Route ACL, FUNCTION or SCRIPT. In a transaction, SCRIPT concerns only this shard."""
-        changes = self._shared_changes
-        if not _is_shared_change(request) or not changes.applies_to(client):
+        """Route ACL, FUNCTION or SCRIPT, whose changes must reach all shards.
+
+        Return None if this shard alone executes the request. In a transaction, that is so for
+        SCRIPT; other changes are rejected there if the synchronization between shards would undo
+        them.
+        """
+        shared_changes = self._shared_changes
+        if not _is_shared_change(request) or not shared_changes.applies_to(client):
             return None
         if client.transaction is not None:
-            is_futile = command_name != "script" and changes.would_undo_local_changes
-            return NOT_IN_TRANSACTION if is_futile else None
+            would_be_undone = command_name != "script" and shared_changes.would_undo_local_changes
+            return NOT_IN_TRANSACTION if would_be_undone else None
         if (request[1].upper(), *request[2:3]) == (b"SETUSER", DEFAULT_USER):
-            return changes.check_default_user(request[3:]) or Destination.SEVERAL_SHARDS
+            return shared_changes.check_default_user(request[3:]) or Destination.SEVERAL_SHARDS
         return Destination.SEVERAL_SHARDS
 
-    def _check_session(self, request: Request) -> ErrorReply | None:
+    def _check_session_perform(self, request: Request) -> ErrorReply | None:
         """Reject a change of functions inside SESSION PERFORM, which only one shard would get."""
-        performed = session_inner_request(request)
-        is_futile = (
-            bool(performed)
-            and performed[0].upper() == b"FUNCTION"
-            and _is_shared_change(performed)
+        inner_request = session_inner_request(request)
+        would_be_undone = (
+            bool(inner_request)
+            and inner_request[0].upper() == b"FUNCTION"
+            and _is_shared_change(inner_request)
             and self._shared_changes.would_undo_local_changes
         )
-        return NOT_IN_TRANSACTION if is_futile else None
+        return NOT_IN_TRANSACTION if would_be_undone else None
 
     def submit_to_several_shards(self, client: ClientConnection, request: Request) -> None:
         """Execute a request whose destination is `SEVERAL_SHARDS`, and suspend the client."""
@@ -322,12 +346,12 @@ class ShardRouter:
         when they ask for them again.
         """
         for client in list(self.clients) if self._has_several_shards else ():
-            expects_whole_answers = self._expects_whole_answers(client)
-            if expects_whole_answers or client.client_mode is ClientMode.SHARD:
-                _fail_pending(client, _concerns_all_keys)
+            expects_all_shards = self._expects_all_shards(client)
+            if expects_all_shards or client.client_mode is ClientMode.SHARD:
+                _fail_matching_requests(client, _concerns_all_keys)
             if self._shared_changes.applies_to(client):
-                _fail_pending(client, _changes_shared_state)
-            if expects_whole_answers and (
+                _fail_matching_requests(client, _changes_shared_state)
+            if expects_all_shards and (
                 client.tracking is not None
                 or any(map(_has_keyspace_channel, client.subscriptions.values()))
             ):

@@ -56,15 +56,23 @@ class RestoredLog:
             size_bytes=self.size_bytes,
             checksum=self.checksum,
         )
-        opened = bootstrap_log(Recovered(), settings, rng, snapshot)
-        requests = self._first_requests(opened.log.cluster_id, unix_ms)
+        bootstrapped = bootstrap_log(Recovered(), settings, rng, snapshot)
+        requests = self._first_requests(bootstrapped.log.cluster_id, unix_ms)
         if not requests:
-            return list(opened.steps)
+            return list(bootstrapped.steps)
         command = Command(encode_entry(0, [encode_requests(requests)]).joined())
         first_entry = Entry(EntryId(last_included.term, self.index + 1), command)
-        return [*opened.steps, *opened.log.steps_for(Write(seq=1, entries=(first_entry,)))]
+        return [
+            *bootstrapped.steps,
+            *bootstrapped.log.steps_for(Write(seq=1, entries=(first_entry,))),
+        ]
 
     def _first_requests(self, shard_id: int, unix_ms: int) -> list[Request]:
+        """Return the commands of the first log entry, which assign the backup to its new shard.
+
+        A *held* shard serves no keys until RAFT MEET or RAFT SERVE. A backup from before the
+        sharding command level needs no commands.
+        """
         if self.held is not None:
             return [
                 level_command(HELD_SHARDS_LEVEL),

@@ -74,8 +74,10 @@ class Routes:
     def has_failed_since(self, route: Route, since: Micros) -> bool:
         """Return whether gossip with the route's node has failed after the given time."""
         remote = self.gossip.remote_shards.get(route.shard.shard_id)
-        failure = None if remote is None else remote.last_failure
-        return failure is not None and failure[0] == route.node and failure[1] > since
+        last_failure = None if remote is None else remote.last_failure
+        return (
+            last_failure is not None and last_failure[0] == route.node and last_failure[1] > since
+        )
 
     def on_rejection(self, route: Route, slot: int, rejection: Reply) -> None:
         """Choose the node for the next try: the target of a MOVED, or else the shard's next node.
@@ -141,8 +143,8 @@ class ConnectionPool:
     def _user_for(self, shard_id: int) -> bytes | None:
         """Return the user as whom a shard should run the requests; None for its default user.
 
-        A restricted user is always named. An unrestricted one is named if there is a cluster
-        secret, which naming requires, and the shard has not rejected the name.
+        A restricted user (one with an ACL `guard`) is always named. An unrestricted one is named if
+        there is a cluster secret, which naming requires, and the shard has not rejected the name.
         """
         client = self.client
         if client is None:
@@ -155,7 +157,10 @@ class ConnectionPool:
         return None if self._unknown_users.get(shard_id) == user else user
 
     def fall_back_to_default_user(self, shard_id: int) -> bool:
-        """Stop naming an unrestricted user whom a shard does not know; False if that is no help."""
+        """Use the default user on a shard that does not know the client's user, if that is safe.
+
+        Return False if the user is restricted (has an ACL `guard`), or was not named there anyway.
+        """
         client = self.client
         if client is None or client.guard is not None or self._user_for(shard_id) is None:
             return False

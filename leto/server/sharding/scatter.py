@@ -40,20 +40,24 @@ class Scatter:
 
     def submit_to_all_shards(self, client: ClientConnection, command: Request) -> None:
         """Send a command to every shard, and reply with the merged replies."""
-        start = partial(self._ask_all_shards, client.db_index)
+        start = partial(self._send_to_all_shards, client.db_index)
         self._proxy.suspend_for(client, [command], start, is_read=_is_read(command))
 
     def submit_by_slot(self, client: ClientConnection, command: Request) -> None:
         """Send a command once for each slot of its keys, and reply with the merged replies."""
-        start = partial(self._ask_by_slot, client.db_index)
+        start = partial(self._send_by_slot, client.db_index)
         self._proxy.suspend_for(client, [command], start, is_read=_is_read(command))
 
     def _first_slots(self) -> list[int]:
+        """Return the first hash slot of each shard; empty if there is no shard map."""
         shard_map = self._gossip.shard_map
         return [] if shard_map is None else [shard.first_slot for shard in shard_map.shards]
 
-    def _ask_all_shards(self, db_index: int, pending: PendingProxied) -> None:
-        """Ask every shard, and start over if this node learns of a split meanwhile."""
+    def _send_to_all_shards(self, db_index: int, pending: PendingProxied) -> None:
+        """Send the command of `pending` to every shard, and resolve it with the merged replies.
+
+        If the shards have changed by the time the replies arrive, start over.
+        """
         command, first_slots = pending.requests[0], self._first_slots()
         if not first_slots:
             pending.reject(SLOT_NOT_SERVED)
@@ -61,17 +65,22 @@ class Scatter:
 
         def on_replies(replies: list[bytes]) -> None:
             if self._first_slots() != first_slots:
-                self._ask_all_shards(db_index, pending)
+                self._send_to_all_shards(db_index, pending)
             elif command[0].upper() == b"KEYS":
                 pending.finish([_find_error(command, replies) or _concatenate_arrays(replies)])
             else:
-                _finish(pending, replies, partial(_merge_whole_replies, self._rng, command))
+                _finish_with_merged_reply(
+                    pending, replies, partial(_merge_whole_replies, self._rng, command)
+                )
 
         calls = [[ProxyRequest(slot, [command], pending.is_read)] for slot in first_slots]
-        self._call(db_index, pending, calls, on_replies)
+        self._call_shards(db_index, pending, calls, on_replies)
 
-    def _ask_by_slot(self, db_index: int, pending: PendingProxied) -> None:
-        """Send one command for each slot, and those for one shard together."""
+    def _send_by_slot(self, db_index: int, pending: PendingProxied) -> None:
+        """Split a multi-key command into one command per hash slot, and merge their replies.
+
+        The commands for one shard are sent together, as one call.
+        """
         (command_name, *keys), shard_map = pending.requests[0], self._gossip.shard_map
         if shard_map is None:
             pending.reject(SLOT_NOT_SERVED)
@@ -79,25 +88,36 @@ class Scatter:
         keys_by_slot: dict[int, list[bytes]] = {}
         for key in keys:
             keys_by_slot.setdefault(slot_of(key), []).append(key)
-        calls: dict[int, list[ProxyRequest]] = {}
+        requests_by_shard: dict[int, list[ProxyRequest]] = {}
         for slot, slot_keys in keys_by_slot.items():
             request = ProxyRequest(slot, [(command_name, *slot_keys)], pending.is_read)
-            calls.setdefault(shard_map.owner_of(slot).first_slot, []).append(request)
+            requests_by_shard.setdefault(shard_map.owner_of(slot).first_slot, []).append(request)
         sent_keys = [
-            key for call in calls.values() for each in call for key in each.commands[0][1:]
+            key
+            for shard_requests in requests_by_shard.values()
+            for slot_request in shard_requests
+            for key in slot_request.commands[0][1:]
         ]
         is_mget = command_name.upper() == b"MGET"
-        merge = partial(_merge_values, keys, sent_keys) if is_mget else _sum_counts
-        self._call(db_index, pending, list(calls.values()), partial(_finish, pending, merge=merge))
+        merge = partial(_merge_mget_values, keys, sent_keys) if is_mget else _sum_counts
+        self._call_shards(
+            db_index,
+            pending,
+            list(requests_by_shard.values()),
+            partial(_finish_with_merged_reply, pending, merge=merge),
+        )
 
-    def _call(
+    def _call_shards(
         self,
         db_index: int,
         pending: PendingProxied,
         calls: list[list[ProxyRequest]],
         on_replies: Callable[[list[bytes]], None],
     ) -> None:
-        """Send calls on the client's connections, unless it no longer waits for the reply."""
+        """Send each list of requests in `calls` to its shard, in parallel.
+
+        Nothing is sent if the client no longer waits for `pending`.
+        """
         if not pending.is_unresolved():
             return
         create_call = partial(
@@ -115,7 +135,7 @@ def _is_read(command: Request) -> bool:
     return command[0].upper() not in _WRITE_COMMANDS
 
 
-def _finish(
+def _finish_with_merged_reply(
     pending: PendingProxied, replies: list[bytes], merge: Callable[[list[Reply]], Reply]
 ) -> None:
     """Resolve `pending` with the first error among the shards' replies, or else merge them."""
@@ -142,14 +162,18 @@ def _concatenate_arrays(replies: Sequence[bytes]) -> bytes:
 
 
 def _elements_of(reply: Reply) -> tuple[Reply, ...]:
+    """Return the elements of an array reply; empty for any other reply."""
     return reply if isinstance(reply, tuple) else ()
 
 
 def _sum_counts(replies: Sequence[Reply]) -> Reply:
+    """Add up the shards' integer replies."""
     return sum([reply for reply in replies if isinstance(reply, int)])
 
 
-def _merge_values(keys: list[bytes], sent_keys: list[bytes], replies: Sequence[Reply]) -> Reply:
+def _merge_mget_values(
+    keys: list[bytes], sent_keys: list[bytes], replies: Sequence[Reply]
+) -> Reply:
     """Put the values from several MGET, which asked for `sent_keys`, into the order of `keys`."""
     values = dict(zip(sent_keys, chain.from_iterable(map(_elements_of, replies)), strict=True))
     return tuple([values[key] for key in keys])
@@ -163,12 +187,14 @@ def _merge_scans(replies: Sequence[Reply]) -> Reply:
     """
     cursors, keys = list[int](), list[Reply]()
     for cursor, shard_keys in map(_elements_of, replies):
-        assert isinstance(cursor, bytes), "SCAN replies with a cursor and keys"
+        assert isinstance(cursor, bytes), "the cursor in a reply to SCAN must be a string"
         cursors.append(int(cursor) or BUCKET_COUNT)
         keys += _elements_of(shard_keys)
-    end = min(cursors)
-    scanned = [key for key in keys if isinstance(key, bytes) and bucket_index_of(key) < end]
-    return b"%d" % (end % BUCKET_COUNT), tuple(scanned)
+    next_cursor = min(cursors)
+    scanned_keys = [
+        key for key in keys if isinstance(key, bytes) and bucket_index_of(key) < next_cursor
+    ]
+    return b"%d" % (next_cursor % BUCKET_COUNT), tuple(scanned_keys)
 
 
 def _merge_subscriber_counts(replies: Sequence[Reply]) -> Reply:
@@ -177,11 +203,14 @@ def _merge_subscriber_counts(replies: Sequence[Reply]) -> Reply:
     for elements in map(_elements_of, replies):
         for position, count in enumerate(elements):
             totals[position] += count if isinstance(count, int) else 0
-    first = _elements_of(replies[0])
-    return tuple([totals[index] if index % 2 else item for index, item in enumerate(first)])
+    first_elements = _elements_of(replies[0])
+    return tuple(
+        [totals[index] if index % 2 else item for index, item in enumerate(first_elements)]
+    )
 
 
 def _merge_channels(replies: Sequence[Reply]) -> Reply:
+    """Merge the shards' lists of Pub/Sub channels, without duplicates."""
     return tuple(dict.fromkeys(chain.from_iterable(map(_elements_of, replies))))
 
 

@@ -49,7 +49,7 @@ NEEDS_SECRET: Final = ErrorReply(
     "ERR without a -secret, the shards reach each other as the default user, who must therefore"
     f" keep all permissions and need no password: {SECRET_REMEDY} first; nothing was changed"
 )
-_NO_LIBRARY: Final = ErrorReply("ERR Library not found")
+_LIBRARY_NOT_FOUND: Final = ErrorReply("ERR Library not found")
 _OUTAGE_PREFIXES: Final = ("CLUSTERDOWN ", "LOADING ", "UNKNOWN ")
 
 
@@ -116,12 +116,17 @@ class SharedChanges:
         self._proxy.suspend_for(client, [command], start, is_read=False)
 
     def _change_shared_state(self, command: Request) -> Plan[Reply]:
-        """Execute a change of users, functions or settings, and return the client's reply."""
+        """Apply a change of users, functions or settings to all shards; return the client's reply.
+
+        This generator yields each `Broadcast`, and is sent the shards' replies. The shard of
+        `OWNER_SLOT` executes the command, and its new state is then copied to the others. If the
+        shards do not synchronize their state yet, each executes the command itself.
+        """
         survey = yield from self._sync.catch_up()
         if not survey.is_sharing:
             return (yield from self._execute_at_each_shard(command))
         if failures := survey.blocking_failures:
-            shards = self._describe(failures)
+            shards = self._describe_failed_shards(failures)
             return ErrorReply(f"CLUSTERDOWN this change needs {shards}, not applied")
         replies = yield Broadcast(command, [OWNER_SLOT], is_idempotent=False)
         reply = replies[OWNER_SLOT]
@@ -132,7 +137,7 @@ class SharedChanges:
             reply = self._reply_to_repetition(command, reply, state)
         if failures and not isinstance(reply, ErrorReply):
             return ErrorReply(
-                f"UNKNOWN the change is made, but has not reached {self._describe(failures)}: it"
+                f"UNKNOWN the change is made, but has not reached {self._describe_failed_shards(failures)}: it"
                 " takes effect there as soon as possible"
             )
         return reply
@@ -147,29 +152,40 @@ class SharedChanges:
     def _reply_to_repetition(
         self, command: Request, error: ErrorReply, state: SharedState | None
     ) -> Reply:
-        """Replace the error of a FUNCTION command by success, if `state` is what it asks for."""
-        if error == _NO_LIBRARY:
+        """Return success instead of `error` if a FUNCTION command has already had its effect.
+
+        Redis Cluster clients send the same command to each shard, but the first one changes all
+        shards. So deleting a missing library succeeds, and so does loading or restoring libraries
+        that `state` already has with the same source.
+        """
+        if error == _LIBRARY_NOT_FOUND:
             return OK
         if state is None or not error.message.endswith(" already exists"):
             return error
-        names = {source: name for name, source in state.libraries.items()}
+        library_names_by_source = {
+            source: library_name for library_name, source in state.libraries.items()
+        }
         if command[1].upper() == b"LOAD":
-            return names.get(command[-1], error)
+            return library_names_by_source.get(command[-1], error)
         sources = decode_library_dump(command[2], self._machine.command_level) or ()
-        return OK if all(source in names for source in sources) else error
+        return OK if all(source in library_names_by_source for source in sources) else error
 
     def _execute_at_each_shard(self, command: Request) -> Plan[Reply]:
-        """Let each shard execute a command, and return this shard's reply unless another fails.
+        """Send a command to every shard, and combine their replies into one.
 
-        A library or user that only some shards have counts as deleted.
+        An unreachable shard makes the outcome UNKNOWN. Otherwise the result is the first error, the
+        highest count, or the first reply. A library or user that only some shards have counts as
+        deleted.
         """
         replies = yield Broadcast(command, self._sync.first_slots, is_idempotent=False)
         failures = {slot: reply for slot, reply in replies.items() if _is_outage(reply)}
         if failures:
             return ErrorReply(
-                f"UNKNOWN the change may not have reached {self._describe(failures)}: send it again"
+                f"UNKNOWN the change may not have reached {self._describe_failed_shards(failures)}: send it again"
             )
-        results = [reply for reply in replies.values() if reply != _NO_LIBRARY] or [_NO_LIBRARY]
+        results = [reply for reply in replies.values() if reply != _LIBRARY_NOT_FOUND] or [
+            _LIBRARY_NOT_FOUND
+        ]
         counts = [reply for reply in results if isinstance(reply, int)]
         error = next((reply for reply in results if isinstance(reply, ErrorReply)), None)
         if error is not None and self._may_be_repetition(command):
@@ -189,7 +205,7 @@ class SharedChanges:
             yield Broadcast(command, other_slots, is_brief=True)
         return replies[own_slot]
 
-    def _describe(self, failures: Mapping[int, Reply]) -> str:
+    def _describe_failed_shards(self, failures: Mapping[int, Reply]) -> str:
         """Name the shards with these first slots, each with the reason for its failure."""
         shard_map, descriptions = self._gossip.shard_map, list[str]()
         for slot, failure in failures.items():

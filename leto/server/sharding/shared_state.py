@@ -73,7 +73,12 @@ Plan: TypeAlias = Generator[Broadcast, dict[int, Reply], ResultT]
 
 @attrs.frozen
 class Survey:
-    """The copies of the shards that have answered, and the errors of the others, by first slot."""
+    """The result of asking all shards for their copy of the users, functions and settings.
+
+    The *owner* is the shard of slot 0, which alone *stamps* (assigns) new versions.
+
+    `copies` and `failures` are keyed by each shard's first slot.
+    """
 
     copies: dict[int, SharedState]
     failures: dict[int, Reply]
@@ -111,10 +116,14 @@ class Survey:
 
 
 def _parse_copy(reply: Reply) -> SharedState | None:
+    """Decode a shard's copy of the shared state from its reply; None if it replied otherwise."""
     return decode_shared_state(reply) if isinstance(reply, bytes) else None
 
 
-def _adopt(state: SharedState, first_slots: Iterable[int], *, is_brief: bool = False) -> Broadcast:
+def _adopt_broadcast(
+    state: SharedState, first_slots: Iterable[int], *, is_brief: bool = False
+) -> Broadcast:
+    """Build the broadcast that makes these shards adopt `state`, if it is newer than theirs."""
     return Broadcast((*_RAFT_SHARED, ADOPT, state.encode()), first_slots, is_brief=is_brief)
 
 
@@ -130,7 +139,7 @@ class SharedStateSync:
         self._timer = Timer(routes.host.timers, self._poll)
         self._is_repairing = False
         # The situation at the last repair, and when to repeat the repair if that does not change.
-        self._repaired_situation: object = None
+        self._state_at_last_repair: object = None
         self._backoff_us = _POLL_INTERVAL_US
         self._next_repair_at = self._turn.now
 
@@ -143,13 +152,17 @@ class SharedStateSync:
     # --- plans ---
 
     def run(self, plan: Plan[ResultT], on_result: Callable[[ResultT], None]) -> None:
-        """Run a plan on connections of its own, within the time that a client waits for a reply."""
+        """Run `plan`, a generator of broadcasts to shards, and pass its result to `on_result`.
+
+        The replies to each broadcast are sent back into the generator. The plan has connections of
+        its own, and must finish within the time that a client waits for a reply.
+        """
         pool = ConnectionPool(self._routes, None)
         plan_deadline = self._turn.now + self._routes.retry_timeout_us
 
-        def advance(next_step: Callable[[], Broadcast]) -> None:
+        def advance(resume_plan: Callable[[], Broadcast]) -> None:
             try:
-                broadcast = next_step()
+                broadcast = resume_plan()
             except StopIteration as stop:
                 pool.close()
                 on_result(stop.value)
@@ -159,8 +172,8 @@ class SharedStateSync:
                 deadline = min(deadline, self._turn.now + self._routes.retry_timeout_us // 3)
 
             def on_replies(replies: list[bytes]) -> None:
-                by_slot = dict(zip(first_slots, map(decode_reply, replies), strict=True))
-                advance(partial(plan.send, by_slot))
+                replies_by_slot = dict(zip(first_slots, map(decode_reply, replies), strict=True))
+                advance(partial(plan.send, replies_by_slot))
 
             calls = [
                 [ProxyRequest(slot, [broadcast.command], is_read=broadcast.is_idempotent)]
@@ -194,7 +207,7 @@ class SharedStateSync:
             for slot, copy in survey.copies.items()
             if copy.version.number < newest.version.number
         ]
-        replies = yield _adopt(newest, outdated_slots, is_brief=True)
+        replies = yield _adopt_broadcast(newest, outdated_slots, is_brief=True)
         for slot, reply in replies.items():
             if reply == OK:
                 survey.copies[slot] = newest
@@ -204,15 +217,16 @@ class SharedStateSync:
         return survey
 
     def publish(self) -> Plan[tuple[SharedState | None, dict[int, Reply]]]:
-        """Stamp the owner's copy, and send it to all other shards.
+        """Give the state of the owner (the shard of slot 0) a new version, and copy it to all
+        others.
 
-        Return the copy, or None if the owner has not answered, and the errors by first slot.
+        Return that state, or None if the owner has not answered, and the errors by first slot.
         """
         replies = yield Broadcast((*_RAFT_SHARED, STAMP), [OWNER_SLOT])
         state = _parse_copy(replies[OWNER_SLOT])
         if state is None:
             return None, replies
-        replies = yield _adopt(state, self.first_slots[1:])
+        replies = yield _adopt_broadcast(state, self.first_slots[1:])
         return state, {slot: reply for slot, reply in replies.items() if reply != OK}
 
     # --- repairs in the background ---
@@ -222,7 +236,12 @@ class SharedStateSync:
         self._timer.set_in(0)
 
     def _poll(self) -> None:
-        """On the leader, start a repair if the shards differ or the owner is new."""
+        """On the leader, start a repair if the shards' users, functions or settings may differ.
+
+        That is so if a gossiped digest differs from ours, a shard has not reported yet, or the
+        current version was not assigned by the present owner (the shard of slot 0). While nothing
+        changes, repairs are repeated with exponential backoff.
+        """
         shard_map, remotes = self._gossip.shard_map, self._gossip.remote_shards.values()
         if shard_map is None or shard_map.own_shard is None or not remotes:
             return
@@ -235,27 +254,39 @@ class SharedStateSync:
         ):
             return
         own_digests, version = machine.shared_digests(), machine.stored_shared_state.version
-        digests = [each.report.digests for each in remotes if each.report and not each.last_error]
+        remote_digests = [
+            remote.report.digests for remote in remotes if remote.report and not remote.last_error
+        ]
         is_owner_confirmed = version.owner_id == shard_map.owner_of(OWNER_SLOT).shard_id
-        has_new_shard = any(each.report is None and not each.last_error for each in remotes)
-        if is_owner_confirmed and not has_new_shard and digests.count(own_digests) == len(digests):
+        has_new_shard = any(remote.report is None and not remote.last_error for remote in remotes)
+        if (
+            is_owner_confirmed
+            and not has_new_shard
+            and remote_digests.count(own_digests) == len(remote_digests)
+        ):
             return
-        situation = shard_map.rows, version, own_digests, digests
-        if situation != self._repaired_situation:
+        observed_state = shard_map.rows, version, own_digests, remote_digests
+        if observed_state != self._state_at_last_repair:
             self._backoff_us = _POLL_INTERVAL_US
         elif self._turn.now < self._next_repair_at:
             return
-        self._repaired_situation, self._is_repairing = situation, True
+        self._state_at_last_repair, self._is_repairing = observed_state, True
         self.run(self._repair(), self._on_repaired)
 
     def _repair(self) -> Plan[None]:
-        """Bring all shards that answer to the same state, as far as the invariants allow it."""
+        """Bring all reachable shards to the same users, functions and settings.
+
+        First spread the newest version. If they still differ, or the owner (the shard of slot 0)
+        has not assigned that version, publish the owner's state, unless a required shard is
+        unreachable.
+        """
         survey = yield from self.catch_up()
         is_settled = survey.is_owner_confirmed and survey.are_all_equal
         if survey.is_sharing and not is_settled and not survey.blocking_failures:
             yield from self.publish()
 
     def _on_repaired(self, _result: None) -> None:
+        """Mark the repair as finished, and double the delay before it is repeated."""
         self._is_repairing = False
         self._next_repair_at = self._turn.now + self._backoff_us
         self._backoff_us = min(2 * self._backoff_us, _BACKOFF_MAX_US)
@@ -273,19 +304,27 @@ class SharedStateSync:
         connection.add_pending(pending)
         log.deadlines.add_pending(pending)
         log.reads.after_read_barrier(
-            partial(self._routes.host.timers.call_in, 0, partial(self._serve_up_to_date, pending))
+            partial(
+                self._routes.host.timers.call_in,
+                0,
+                partial(self._serve_after_read_barrier, pending),
+            )
         )
 
-    def _serve_up_to_date(self, pending: PendingAdminReply) -> None:
+    def _serve_after_read_barrier(self, pending: PendingAdminReply) -> None:
         """Execute a RAFT SHARED request, now that this node has applied all earlier changes."""
-        outcome = self._plan_request(pending.requests[0][2:])
+        outcome = self._log_request_or_reply(pending.requests[0][2:])
         if isinstance(outcome, tuple):
             self._log.batches.submit([outcome], pending.reply)
         else:
             pending.reply(outcome)
 
-    def _plan_request(self, args: Request) -> _Outcome:
-        """Return the log request for the arguments of RAFT SHARED, or else the reply."""
+    def _log_request_or_reply(self, args: Request) -> _Outcome:
+        """Decide how to serve RAFT SHARED GET, STAMP or ADOPT, given the arguments after SHARED.
+
+        Return a request (a tuple) to append to the log, or else the immediate reply. GET returns
+        this shard's copy of the shared state, STAMP gives it a new version, and ADOPT replaces it.
+        """
         admission, shard_map = self._log.admission, self._machine.shard_map
         cluster_view, stored = admission.cluster_view, self._machine.stored_shared_state
         if not admission.is_state_usable or cluster_view is None or shard_map is None:
@@ -300,33 +339,36 @@ class SharedStateSync:
             return stamp_command()
         return self._plan_adoption(args[1]) if args[:-1] == (ADOPT,) else _MALFORMED
 
-    def _plan_adoption(self, encoded: bytes) -> _Outcome:
+    def _plan_adoption(self, encoded_state: bytes) -> _Outcome:
         """Return the log request that adopts a copy, or the reply if it is outdated or invalid."""
-        state, own = decode_shared_state(encoded), self._machine.stored_shared_state.load()
-        if state is not None and state.version.number <= own.version.number:
+        state, own_state = (
+            decode_shared_state(encoded_state),
+            self._machine.stored_shared_state.load(),
+        )
+        if state is not None and state.version.number <= own_state.version.number:
             return OK
         bytes_max = self._routes.host.settings.limits.write_bytes_max
-        if len(encoded) > bytes_max:
-            return errors.too_large(len(encoded), bytes_max)
-        is_valid = state is not None and self._has_valid_changes(state, own)
+        if len(encoded_state) > bytes_max:
+            return errors.too_large(len(encoded_state), bytes_max)
+        is_valid = state is not None and self._has_valid_changes(state, own_state)
         return adopt_command(state) if state is not None and is_valid else _MALFORMED
 
-    def _has_valid_changes(self, state: SharedState, own: SharedState) -> bool:
+    def _has_valid_changes(self, state: SharedState, own_state: SharedState) -> bool:
         """Return whether the users, libraries and settings in `state` can be loaded."""
         load_library = partial(self._machine.sandbox.load_library, is_limited=True)
-        loaded: list[object] = [
+        parse_results: list[object] = [
             parse_stored_user(rules)
             for name, rules in state.users.items()
-            if own.users.get(name) != rules
+            if own_state.users.get(name) != rules
         ]
-        loaded += [
+        parse_results += [
             load_library(strip_shebang(source)) if b"\n" in source else _MALFORMED
             for name, source in state.libraries.items()
-            if own.libraries.get(name) != source
+            if own_state.libraries.get(name) != source
         ]
-        loaded += [
+        parse_results += [
             parse_eviction_parameter(name, value)  # a `str` is the reason for rejecting it
             for name, value in state.settings.items()
             if name in EVICTION_DEFAULTS
         ]
-        return not any(isinstance(each, ErrorReply | str) for each in loaded)
+        return not any(isinstance(result, ErrorReply | str) for result in parse_results)

@@ -172,7 +172,7 @@ class ShardSplitter:
         own_shard = (
             Shard(first_slot=0, shard_id=own_id) if known_map is None else known_map.own_shard
         )
-        assert own_shard is not None, "a map without this shard was returned above"
+        assert own_shard is not None, "the shard map must contain this node's shard here"
         nodes = self._current_nodes(own_shard)
         if nodes != own_shard.nodes:
             own_shard = attrs.evolve(own_shard, nodes=nodes, revision=own_shard.revision + 1)
@@ -212,7 +212,7 @@ class ShardSplitter:
 
     # --- operator commands ---
 
-    def start(self, first_slot: int, names: list[str], on_reply: ReplyCallback) -> None:
+    def start(self, first_slot: int, node_names: list[str], on_reply: ReplyCallback) -> None:
         """Start RAFT SPLIT, which moves the slots from `first_slot` on to the named learners.
 
         The command is idempotent: if that split has already happened, the reply is OK.
@@ -221,19 +221,26 @@ class ShardSplitter:
         initial_names = (
             [node.name for node in row.initial_nodes] if row and row.shard_id != NO_SHARD else []
         )
-        if sorted(initial_names) == sorted(names):
+        if sorted(initial_names) == sorted(node_names):
             on_reply(OK)
             return
-        rejection = self._check_can_split() or self._check_split_arguments(first_slot, names)
+        rejection = self._check_can_split() or self._check_split_arguments(first_slot, node_names)
         if rejection is not None:
             on_reply(rejection)
             return
         now = self._host.turn.now
         request = _SplitRequest(
-            first_slot, names, on_reply, now + _ROLE_CHANGE_TIMEOUT_US, now + _DRAIN_MAX_US, now
+            first_slot,
+            node_names,
+            on_reply,
+            now + _ROLE_CHANGE_TIMEOUT_US,
+            now + _DRAIN_MAX_US,
+            now,
         )
         self._request, self._log.admission.is_draining_for_split = request, True
-        members = [m for m in self._raft.configuration.members if m.name in names]
+        members = [
+            member for member in self._raft.configuration.members if member.name in node_names
+        ]
         self._change_members(
             [ChangeRole(member.node_id, MemberRole.SPLITTING) for member in members]
         )
@@ -282,7 +289,7 @@ class ShardSplitter:
             )
         return None
 
-    def _check_split_arguments(self, first_slot: int, names: list[str]) -> ErrorReply | None:
+    def _check_split_arguments(self, first_slot: int, node_names: list[str]) -> ErrorReply | None:
         """Return the error if the split point or a named node is unsuitable, or else None.
 
         Each node must be a connected learner that has nearly caught up.
@@ -293,23 +300,27 @@ class ShardSplitter:
                 f"this shard has the slots {slots.start} to {slots.stop - 1}, and keeps its first one:"
                 f" it cannot give away the slots from {first_slot} on"
             )
-        for name in names:
-            member = raft.configuration.named(name)
-            if member is None or names.count(name) > 1:
+        for node_name in node_names:
+            member = raft.configuration.named(node_name)
+            if member is None or node_names.count(node_name) > 1:
                 return admin_error(
-                    f"'{name}' is named twice" if member else f"no such member '{name}'"
+                    f"'{node_name}' is named twice" if member else f"no such member '{node_name}'"
                 )
             if member.role is not MemberRole.LEARNER:
-                return admin_error(f"{name} is not a learner: send RAFT ROLE {name} LEARNER")
+                return admin_error(
+                    f"{node_name} is not a learner: send RAFT ROLE {node_name} LEARNER"
+                )
             if member.node_id == self._member.identity.node_id:
-                return ErrorReply(f"BUSY {name} is a learner, but still leads; nothing was changed")
+                return ErrorReply(
+                    f"BUSY {node_name} is a learner, but still leads; nothing was changed"
+                )
             lag = raft.commit_index - raft.followers_by_id[member.node_id].match_index
             is_up = (
                 self._member.links.is_up(member.node_id) and self._to_shard_node(member) is not None
             )
             if not is_up or lag > _LAG_MAX:
                 reason = f"is {lag} entries behind" if is_up else "has no link to the leader"
-                return ErrorReply(f"BUSY {name} {reason}; nothing was changed")
+                return ErrorReply(f"BUSY {node_name} {reason}; nothing was changed")
         return None
 
     def cancel(self, on_reply: ReplyCallback) -> None:
@@ -418,7 +429,7 @@ class ShardSplitter:
         The request fails if one of them misses the deadline.
         """
         raft, shard_map = self._raft, self.shard_map
-        members = [m for m in raft.configuration.members if m.name in request.names]
+        members = [member for member in raft.configuration.members if member.name in request.names]
         lagging_names = [
             member.name
             for member in members
@@ -460,7 +471,11 @@ class ShardSplitter:
         )
 
     def _has_drained(self, request: _SplitRequest) -> bool:
-        """Return whether the requests that the nodes accepted before their pause seem finished."""
+        """Return whether the requests that were in flight when clients were paused seem finished.
+
+        That is assumed once no command was applied and no connected follower has lagged for
+        `_DRAIN_US`, or at the drain deadline. The last activity is recorded in `request`.
+        """
         raft, now = self._raft, self._host.turn.now
         applied_count = self._log.applier.commands_applied
         has_lagging_node = any(
@@ -502,9 +517,9 @@ class ShardSplitter:
                 # A quorum of the new shard has removed the node, or named it in a further split.
                 member_changes.append(RemoveMember(node_id))
             elif self._should_stop_waiting_for(row) and self._may_remove_splitting_member(node_id):
-                name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
+                node_name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
                 self._host.turn.log_warning(
-                    "giving up a node that has not moved to its new shard", node=name
+                    "giving up a node that has not moved to its new shard", node=node_name
                 )
                 member_changes.append(RemoveMember(node_id))
             elif node_id not in self._probed_node_ids:
@@ -550,9 +565,10 @@ class ShardSplitter:
         self._member.raft_driver.request_changes(tuple(member_changes), on_outcome)
 
     def _store_id_to_adopt(self, shard_map: ShardMap) -> int:
-        """Return the store id for a shard that was split off or restored without one, or else 0.
+        """Return the store id that this shard should record, or 0 if there is none to record now.
 
-        The shard adopts the id of any other shard. If none has one, the shard of slot 0 chooses it.
+        The store id identifies the whole sharded cluster. A shard without one adopts that of any
+        other shard. If all have reported and none has one, the shard of slot 0 uses its own id.
         """
         if self._machine.command_level < STORE_ID_LEVEL or self._machine.stored_shard_map.store_id:
             return 0
