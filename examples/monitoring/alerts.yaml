@@ -91,6 +91,20 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} of {{ $labels.job }} is connected, but does not store new writes in time."
           remedy: "`leto status` names the disk or link at fault. Stop no other node."
+      - alert: LetoRepairWaits
+        expr: leto_health_condition{condition="repair_waits"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost data, and waits for a healthy majority to replace it."
+          remedy: "Start the nodes that are down, and stop no other node. The node's `/readyz` shows what it waits for. If most nodes are damaged, use `leto repair`."
+      - alert: LetoNodeWasRepaired
+        # The node reports this condition for a day, also after a restart.
+        expr: leto_health_condition{condition="repaired"}
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged data within the last day."
+          remedy: "`leto status` shows the damage. Check the disk (`dmesg`, `smartctl -a`), and replace it if this happens again."
       - alert: LetoNodeHasProblem
         # All problems that have no alert of their own.
         expr: >-

@@ -16,6 +16,20 @@ tests:
           - {labels: '{alertname="LetoBackupIsOld", job="leto-a"}', value: 1}
           - {labels: '{alertname="LetoArchiveFails", job="leto-b"}', value: 1}
 
+  - name: One node waits for its repair, which ends after five minutes
+    interval: 10s
+    input_series:
+      - {series: 'leto_health_condition{job="leto", instance="a1", condition="repair_waits", severity="not_serving"}', values: 1x30 stale}
+      - {series: 'leto_health_condition{job="leto", instance="a1", condition="repaired", severity="warning"}', values: _x31 1x30}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname=~".*Repair.*", alertstate="firing"}', eval_time: 30s, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertname=~".*Repair.*", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="LetoRepairWaits"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertname=~".*Repair.*", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="LetoNodeWasRepaired"}', value: 1}]
+
   - name: All is well, in two clusters
     interval: 10s
     input_series:
