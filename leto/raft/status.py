@@ -317,6 +317,13 @@ class Status:
         return transfer is not None and transfer.request_id is None and not transfer.is_hand_back
 
     @property
+    def is_handing_back(self) -> bool:
+        """True if the leader has started a leadership transfer to a voter of a higher priority."""
+        role = self._state.role
+        transfer = role.leadership_transfer if isinstance(role, Leader) else None
+        return transfer is not None and transfer.is_hand_back
+
+    @property
     def leased_until(self) -> Micros | None:
         """The expiry of the leader's lease as last computed, or None if it has none (§6.4.1)."""
         state, role = self._state, self._state.role

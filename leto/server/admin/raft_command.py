@@ -30,7 +30,8 @@ command(
     "RAFT PRIORITY name priority",
     "0.1.0",
     "Prefer members with a higher priority as leaders. A member does not campaign once it knows that"
-    " its priority 0 is committed; a leader keeps leading until RAFT TRANSFER",
+    " its priority 0 is committed; a leader keeps leading until RAFT TRANSFER, unless it runs with"
+    " -hand-back",
 )
 command(
     "RAFT ROLE name (VOTER | LEARNER)",

@@ -212,9 +212,7 @@ class LocalMember(LinkListener):
         self.is_transferring_for_shutdown = (
             False  # true during a leadership transfer for a shutdown
         )
-        self._is_transferring_for_full_disk = (
-            False  # true during a leadership transfer for a full disk
-        )
+        self._has_logged_transfer = False  # true during a transfer that the core has started
         self._clock_check_timer = Timer(host.timers, self._compare_clocks)
         links.open(identity, self, self._events.append)
         log.reads.on_stale_reads_expected = links.broadcast_ping
@@ -238,9 +236,9 @@ class LocalMember(LinkListener):
             if driver.run():
                 if driver.status.configuration is not self._configuration:
                     self._adopt_configuration()
-                # A leadership transfer for a full disk starts and ends on the core's timer.
+                # The core starts and ends its own leadership transfers on its timer.
                 if driver.has_timer_fired:
-                    self._warn_of_full_disk_transfer()
+                    self._log_automatic_transfer()
                     self.repairer.refuse_followers_with_lost_entries()
                 is_state_partial = storage.is_restoring or applier.is_mid_entry
                 if is_state_partial != reads.is_suspended:
@@ -384,20 +382,27 @@ class LocalMember(LinkListener):
             self._enter_new_shard(self._next_cluster_id)
         self.on_configuration_change()
 
-    def _warn_of_full_disk_transfer(self) -> None:
-        """Log a warning when this leader starts a leadership transfer because of full disks.
+    def _log_automatic_transfer(self) -> None:
+        """Log a leadership transfer that the core has started by itself, once for each transfer.
 
-        The log line calls the transfer "handing over". Each transfer is logged once.
+        A hand-back is routine. A transfer because of full disks is a warning.
         """
         status = self.raft_driver.status
-        if status.is_transferring_for_full_disk and not self._is_transferring_for_full_disk:
+        is_transferring = status.is_handing_back or status.is_transferring_for_full_disk
+        if is_transferring and not self._has_logged_transfer:
             assert status.transfer_target is not None, "a leadership transfer has a target"
-            has_space = self._host.disk_space.has_space
-            reason = "too few nodes that answer have room" if has_space else "the disk stays full"
-            self._turn.log_warning(
-                f"handing over: {reason}", to=self._name_of(status.transfer_target)
-            )
-        self._is_transferring_for_full_disk = status.is_transferring_for_full_disk
+            target_name = self._name_of(status.transfer_target)
+            if status.is_handing_back:
+                self._turn.log_info(
+                    "handing the leadership back to a higher priority", to=target_name
+                )
+            else:
+                has_space = self._host.disk_space.has_space
+                reason = (
+                    "too few nodes that answer have room" if has_space else "the disk stays full"
+                )
+                self._turn.log_warning(f"handing over: {reason}", to=target_name)
+        self._has_logged_transfer = is_transferring
 
     # --- callbacks from the Raft core --------------------------------------------
 
