@@ -2,9 +2,12 @@
 
 import json
 import shutil
+import socket
 
 import pytest
 
+from leto.server.addresses import Address
+from leto.server.log.errors import LOADING_AWAITS_REPAIR
 from leto_adapters.commands import status, subcommand
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import is_free, start
@@ -35,6 +38,23 @@ def test_it_shows_every_member_and_tells_by_its_exit_code_if_one_is_down(
         member["role"] for member in well["members"]
     )
     assert f"problem: id3: 127.0.0.1:{last.port} does not answer" in table
+
+
+def test_a_password_does_not_hide_that_a_node_waits_for_its_repair(monkeypatch):
+    monkeypatch.setattr(subcommand.Client, "execute", lambda *_: LOADING_AWAITS_REPAIR)
+
+    with socket.create_server(("127.0.0.1", 0)) as node:
+        address = Address(*node.getsockname())
+        with pytest.raises(subcommand.Unreachable, match="has lost data, and waits"):
+            status.collect_report([address], subcommand.Credentials(password="password"))
+
+
+def test_a_node_that_is_starting_is_reported_with_its_own_problem(monkeypatch):
+    info = {"loading": "1", "problem0": "id3 has lost data", "problem1": "id3 is loading its data"}
+    monkeypatch.setattr(subcommand, "fetch_info_at", lambda *_: info)
+
+    with pytest.raises(subcommand.Failed, match=r"is still starting: id3 has lost data$"):
+        status.collect_report([Address("127.0.0.1", 1)], subcommand.Credentials())
 
 
 @pytest.mark.thorough

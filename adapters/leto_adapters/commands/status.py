@@ -147,10 +147,8 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
         state = (
             "is still starting" if seed_info.get("loading") == "1" else "belongs to no cluster yet"
         )
-        waits_for = seed_info.get("waits_for")
-        raise Failed(
-            f"the node at {seed_address} {state}" + (f": {waits_for}" if waits_for else "")
-        )
+        reason = seed_info.get("waits_for") or seed_info.get("problem0")
+        raise Failed(f"the node at {seed_address} {state}" + (f": {reason}" if reason else ""))
     if any(not member.address for member in members):
         _find_missing_addresses(members, addresses, fetcher)
     with ThreadPoolExecutor(PARALLEL_REQUESTS_MAX) as threads:

@@ -15,7 +15,7 @@ import attrs
 from leto.resp import ErrorReply, Reply, ReplyParser, Request, encode_requests
 from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_partial_address
-from leto.server.log.errors import LOADING_DISK_FULL
+from leto.server.log.errors import LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
 from leto_adapters.commands import COMMANDS
 from leto_adapters.option_values import WrongOption, read_secret, read_secret_file
 from leto_adapters.options import read_options
@@ -224,6 +224,11 @@ class Client:
             reply = self.execute("AUTH", *auth_args)
             if isinstance(reply, ErrorReply):
                 self.close()
+                if reply == LOADING_AWAITS_REPAIR:
+                    raise Unreachable(
+                        f"{address} has lost data, and waits for a healthy majority to replace it:"
+                        " its log and /readyz have the details"
+                    )
                 if reply.message.startswith("LOADING"):
                     hint = ", but its disk is full: make room" if reply == LOADING_DISK_FULL else ""
                     raise Unreachable(f"{address} is still starting{hint}")

@@ -96,7 +96,7 @@ class AdminFrontend:
         """Create the frontend for a node that replicates a program's own state machine."""
         connected: dict[ConnectionId, ClientConnection] = {}
         runtime_config = RuntimeConfig.from_limits(host.settings.limits)
-        access_control = AccessControl(host, connected, runtime_config)
+        access_control = AccessControl(host, connected, runtime_config, log.repair_state)
         pubsub, statistics = PubSub(), Statistics(host.turn, CommandStats(clock))
         dispatcher = CommandDispatcher(log, pubsub, statistics)
         clients = ClientTable(

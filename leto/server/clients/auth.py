@@ -43,7 +43,7 @@ from leto.server.clients.connection_state import (
     Guard,
     SubscriptionKind,
 )
-from leto.server.log.errors import LOADING, LOADING_DISK_FULL
+from leto.server.log.errors import LOADING, LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
 from leto.server.log.pending import PendingBlocked, PendingReply, PendingWrite
 
 if TYPE_CHECKING:
@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
     from leto.server.clients.connections import ClientConnection
     from leto.server.host.host import Host
+    from leto.server.log.repair.state import RepairState
     from leto.server.runtime_config import RuntimeConfig
     from leto.server.world import ConnectionId
 
@@ -95,6 +96,7 @@ class AccessControl:
         host: Host,
         connected: Mapping[ConnectionId, ClientConnection],
         runtime_config: RuntimeConfig,
+        repair_state: RepairState,
         users: Users | None = None,
     ) -> None:
         """Set up the ACL for the `connected` clients; `users` is the replicated user table.
@@ -107,6 +109,7 @@ class AccessControl:
         self._is_loopback_only = settings.listen_address.is_loopback
         self._turn = host.turn
         self._disk_space = host.disk_space
+        self._repair_state = repair_state
         # None on an embedded node, where every client is the default user.
         self._user_source = users
         self._uses_boot_acl = False  # True while the provisional users of `BootAcl` are in force
@@ -258,7 +261,8 @@ class AccessControl:
         RAFT PROVE, with which other nodes authenticate, always passes. So do MULTI, DISCARD and
         SELECT (`_CONTEXT_SETTING_COMMANDS`), because rejecting them would change the meaning of
         later pipelined commands. HELLO, INFO and similar `_BOOT_COMMANDS` pass if no password is
-        required or given.
+        required or given. With a password, the error is all that `leto status` can see, so it says
+        if the node is waiting for something.
         """
         if (
             isinstance(command, ErrorReply)
@@ -270,6 +274,8 @@ class AccessControl:
         allows_anonymous = self.default_user.allows_anonymous and not self._is_protected
         if allows_anonymous and command.name in _BOOT_COMMANDS and has_no_credentials:
             return command, request
+        if self._repair_state.wait_reason:
+            return LOADING_AWAITS_REPAIR, request
         return (LOADING if self._disk_space.has_space else LOADING_DISK_FULL), request
 
     def _guard_with_acl(

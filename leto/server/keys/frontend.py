@@ -99,7 +99,9 @@ class KeyValueFrontend(AdminFrontend):
         self._slowlog = slowlog = SlowLog(turn, runtime_config, clock)
         self._interceptors = Interceptors(host, router, slowlog, machine, log.deadlines)
         self._tracking = ClientTracking(runtime_config, connected, machine)
-        access_control = AccessControl(host, connected, runtime_config, machine.users)
+        access_control = AccessControl(
+            host, connected, runtime_config, log.repair_state, machine.users
+        )
         clients = KeyValueClientTable(
             host,
             runtime_config,

@@ -12,6 +12,9 @@ from leto.resp import ErrorReply
 
 LOADING: Final = ErrorReply("LOADING Leto is loading the dataset in memory")
 LOADING_DISK_FULL: Final = ErrorReply(f"{LOADING.message}, but its disk is full: make room")
+LOADING_AWAITS_REPAIR: Final = ErrorReply(
+    "LOADING this node has lost data, and waits for a healthy majority to replace it"
+)
 TLS_REQUIRED: Final = ErrorReply("ERR this port speaks TLS: redis-cli --tls, or rediss:// in a URL")
 UNKNOWN: Final = ErrorReply("UNKNOWN the write may still be applied")
 CHANGE_UNKNOWN: Final = ErrorReply("UNKNOWN the change may still be made")

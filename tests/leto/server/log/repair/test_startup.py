@@ -8,6 +8,7 @@ import pytest
 from leto.raft.configuration import MemberRole
 from leto.resp import OK, ErrorReply
 from leto.server.admin.health import find_conditions
+from leto.server.log.errors import LOADING_AWAITS_REPAIR
 from leto.server.world import DiskJob
 from leto.wal import SegmentReader, segment_name
 from leto.wal.frames import encode_frame
@@ -241,6 +242,17 @@ def test_a_damaged_node_waits_while_another_is_down(world, machines):
     down.start()
     wait_until_repaired(victim)
     assert_is_voter_with_all_data(victim, machines)
+
+
+def test_a_node_that_waits_for_its_replacement_says_so_before_authentication(world, new_cluster):
+    _, down, victim = new_cluster()
+    down.kill()
+    victim.settings = attrs.evolve(victim.settings, requirepass="password")
+
+    restart_with_flipped_bit(victim, b"one-value")
+    world.run(1_000)
+
+    assert world.client(victim).execute("AUTH password") == LOADING_AWAITS_REPAIR
 
 
 def test_nothing_is_bootstrapped_if_all_nodes_are_damaged(world, machines):
