@@ -65,6 +65,8 @@ def test_damage_is_named_and_what_lies_before_it_is_printed(stored, capsys, name
 
     printed = capsys.readouterr()
     assert f"leto check: {stored} is damaged: {told}" in printed.err
+    assert "repairs itself" in printed.err
+    assert "LEAVE" not in printed.err
     assert "SET text hello" in printed.out
 
 

@@ -70,7 +70,8 @@ def main(arguments: Sequence[str]) -> int:
             path = path.with_name(f"{path.name}.without-{'-and-'.join(missing_slots)}")
         for backup in write_backup(path, descriptions, chunks):
             print(
-                f"{path}: {describe_backup(backup.description)}; {backup.size_bytes} bytes, read back and whole"
+                f"{path}: {describe_backup(backup.description)};"
+                f" {backup.size_bytes} bytes of data, read back and verified"
             )
         return 0
 

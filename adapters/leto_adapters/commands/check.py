@@ -14,6 +14,7 @@ from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup
 from leto_adapters.commands.backup_file import read_backup
 from leto_adapters.commands.stored_node import (
+    describe_damage,
     latest_configuration,
     open_stopped_directory,
     read_log,
@@ -36,7 +37,7 @@ def main(arguments: Sequence[str]) -> int:
         if options.json:
             print(json.dumps(summary, indent=2))
         else:
-            print(f"{path} is whole.")
+            print(f"{path} is intact.")
             for name, value in summary.items():
                 print(f"{name.replace('_', ' '):<14}{_format_value(value)}")
         return 0
@@ -70,13 +71,13 @@ def check_directory(path: Path) -> Mapping[str, object]:
     with open_stopped_directory(path) as directory:
         recovered = read_log(directory).outcome
         if isinstance(recovered, Corrupt):
-            raise Failed(f"{path} is damaged: {recovered}")
+            raise Failed(describe_damage(path, recovered))
         if recovered.head is None:
             raise Failed(f"{path} holds no data of a node")
         snapshot = recovered.head.snapshot
         loaded_snapshot = None if snapshot is None else read_snapshot(directory, snapshot)
     if isinstance(loaded_snapshot, Corrupt):
-        raise Failed(f"{path} is damaged: {loaded_snapshot}")
+        raise Failed(describe_damage(path, loaded_snapshot))
     return _describe_node(recovered, loaded_snapshot)
 
 

@@ -22,7 +22,12 @@ from leto.server.log.entries import decode_entry_requests, decode_stamp
 from leto.wal import Corrupt, Recovered
 from leto_adapters.archive.folders import Folder, find_folders, format_time
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.stored_node import open_stopped_directory, read_log, read_snapshot
+from leto_adapters.commands.stored_node import (
+    describe_damage,
+    open_stopped_directory,
+    read_log,
+    read_snapshot,
+)
 from leto_adapters.commands.subcommand import Failed
 
 _CorrectedEntries: TypeAlias = Iterator[tuple[Entry, int]]
@@ -90,7 +95,7 @@ def _read_stored_entries(options: Namespace) -> _CorrectedEntries:
         yield entry, correction_ms
         correction_ms = correction_after(entry, correction_ms)
     if isinstance(log.outcome, Corrupt):
-        raise Failed(f"{options.path} is damaged: {log.outcome}")
+        raise Failed(describe_damage(options.path, log.outcome))
 
 
 def _print_entries(entries: _CorrectedEntries, options: Namespace) -> None:

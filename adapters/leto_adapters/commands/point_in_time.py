@@ -273,7 +273,8 @@ def _select_cluster(histories: Sequence[_History], cutoff: Cutoff, slot: int | N
     if len(matches) > 1:
         choices = [f"{match.path} (from {_describe_oldest_base([match])})" for match in matches]
         raise Failed(
-            f"there are several clusters or shards: use --slot, or name one of {', '.join(choices)}"
+            "the folders belong to several clusters or shards; each restore starts a new cluster."
+            f" Select a shard with --slot, or name one of these folders: {', '.join(choices)}"
         )
     return matches[0].cluster_id
 

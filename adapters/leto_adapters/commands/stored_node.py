@@ -18,6 +18,7 @@ from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.entries import Entry, SnapshotMark
 from leto.server.settings import DEFAULT_RAFT_CONFIG
 from leto.wal import Corrupt, ReadAt, Recovered, Recovery, SnapshotReader, has_file, snapshot_name
+from leto.wal.corruption import REJOIN_REMEDY
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import LOCK_FILE
 
@@ -120,3 +121,17 @@ def _perform_read(directory: int, step: ReadAt) -> bytes:
         return os.pread(descriptor, step.size_bytes, step.offset)
     finally:
         os.close(descriptor)
+
+
+def describe_damage(path: Path, damage: Corrupt) -> str:
+    """Return the error message for the damaged data directory at `path`, with its remedy.
+
+    `REJOIN_REMEDY` is for a node that has failed to repair itself. A stopped node has not tried.
+    """
+    if damage.remedy != REJOIN_REMEDY:
+        return f"{path} is damaged: {damage}"
+    return (
+        f"{path} is damaged: {damage.finding}. Check the disk, and start the node with -join: it"
+        " repairs itself, or exits and says what to do. If most nodes are damaged, change nothing,"
+        " and use `leto repair`."
+    )
