@@ -54,7 +54,8 @@ class HealthMonitor:
         for key in [key for key in self._next_log_at if key not in texts]:
             if self._next_log_at.pop(key) > now:
                 name, subject = key
-                self._turn.log_info(f"over: {name.replace('_', ' ')} {subject}".rstrip())
+                subject_field = {"subject": subject} if subject else {}
+                self._turn.log_info("health condition ended", condition=name, **subject_field)
         for key, text in texts.items():
             if key not in self._next_log_at:
                 self._next_log_at[key] = now  # log it at the next check, if it persists

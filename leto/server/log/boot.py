@@ -119,7 +119,7 @@ def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
         turn.log_info("node new: looking for its cluster", node=node)
         return
     turn.log_info(
-        "node founded" if restored.incarnation == 1 else "node restored",
+        "node founded" if restored.incarnation == 1 else "node loaded from disk",
         node=node,
         cluster=f"{cluster_id:016x}",
         incarnation=restored.incarnation,

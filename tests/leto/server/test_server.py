@@ -1,10 +1,12 @@
 """A whole node: what its clients see, and what they never see."""
 
+import attrs
 import pytest
 
 from leto.kv import KeyValueMachine
 from leto.resp import OK, ErrorReply, Simple
 from leto.server.log import errors
+from leto.server.settings import DEFAULT_RAFT_CONFIG
 from leto.server.world import (
     BytesReceived,
     ClockTicked,
@@ -56,7 +58,7 @@ def test_a_second_life_has_the_same_identity_and_another_incarnation(world):
     machine.kill()
     machine.start()
 
-    (second,) = machine.messages("node restored")
+    (second,) = machine.messages("node loaded from disk")
     assert first["node"] == second["node"]
     assert first["cluster"] == second["cluster"]
     assert (1, 2) == (first["incarnation"], second["incarnation"])
@@ -347,3 +349,23 @@ def test_a_machine_of_ones_own_is_replicated(world):
 
     assert b"QUIET" == client.execute("GET a")
     assert machine.content is machine.node.status.machine
+
+
+def test_many_small_entries_do_not_rewrite_a_large_snapshot(world):
+    machine = world.founded(raft=attrs.evolve(DEFAULT_RAFT_CONFIG, snapshot_after_entries=10))
+    client = world.client(machine)
+    assert OK == client.execute(f"SET large {'x' * 40_000}")
+    assert OK == client.execute("SNAPSHOT")
+
+    def snapshot_files():
+        return [name for name in machine.files if name.endswith(".snapshot")]
+
+    first_files = snapshot_files()
+    for _ in range(20):
+        assert OK == client.execute("SET small 1")
+    world.run(100)
+    assert first_files == snapshot_files()
+
+    assert OK == client.execute(f"SET medium {'x' * 10_000}")  # a quarter of the snapshot
+    world.run(100)
+    assert first_files != snapshot_files()

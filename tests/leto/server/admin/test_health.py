@@ -260,4 +260,5 @@ def test_what_lasts_is_logged_once_and_so_is_its_end(world):
 
     said = [log.event for log in first.logs if "the loss of one more" in log.event]
     assert 1 == len(said)
-    assert 1 == len(first.messages("over: survives no loss"))
+    ended = [line["condition"] for line in first.messages("health condition ended")]
+    assert 1 == ended.count("survives_no_loss")
