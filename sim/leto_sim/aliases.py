@@ -45,11 +45,15 @@ def accepts_old_fields(cls: ClassT) -> ClassT:
     def initialize_with_old_names(self: object, *args: object, **kwargs: object) -> None:
         """Call the original `__init__`, with old keyword names translated to the current ones."""
         # `attrs.evolve` passes a field's current value as well, which the old name overrides.
-        old_last = sorted(kwargs, key=lambda key: new_names.get(key, key) != key)
-        initialize(self, *args, **{new_names.get(key, key): kwargs[key] for key in old_last})
+        keys_with_old_names_last = sorted(kwargs, key=lambda key: new_names.get(key, key) != key)
+        initialize(
+            self,
+            *args,
+            **{new_names.get(key, key): kwargs[key] for key in keys_with_old_names_last},
+        )
 
     setattr(cls, "__init__", initialize_with_old_names)  # noqa: B010 - mypy rejects an assignment
-    for old_name, name in new_names.items():
-        if old_name != name:
-            setattr(cls, old_name, property(attrgetter(name)))
+    for old_name, new_name in new_names.items():
+        if old_name != new_name:
+            setattr(cls, old_name, property(attrgetter(new_name)))
     return cls

@@ -54,14 +54,14 @@ class _Parser(ArgumentParser):
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run `leto-sim` with `arguments` (by default `sys.argv`), and return the exit code."""
     args = sys.argv[1:] if arguments is None else arguments
-    name = next((arg for arg in args if not arg.startswith("-")), "")
+    subcommand_name = next((arg for arg in args if not arg.startswith("-")), "")
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # histories may contain any character
     try:
-        exit_code = _run(name, args)
+        exit_code = _run(subcommand_name, args)
         sys.stdout.flush()
     except CommandLineError as error:
-        print(f"leto-sim {name}: {error}", file=sys.stderr)
+        print(f"leto-sim {subcommand_name}: {error}", file=sys.stderr)
         return EXIT_USAGE
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
@@ -84,8 +84,8 @@ def load_command(name: str) -> SimulatorCommand:
 
 
 def _run(name: str, args: Sequence[str]) -> int:
-    """Parse `args` with the flags of the subcommand `name`, run it, and return its exit code."""
-    command = load_command(name) if name in COMMANDS else None
+    """Parse `args` with the flags of the named subcommand, run it, and return its exit code."""
+    subcommand = load_command(name) if name in COMMANDS else None
     parser = _Parser(
         prog="leto-sim",
         description="Simulate clusters of Leto with faults. Each run can be repeated exactly.",
@@ -95,14 +95,14 @@ def _run(name: str, args: Sequence[str]) -> int:
         subparser = subparsers.add_parser(
             command_name, help=purpose, description=f"{purpose.capitalize()}."
         )
-        if command_name == name and command is not None:
-            command.add_flags(subparser)
-    options, unknown = parser.parse_known_args(args)
-    if unknown:
+        if command_name == name and subcommand is not None:
+            subcommand.add_flags(subparser)
+    options, unknown_args = parser.parse_known_args(args)
+    if unknown_args:
         # `parse_args` would refer to the top-level help, which lists no subcommand's flags.
-        _Parser(prog=f"leto-sim {name}").error(f"unrecognized arguments: {' '.join(unknown)}")
-    assert command is not None, "argparse has refused all other names"
-    return command.run(options)
+        _Parser(prog=f"leto-sim {name}").error(f"unrecognized arguments: {' '.join(unknown_args)}")
+    assert subcommand is not None, "argparse must reject unknown subcommands"
+    return subcommand.run(options)
 
 
 if __name__ == "__main__":

@@ -529,7 +529,11 @@ def describe_fault(fault: attrs.AttrsInstance) -> str:
 
 
 def _describe_field(name: str, value: object) -> str:
-    """Format one field of a fault. A false flag gives an empty string."""
+    """Format one field of a fault for a trace. A false flag gives an empty string.
+
+    A negative `victim` is a role: -1 is the leader, -2 the receiver of a snapshot, and -3 its
+    sender. `left` and `right` are bit masks of node numbers.
+    """
     match value:
         case bool():
             return name.replace("_", " ") if value else ""

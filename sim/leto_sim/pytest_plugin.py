@@ -43,6 +43,7 @@ _OPTIONS: Final[dict[str, Any]] = {
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    """Register the plugin's command-line options, `--leto-*`."""
     group = parser.getgroup("leto", "simulated clusters")
     group.addoption(
         "--leto-seeds",
@@ -77,6 +78,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    """Register the `leto` marker, whose options configure the plugin's fixtures."""
     config.addinivalue_line(
         "markers",
         f"{MARK}({', '.join(f'{option}=' for option in _OPTIONS)}): "
@@ -216,22 +218,26 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
     if section_text is not None:
         report.sections.append((SECTION, f"{section_text}\n\nagain       {rerun_command}"))
     if isinstance(failure_report.ended_by, KeyboardInterrupt):
-        item.session.shouldstop = "interrupted while a failure was made small"
+        item.session.shouldstop = "interrupted while shrinking a failure"
 
 
 @contextmanager
 def _hide_library_frames(excinfo: pytest.ExceptionInfo[BaseException] | None) -> Generator[None]:
     """Hide Leto's frames from pytest's traceback, unless the failure is a bug in Leto."""
-    names = [name for name in sys.modules if name.partition(".")[0] in _LETO_PACKAGES]
+    module_names = [
+        module_name
+        for module_name in sys.modules
+        if module_name.partition(".")[0] in _LETO_PACKAGES
+    ]
     if excinfo is None or not _is_user_error(excinfo):
-        names = []
-    for name in names:
-        vars(sys.modules[name])["__tracebackhide__"] = True  # pytest reads frame globals
+        module_names = []
+    for module_name in module_names:
+        vars(sys.modules[module_name])["__tracebackhide__"] = True  # pytest reads frame globals
     try:
         yield
     finally:
-        for name in names:
-            del vars(sys.modules[name])["__tracebackhide__"]
+        for module_name in module_names:
+            del vars(sys.modules[module_name])["__tracebackhide__"]
 
 
 def _is_user_error(excinfo: pytest.ExceptionInfo[BaseException]) -> bool:
@@ -252,20 +258,25 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """
     if terminalreporter.getreports("failed"):
         return
-    restored: dict[str, int] = {}
+    restores_by_test: dict[str, int] = {}
     for report in terminalreporter.getreports("passed"):
         for name, counts in report.user_properties:
             if name == _STATS_PROPERTY:
                 test = report.nodeid.partition("[")[0]
-                restored[test] = restored.get(test, 0) + counts["snapshots_restored"]
-    tests = [test for test, count in restored.items() if not count]
-    if tests:
+                restores_by_test[test] = (
+                    restores_by_test.get(test, 0) + counts["snapshots_restored"]
+                )
+    tests_without_restore = [test for test, count in restores_by_test.items() if not count]
+    if tests_without_restore:
         terminalreporter.section("simulated clusters")
         terminalreporter.write_line(
             "No snapshot was ever restored in these tests: they say nothing about restore().\n"
             "Give them more events or seeds; pytest -rP shows what each test went through."
         )
-        for test in [*tests[:_TESTS_NAMED_MAX], *(["..."] if tests[_TESTS_NAMED_MAX:] else [])]:
+        for test in [
+            *tests_without_restore[:_TESTS_NAMED_MAX],
+            *(["..."] if tests_without_restore[_TESTS_NAMED_MAX:] else []),
+        ]:
             terminalreporter.write_line(f"  {test}")
 
 

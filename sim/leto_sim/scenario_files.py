@@ -85,23 +85,27 @@ class SystemSpec:
             (invariant, _import_path_of(invariant.holds)) for invariant in system.invariants
         ]
         workload_fields, is_workload_importable = _describe_workload(system.workload)
-        machine = _import_path_of(system.machine)
-        unnamed = {
-            "a machine that has no name in a module": not machine,
+        machine_path = _import_path_of(system.machine)
+        unimportable_parts = {
+            "a machine that has no name in a module": not machine_path,
             "clients of its own": not is_workload_importable,
             "faults": system.faults,
         }
         return cls(
-            machine=machine or repr(system.machine),
+            machine=machine_path or repr(system.machine),
             **workload_fields,
             invariants=tuple(
-                NamedInvariant(name=invariant.name, holds=name, every=invariant.every)
-                for invariant, name in invariant_paths
-                if name
+                NamedInvariant(name=invariant.name, holds=import_path, every=invariant.every)
+                for invariant, import_path in invariant_paths
+                if import_path
             ),
             compares_every_content=system.compares_every_content,
-            unnamed=", ".join(description for description, applies in unnamed.items() if applies),
-            left_out=tuple(invariant.name for invariant, name in invariant_paths if not name),
+            unnamed=", ".join(
+                description for description, applies in unimportable_parts.items() if applies
+            ),
+            left_out=tuple(
+                invariant.name for invariant, import_path in invariant_paths if not import_path
+            ),
             again=rerun_command,
         )
 
@@ -123,7 +127,11 @@ class SystemSpec:
             )
 
     def load(self) -> SystemUnderTest:
-        """Import the parts, and assemble the system. May raise `SystemNotFound`."""
+        """Import the parts, and assemble the system under test. May raise `SystemNotFound`.
+
+        `draws` is the import path of a function that draws commands, which replaces the fixed
+        `commands`. An invariant's `holds` is the import path of its predicate.
+        """
         commands = [command.encode(_BYTES_ENCODING) for command in self.commands]
         return SystemUnderTest(
             machine=_import_name(self.machine),
@@ -175,13 +183,13 @@ def _class_path_of(value: object) -> str:
 
 def _import_name(name: str) -> Any:  # noqa: ANN401 - a person may have written any name
     """Import `module:name`, also searching the working directory and its direct subfolders."""
-    module, _, path = name.partition(":")
+    module, _, attribute_path = name.partition(":")
     top_package, working_directory = module.partition(".")[0], Path.cwd()
     for folder in (working_directory, *sorted(working_directory.iterdir())):
         if (folder / f"{top_package}.py").is_file() or (folder / top_package).is_dir():
             sys.path.append(str(folder))
     try:
-        return attrgetter(path)(import_module(module))
+        return attrgetter(attribute_path)(import_module(module))
     except (ImportError, AttributeError, ValueError) as error:
         raise SystemNotFound(
             f"leto-sim cannot import {name}, which this scenario was made with ({error}): start"
@@ -203,7 +211,11 @@ class SavedScenario:
     made_with: SystemSpec | None = None  # None for Leto's built-in machine and clients
 
     def find_level(self) -> AnyLevel:
-        """Return the scenario's level with its system loaded. May raise `SystemNotFound`."""
+        """Return the simulation level on which to run the scenario. May raise `SystemNotFound`.
+
+        `made_with` describes the user's state machine, workload and invariants. If it is set, they
+        are imported, and replace the level's defaults.
+        """
         level = any_level_named(self.level)
         if self.made_with is None:
             return level
@@ -285,9 +297,9 @@ def _parse_scenario(text: str) -> SavedScenario:
     if table.get("format") != FORMAT:
         raise InvalidScenarioFile(f"format: must be {FORMAT}, not {table.get('format')!r}")
     level, violates = table.get("level"), table.get("violates")
-    names = [*LEVELS, *WALKS]
-    if not isinstance(level, str) or level not in names:
-        raise InvalidScenarioFile(f"level: must be one of {', '.join(names)}, not {level!r}")
+    level_names = [*LEVELS, *WALKS]
+    if not isinstance(level, str) or level not in level_names:
+        raise InvalidScenarioFile(f"level: must be one of {', '.join(level_names)}, not {level!r}")
     if not isinstance(table.get("scenario"), dict):
         raise InvalidScenarioFile("scenario: must be a table that begins with [scenario]")
     if not (violates is None or isinstance(violates, str)):
@@ -361,14 +373,14 @@ def _parse_value(value: object, expected_type: Any, path: str, errors: list[str]
 def _parse_fields(value: object, cls: type, path: str, errors: list[str]) -> object:
     """Build the attrs class `cls` from a TOML table, or append to `errors` and return None."""
     fields = {field.name: field for field in attrs.fields(cls) if field.init}
-    names, errors_before = ", ".join(fields) or "none", len(errors)
+    known_names, errors_before = ", ".join(fields) or "none", len(errors)
     if not isinstance(value, dict):
-        errors.append(f"{path}: must be a table of {names}, not {value!r}")
+        errors.append(f"{path}: must be a table of {known_names}, not {value!r}")
         return None
     current_names = {stored_field_name(field): name for name, field in fields.items()}
     value = {current_names.get(key, key): item for key, item in cast("_Table", value).items()}
     if unknown := sorted(set(value) - {*fields, *_OBSOLETE_KEYS}):
-        errors.append(f"{path}: no such key: {', '.join(unknown)}; there are {names}")
+        errors.append(f"{path}: no such key: {', '.join(unknown)}; there are {known_names}")
     types, kwargs = get_type_hints(cls), dict[str, object]()
     for name, field in fields.items():
         if name in value:
@@ -387,18 +399,20 @@ def _parse_planned_fault(value: object, cls: type, path: str, errors: list[str])
     fault_classes = {
         fault_class.__name__: fault_class for fault_class in get_args(get_type_hints(cls)["fault"])
     }
-    names = ", ".join(fault_classes)
-    fault_classes |= {stored_fault_name(known): known for known in fault_classes.values()}
+    known_names = ", ".join(fault_classes)
+    fault_classes |= {
+        stored_fault_name(fault_class): fault_class for fault_class in fault_classes.values()
+    }
     table = dict(value) if isinstance(value, dict) else {}
-    at_us, name = table.pop("at_us", None), table.pop("fault", None)
+    at_us, fault_name = table.pop("at_us", None), table.pop("fault", None)
     if not isinstance(value, dict):
         errors.append(f"{path}: must be a table with at_us and fault, not {value!r}")
     elif type(at_us) is not int:
         errors.append(f"{path}: at_us must be a whole number, not {at_us!r}")
-    elif not isinstance(name, str) or name not in fault_classes:
-        errors.append(f"{path}: fault must be one of {names}, not {name!r}")
+    elif not isinstance(fault_name, str) or fault_name not in fault_classes:
+        errors.append(f"{path}: fault must be one of {known_names}, not {fault_name!r}")
     else:
-        return cls(at_us, _parse_fields(table, fault_classes[name], path, errors))
+        return cls(at_us, _parse_fields(table, fault_classes[fault_name], path, errors))
     return None
 
 

@@ -148,8 +148,10 @@ def _field_strategy(name: str, field_type: object) -> SearchStrategy[object]:
     if isinstance(field_type, type) and issubclass(field_type, Enum):
         return st.sampled_from(field_type)
     if get_origin(field_type) is tuple:
-        first_type, *more = get_args(field_type)
-        if more == [...]:
+        first_type, *other_types = get_args(field_type)
+        if other_types == [...]:
             return st.lists(_field_strategy(name, first_type), max_size=_NODES).map(tuple)
-        return st.tuples(*(_field_strategy(name, item_type) for item_type in (first_type, *more)))
+        return st.tuples(
+            *(_field_strategy(name, item_type) for item_type in (first_type, *other_types))
+        )
     raise NotImplementedError(f"no strategy for {name}: {field_type}")

@@ -47,8 +47,8 @@ class FailureReport:
         # A manually controlled cluster cannot be shrunk: only the test can repeat its calls.
         result = result or cluster.result
         page = cluster.page(result)
-        view = "" if page is None else f"\n{_format_line('view', self._write(page, '.html'))}"
-        return render(result) + view
+        view_line = "" if page is None else f"\n{_format_line('view', self._write(page, '.html'))}"
+        return render(result) + view_line
 
     def _describe_scenario(self, error: SimulationFailed, result: SimulatedResult) -> str:
         """Save and shrink a failed scenario, write its page, and return the report's text.
@@ -58,12 +58,12 @@ class FailureReport:
         that system. The message of `error` is updated to describe the shrunk run.
         """
         to_saved = partial(make_saved_scenario, rerun_command=self.rerun_command)
-        violates = error.violation.property_name
-        saved = to_saved(result.scenario, result.parts, violates=violates)
+        property_name = error.violation.property_name
+        saved = to_saved(result.scenario, result.parts, violates=property_name)
         file = self._write(write_scenario(saved), ".toml")
         self.notice = f"VIOLATED: {saved.violates}\n{_format_line('scenario', file)}"
-        limit = f"in {self.attempts_max} attempts at most; Ctrl-C ends that"
-        self.print_now(f"{self.notice}\nIt is made small now, {limit}.")
+        limit_text = f"in {self.attempts_max} attempts at most; Ctrl-C ends that"
+        self.print_now(f"{self.notice}\nIt is made small now, {limit_text}.")
         result = _find_earliest_violation(result)
         assert result.violation is not None, "only failed runs are reported"
         level = level_of(result.scenario).with_system(result.parts)
@@ -76,26 +76,30 @@ class FailureReport:
             is_over=lambda attempts: attempts >= self.attempts_max or time.monotonic() >= deadline,
         )
         self.ended_by = shrunk.ended_by
-        violates = result.violation.property_name
-        saved = to_saved(shrunk.scenario, result.parts, violates=violates)
-        text = write_scenario(saved)
-        self._write(text, ".toml")
-        replay = f"leto-sim replay {file}"
+        property_name = result.violation.property_name
+        saved = to_saved(shrunk.scenario, result.parts, violates=property_name)
+        scenario_text = write_scenario(saved)
+        self._write(scenario_text, ".toml")
+        replay_command = f"leto-sim replay {file}"
         shrink_command = "" if shrunk.is_done else f"leto-sim shrink {file} --output {file}"
         try:
             saved.find_level()
         except SystemNotFound:
-            replay = shrink_command = ""
+            replay_command = shrink_command = ""
         run = level.create_run(shrunk.scenario, traced=True)
-        recording, smallest = run.record(), run.run()
-        assert smallest.violation is not None, "a scenario always gives the same result"
-        error.set_message(smallest.violation, f"event {smallest.violation.event} of the run below")
-        page = self._write(render_page(build_document(recording, smallest, run, replay)), ".html")
-        files = f"{_format_line('view', page)}\n{_format_line('scenario', file)}"
-        report = f"{render(smallest, replay, shrink=shrink_command)}\n{files}\n{_format_line('shrunk', shrunk.summary)}"
+        recording, smallest_result = run.record(), run.run()
+        assert smallest_result.violation is not None, "a scenario always gives the same result"
+        error.set_message(
+            smallest_result.violation, f"event {smallest_result.violation.event} of the run below"
+        )
+        page = self._write(
+            render_page(build_document(recording, smallest_result, run, replay_command)), ".html"
+        )
+        file_lines = f"{_format_line('view', page)}\n{_format_line('scenario', file)}"
+        report = f"{render(smallest_result, replay_command, shrink=shrink_command)}\n{file_lines}\n{_format_line('shrunk', shrunk.summary)}"
         # Append the whole scenario if its file will not be available, as in CI.
         is_file_available = Path(file).is_file() and "CI" not in os.environ
-        return report if is_file_available else f"{report}\n\n{text}"
+        return report if is_file_available else f"{report}\n\n{scenario_text}"
 
     def _write(self, text: str, suffix: str) -> str:
         """Write the report's file with this suffix, and return its path for display."""

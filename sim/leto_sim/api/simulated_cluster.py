@@ -119,9 +119,9 @@ def _with_checked_view_methods(cls: ClassT) -> ClassT:
 
         return call
 
-    for name, method in vars(ClusterView).items():
-        if isfunction(method) and not name.startswith("_"):
-            setattr(cls, name, checked(method))
+    for method_name, method in vars(ClusterView).items():
+        if isfunction(method) and not method_name.startswith("_"):
+            setattr(cls, method_name, checked(method))
     return cls
 
 
@@ -179,7 +179,7 @@ class SimulatedCluster(ClusterView):
         self.sent_commands: list[bytes] = []
         self._recording = self._run.record() if recorded else None
         super().__init__(self._run.view)
-        description = "the founding of a cluster"
+        description = "the bootstrap of the cluster"
         self.run_until(
             lambda: not self.is_changing, within_us=_BOOTSTRAP_TIMEOUT_US, what=description
         )
@@ -223,7 +223,7 @@ class SimulatedCluster(ClusterView):
         condition: Callable[[], object],
         *,
         within_us: Micros = DEFAULT_TIMEOUT_US,
-        what: str = "what was waited for",
+        what: str = "the awaited condition",
     ) -> None:
         """Advance virtual time until a condition is true.
 
@@ -279,9 +279,9 @@ class SimulatedCluster(ClusterView):
         Raises:
             NotApplied: There is no leader, or the node is not running.
         """
-        name, pending = self._resolve_target(to), Pending(command)
+        node_name, pending = self._resolve_target(to), Pending(command)
         self.sent_commands.append(command)
-        self._call_checked(lambda: self._run.propose(name, command, pending.settle))
+        self._call_checked(lambda: self._run.propose(node_name, command, pending.settle))
         return pending
 
     def propose(
@@ -308,7 +308,7 @@ class SimulatedCluster(ClusterView):
         self._await_answer(lambda: pending.is_settled, within_us, MaybeApplied)
         if pending.error is not None:
             raise pending.error
-        assert pending.result is not None, "what is committed has a result"
+        assert pending.result is not None, "a command that was applied must have a result"
         return pending.result
 
     def client(self, to: str | None = None, *, within_us: Micros = DEFAULT_TIMEOUT_US) -> Any:  # noqa: ANN401 - it has the methods of any class
@@ -327,11 +327,11 @@ class SimulatedCluster(ClusterView):
         table = self._command_table
 
         def call(name: str, body: bytes) -> Attempt[object]:
-            """Propose the encoded call `body` of the command `name`, and decode its result."""
-            sent = self.attempt(self.propose, body, to, within_us=within_us)
-            if not sent.is_answered:
-                return Attempt(error=sent.error)
-            return Attempt(table.decode_result(name, sent.result()))
+            """Propose the encoded call `body` of the named command, and decode its result."""
+            proposal = self.attempt(self.propose, body, to, within_us=within_us)
+            if not proposal.is_answered:
+                return Attempt(error=proposal.error)
+            return Attempt(table.decode_result(name, proposal.result()))
 
         return CommandProxy(table, call)
 
@@ -404,9 +404,9 @@ class SimulatedCluster(ClusterView):
             kind = Query.of(kind, answer)
         if at is None:
             self.wait_for_leader(within_us=within_us)
-        name = self._resolve_target(at)
+        node_name = self._resolve_target(at)
         outcomes: list[StateMachine | NotApplied] = []
-        self._call_checked(lambda: self._run.read(name, outcomes.append))
+        self._call_checked(lambda: self._run.read(node_name, outcomes.append))
         self._await_answer(lambda: outcomes, within_us, NotApplied)
         if isinstance(outcomes[0], NotApplied):
             raise outcomes[0]
@@ -433,10 +433,10 @@ class SimulatedCluster(ClusterView):
             NotApplied: The node `to` is not running.
             MaybeApplied: No reply arrived in time.
         """
-        name = None if to is None else self._resolve_target(to)
+        node_name = None if to is None else self._resolve_target(to)
         replies: list[Reply] = []
-        request = tuple(arg if isinstance(arg, bytes) else str(arg).encode() for arg in words)
-        disconnect = self._run.command(request, name, replies.append)
+        encoded_args = tuple(arg if isinstance(arg, bytes) else str(arg).encode() for arg in words)
+        disconnect = self._run.command(encoded_args, node_name, replies.append)
         self._await_answer(lambda: replies, within_us, MaybeApplied, disconnect)
         return replies[0]
 

@@ -38,7 +38,7 @@ class SimulatedResult(RunResult):
     def of(
         cls, result: RunResult, scenario: AnyScenario, parts: SystemUnderTest
     ) -> "SimulatedResult":
-        """Combine a run's result with its scenario and system under test."""
+        """Combine a run's result with its scenario and its system under test (`parts`)."""
         fields = {field.name: getattr(result, field.name) for field in attrs.fields(RunResult)}
         return cls(**fields, scenario=scenario, parts=parts)
 
@@ -116,9 +116,9 @@ def simulate(
     return SimulatedResult.of(result, scenario, system)
 
 
-def generate_workload(machine: AnyFactory, seed: int) -> CommandWorkload:
+def generate_workload(factory: AnyFactory, seed: int) -> CommandWorkload:
     """Return a workload of random calls for a class with `@command`, or raise `ValueError`."""
-    table = command_table_of(machine)
+    table = command_table_of(factory)
     if table is None:
         raise ValueError(
             "a state machine of bytes needs commands: pass workload=CommandWorkload(...)"

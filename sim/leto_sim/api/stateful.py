@@ -27,9 +27,9 @@ from leto_sim.workloads import Query, Registers, encode_write
 from leto_sim.workloads.classes import AnyFactory
 from leto_sim.world.time import MS
 
-_LONGEST_MS = 1_000
+_WAIT_MAX_MS = 1_000
 _SETTLE_TIMEOUT_US = 60_000 * MS
-_SNAPSHOT_US = 200 * MS  # ample for a healthy node to catch up, or to save a snapshot
+_SNAPSHOT_WAIT_US = 200 * MS  # ample for a healthy node to catch up, or to save a snapshot
 _REGISTER_WRITES = st.builds(encode_write, st.integers(0, 3), st.integers(0, 999))
 _SEEDS = st.integers(0, 2**32 - 1)
 _nodes = st.integers(0, 6)
@@ -77,17 +77,24 @@ class ClusterStateMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.commands is not None)
     @rule(data=st.data())
     def propose(self, data: DataObject) -> None:
-        """Propose a command to the leader, and wait for the outcome."""
+        """Propose a command to the leader, and record it as acknowledged if it is applied in time.
+
+        `data` is Hypothesis's source of drawn values.
+        """
         command = self._draw_command(data)
         if self.cluster.attempt(
-            self.cluster.propose, command, within_us=_LONGEST_MS * MS
+            self.cluster.propose, command, within_us=_WAIT_MAX_MS * MS
         ).is_answered:
             self.acknowledged.append(command)
 
     @precondition(lambda self: self.commands is not None)
     @rule(data=st.data(), node=_nodes)
     def submit(self, data: DataObject, node: int) -> None:
-        """Propose a command to any node, without waiting."""
+        """Propose a command to the node with the number `node`, without waiting for the outcome.
+
+        `data` is Hypothesis's source of drawn values. `is_answered` means here that the node was
+        running, and so has received the command.
+        """
         sent = self.cluster.attempt(self.cluster.submit, self._draw_command(data), self.name(node))
         if sent.is_answered:
             self.pending.append(sent.result())
@@ -99,7 +106,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
         not set any.
         """
         commands = self.commands
-        assert commands is not None, "a precondition of the rules"
+        assert commands is not None, "rules that send commands run only if `commands` is set"
         if commands is _REGISTER_WRITES:
             commands = _default_commands(self._machine_factory)
         return data.draw(commands)
@@ -109,10 +116,10 @@ class ClusterStateMachine(RuleBasedStateMachine):
         """Perform a linearizable read on any node."""
         query = Query(lambda machine: machine.snapshot())
         self.cluster.attempt(
-            lambda: self.cluster.query(query, at=self.name(node), within_us=_LONGEST_MS * MS)
+            lambda: self.cluster.query(query, at=self.name(node), within_us=_WAIT_MAX_MS * MS)
         )
 
-    @rule(milliseconds=st.integers(1, _LONGEST_MS))
+    @rule(milliseconds=st.integers(1, _WAIT_MAX_MS))
     def let_time_pass(self, milliseconds: int) -> None:
         """Advance the simulated time."""
         self.cluster.run_for(milliseconds * MS)
@@ -135,9 +142,9 @@ class ClusterStateMachine(RuleBasedStateMachine):
     @rule(node=_nodes)
     def restart_from_snapshot(self, node: int) -> None:
         """Let a node save a snapshot, then restart it, so that it restores that snapshot."""
-        self.cluster.run_for(_SNAPSHOT_US)
+        self.cluster.run_for(_SNAPSHOT_WAIT_US)
         self.cluster.take_snapshot(self.name(node))
-        self.cluster.run_for(_SNAPSHOT_US)
+        self.cluster.run_for(_SNAPSHOT_WAIT_US)
         name = self.name(node)  # only now, because nodes may have left in the meantime
         self.cluster.crash(name)
         self.cluster.start(name)
@@ -191,7 +198,9 @@ class ClusterStateMachine(RuleBasedStateMachine):
     def at_most_one_leader_of_a_term(self) -> None:
         """Check election safety (figure 3.2) among the running nodes."""
         leaders = [node for node in self.cluster.running if node.role is RoleName.LEADER]
-        assert len(leaders) == len({node.current_term for node in leaders}), leaders
+        assert len(leaders) == len({node.current_term for node in leaders}), (
+            f"two leaders share a term: {leaders}"
+        )
 
     def teardown(self) -> None:
         """Heal the cluster, and check that all nodes converge to the same content.
@@ -213,14 +222,14 @@ class ClusterStateMachine(RuleBasedStateMachine):
         State that a snapshot omits shows only if the right command follows the restore, and the
         rules alone rarely produce that order.
         """
-        machine = self._machine_factory
+        factory = self._machine_factory
         commands = self.cluster.sent_commands[:COMMANDS_MAX] * 2
         try:
-            Trial(as_bytes_factory(machine), commands, watches_calls=False).run()
+            Trial(as_bytes_factory(factory), commands, watches_calls=False).run()
         except RuleBroken as broken:
             # The machine may raise here because the user's rules would never repeat a command.
             if broken.finding.rule != WELL_BEHAVED:
-                message = broken.finding.render(getattr(machine, "__name__", repr(machine)))
+                message = broken.finding.render(getattr(factory, "__name__", repr(factory)))
                 raise MachineBroken(message, finding=broken.finding) from None
 
     def name(self, node: int) -> str:
@@ -242,7 +251,7 @@ def _draw_seed() -> int:
 
 
 @cache
-def _default_commands(machine: AnyFactory) -> SearchStrategy[bytes]:
+def _default_commands(any_factory: AnyFactory) -> SearchStrategy[bytes]:
     """Return calls of the commands of a class with `@command`, or else writes to registers."""
-    factory = as_class_factory(machine)
-    return _REGISTER_WRITES if factory is None else call_strategy(factory)
+    class_factory = as_class_factory(any_factory)
+    return _REGISTER_WRITES if class_factory is None else call_strategy(class_factory)

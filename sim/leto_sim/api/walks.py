@@ -42,8 +42,8 @@ def walk_machine(
         workload=workload or generate_workload(machine, 0),
         invariants=tuple(invariants),
     )
-    for name in _WALKS:
-        level = any_level_named(name).with_system(system)
+    for walk_name in _WALKS:
+        level = any_level_named(walk_name).with_system(system)
         for seed in seeds:
             scenario = level.scenario_for_seed(seed, nodes=None, events_max=EVENTS_MAX)
             violation = level.create_run(scenario).run().violation

@@ -167,32 +167,34 @@ class Checkers:
 
         The new checkers share this one's coverage counters and `on_change` callback.
         """
-        new = Checkers()
-        new.coverage, new.on_change = self.coverage, self.on_change
-        new.committed_log.inherit(self.committed_log, index)
-        new.configurations.inherit(self.configurations, index)
-        new.safety.inherit(self.safety, index)
-        return new
+        forked = Checkers()
+        forked.coverage, forked.on_change = self.coverage, self.on_change
+        forked.committed_log.inherit(self.committed_log, index)
+        forked.configurations.inherit(self.configurations, index)
+        forked.safety.inherit(self.safety, index)
+        return forked
 
-    def on_node_joins_shard(self, node: ObservedNode, old: Self, applied: Index) -> None:
+    def on_node_joins_shard(
+        self, node: ObservedNode, previous_shard: Self, last_applied: Index
+    ) -> None:
         """Register a node that a shard split moves here, before its first write in this shard.
 
-        `old` holds the checkers of its previous shard, and `applied` is its last applied index.
+        `previous_shard` holds the checkers of the shard that it leaves.
         """
         self._nodes[node.node_id] = node
         self._previous[node.node_id] = _PreviousState(
             node.status.summary, node.status.configuration
         )
-        self.configurations.on_node_joins_shard(node, old.configurations)
-        self.safety.on_node_started(node, applied)
-        self._elections.on_node_joins_shard(node, old._elections)
+        self.configurations.on_node_joins_shard(node, previous_shard.configurations)
+        self.safety.on_node_started(node, last_applied)
+        self._elections.on_node_joins_shard(node, previous_shard._elections)
 
-    def on_disk_joins_shard(self, node: ObservedNode, old: Self) -> None:
-        """Count a node's disk for this shard instead of its previous one, whose checkers are `old`.
+    def on_disk_joins_shard(self, node: ObservedNode, previous_shard: Self) -> None:
+        """Count a node's disk for this shard, and no longer for the checkers of `previous_shard`.
 
         Called when a split moves the node, as soon as its first write in this shard is durable.
         """
-        old._durable_states.pop(node.node_id, None)
+        previous_shard._durable_states.pop(node.node_id, None)
         self._durable_states[node.node_id] = self._all_durable_states[node.node_id] = (
             node.durable_state
         )
@@ -245,7 +247,7 @@ class Checkers:
             self.configurations.on_write_issued(node, write)
 
     def _on_forced_entry(
-        self, node: ObservedNode, entry: EntryId, configuration: Configuration
+        self, node: ObservedNode, entry_id: EntryId, configuration: Configuration
     ) -> None:
         """Check the entry of a forced quorum recovery, and make all checkers drop the lost history.
 
@@ -254,7 +256,7 @@ class Checkers:
         last_kept_index = self.committed_log.last_matching_index(node.memory_log)
         recovery = ForcedRecovery(
             at_us=self.now(),
-            entry=entry,
+            entry=entry_id,
             configuration=configuration,
             last_kept_index=last_kept_index,
         )

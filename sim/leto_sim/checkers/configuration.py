@@ -67,39 +67,57 @@ class ConfigurationChecker:
 
     def last_committed(self, until: Index | None = None) -> Configuration | None:
         """Return the last committed configuration, up to index `until`. O(configurations)."""
-        entry_ids = [e for e in self._committed_ids() if until is None or e.index <= until]
+        entry_ids = [
+            entry_id
+            for entry_id in self._committed_ids()
+            if until is None or entry_id.index <= until
+        ]
         return self.issued[max(entry_ids)] if entry_ids else None
 
     def committed_and_pending(self, logs: Collection[LogImage]) -> Sequence[Configuration]:
         """Return the last committed configuration, and the later ones that any of `logs` holds."""
-        last = max(self._committed_ids(), default=None)
-        if last is None:
+        last_committed_id = max(self._committed_ids(), default=None)
+        if last_committed_id is None:
             return ()
-        later = [entry for entry in self.issued if entry.index > last.index]
-        pending = [e for e in later if any(log.id_at(e.index) == e for log in logs)]
-        return [self.issued[entry] for entry in (last, *pending)]
+        later_ids = [
+            entry_id for entry_id in self.issued if entry_id.index > last_committed_id.index
+        ]
+        pending_ids = [
+            entry_id
+            for entry_id in later_ids
+            if any(log.id_at(entry_id.index) == entry_id for log in logs)
+        ]
+        return [self.issued[entry_id] for entry_id in (last_committed_id, *pending_ids)]
 
     def _committed_ids(self) -> Iterator[EntryId]:
         """Yield the ids of the configuration entries that are in the committed log."""
-        return (entry for entry in self.issued if self._committed_log.id_at(entry.index) == entry)
+        return (
+            entry_id
+            for entry_id in self.issued
+            if self._committed_log.id_at(entry_id.index) == entry_id
+        )
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
         """Forget the configurations of the terms that a forced recovery discards."""
-        self.issued = {e: c for e, c in self.issued.items() if not recovery.discards_term(e.term)}
+        self.issued = {
+            entry_id: configuration
+            for entry_id, configuration in self.issued.items()
+            if not recovery.discards_term(entry_id.term)
+        }
         self._latest_id = BEFORE_LOG
 
-    def inherit(self, old: Self, until: Index) -> None:
+    def inherit(self, parent: Self, until: Index) -> None:
         """Copy the parent shard's configurations up to `until`, the index of the split."""
         self.issued = {
-            entry: configuration
-            for entry, configuration in old.issued.items()
-            if entry.index <= until
+            entry_id: configuration
+            for entry_id, configuration in parent.issued.items()
+            if entry_id.index <= until
         }
-        self._split_indexes = (*old._split_indexes, until)
+        self._split_indexes = (*parent._split_indexes, until)
 
-    def on_node_joins_shard(self, node: ObservedNode, old: Self) -> None:
-        """Copy a node's configuration history from `old`, the checker of its previous shard."""
-        self._histories[node.node_id] = list(old._histories[node.node_id])
+    def on_node_joins_shard(self, node: ObservedNode, previous_shard: Self) -> None:
+        """Copy a node's configuration history from the checker of the shard that it leaves."""
+        self._histories[node.node_id] = list(previous_shard._histories[node.node_id])
 
     def on_node_started(self, node: ObservedNode) -> None:
         """Rebuild a node's configuration history from its disk, and check which one it uses."""
@@ -118,10 +136,10 @@ class ConfigurationChecker:
         Called before the write is applied to `node.memory_log`. A snapshot must carry the
         configuration that was committed as of its index.
         """
-        index, snapshot = write.truncate_from, write.snapshot
-        if index is not None:
+        truncate_from, snapshot = write.truncate_from, write.snapshot
+        if truncate_from is not None:
             history = self._histories[node.node_id]
-            self._histories[node.node_id] = [item for item in history if item[0] < index]
+            self._histories[node.node_id] = [item for item in history if item[0] < truncate_from]
         self._record_entries(node, write.entries)
         if snapshot is not None:
             expected = self.last_committed(snapshot.last_included.index)
@@ -134,7 +152,9 @@ class ConfigurationChecker:
         """Check that the node uses the last configuration in its log (§4.1)."""
         expected, configuration = self.latest_in_log(node), node.status.configuration
         if configuration is not expected and configuration != expected:
-            explanation = f"acts by {_format_voters(configuration)}, not {_format_voters(expected)}"
+            explanation = (
+                f"uses the voters {_format_voters(configuration)}, not {_format_voters(expected)}"
+            )
             raise node_violation(USES_LATEST_CONFIGURATION, node, explanation)
 
     def _reset_to_snapshot(self, node: ObservedNode, snapshot: "SnapshotMark") -> None:
@@ -172,17 +192,17 @@ class ConfigurationChecker:
     def check_promoted(
         self,
         node: ObservedNode,
-        after: Configuration,
+        new_configuration: Configuration,
         durable_states: "Mapping[NodeId, DurableState]",
     ) -> None:
-        """Check that each joining member that `after` promotes to voter has caught up (§4.2.1).
+        """Check that each joining member that is being promoted to voter has caught up (§4.2.1).
 
-        `after` is the configuration that the leader `node` is about to append. The member's disk,
-        in `durable_states`, must hold the log up to the entry that added the member; otherwise a
+        The leader `node` is about to append `new_configuration`. The member's disk, in
+        `durable_states`, must hold the log up to the entry that added the member; otherwise a
         quorum would have to wait for it.
         """
         previous = self.latest_in_log(node)
-        for member in after.members:
+        for member in new_configuration.members:
             old_member = previous.member(member.node_id)
             if (
                 member.role is not _VOTER
@@ -201,7 +221,7 @@ class ConfigurationChecker:
             added_index = member_indexes[0] if has_adding_entry else 0
             durable_state = durable_states.get(member.node_id)
             if durable_state is not None and durable_state.last.index < added_index:
-                explanation = f"gives {member.name} a vote, whose log ends at {durable_state.last}, before {added_index}"
+                explanation = f"promotes {member.name}, whose log ends at {durable_state.last}, before {added_index}"
                 raise node_violation(PROMOTED_WHEN_CAUGHT_UP, node, explanation)
 
     def _check_one_change_at_a_time(
@@ -220,15 +240,31 @@ class ConfigurationChecker:
             raise node_violation(ONE_CHANGE_AT_A_TIME, node, explanation)
 
 
-def _check_members(node: ObservedNode, after: Configuration, before: Configuration) -> None:
-    """Check that `after` has distinct members, and that its quorums intersect `before`'s."""
-    ids = [member.node_id for member in after.members]
-    names, addresses = {m.name for m in after.members}, {m.address for m in after.members}
+def _check_members(
+    node: ObservedNode, new_configuration: Configuration, old_configuration: Configuration
+) -> None:
+    """Check that a new configuration has distinct members, and a quorum overlap with the old one.
+
+    A configuration from a forced recovery needs no overlap.
+    """
+    ids = [member.node_id for member in new_configuration.members]
+    names, addresses = (
+        {member.name for member in new_configuration.members},
+        {member.address for member in new_configuration.members},
+    )
     if ids != sorted(set(ids)) or len(names) != len(ids) or len(addresses) != len(ids):
-        raise node_violation(MEMBERS_ARE_DISTINCT, node, f"appends the members {after.members}")
-    if not after.is_forced and before.voters and not quorums_intersect(before, after):
         raise node_violation(
-            QUORUMS_INTERSECT, node, f"puts {_format_voters(after)} behind {_format_voters(before)}"
+            MEMBERS_ARE_DISTINCT, node, f"appends the members {new_configuration.members}"
+        )
+    if (
+        not new_configuration.is_forced
+        and old_configuration.voters
+        and not quorums_intersect(old_configuration, new_configuration)
+    ):
+        raise node_violation(
+            QUORUMS_INTERSECT,
+            node,
+            f"puts {_format_voters(new_configuration)} after {_format_voters(old_configuration)}",
         )
 
 

@@ -95,10 +95,10 @@ class CoverageCounter:
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         """Count log truncations and snapshot installs, before `node.memory_log` has changed."""
-        index, last = write.truncate_from, node.memory_log.last.index
-        if index is not None and index <= last:
+        truncate_from, last_index = write.truncate_from, node.memory_log.last.index
+        if truncate_from is not None and truncate_from <= last_index:
             self.record(CoveragePoint.LOG_TRUNCATED)
-            dropped = node.memory_log.entries_between(index - 1, last)
+            dropped = node.memory_log.entries_between(truncate_from - 1, last_index)
             if any(isinstance(entry.payload, Configuration) for entry in dropped):
                 self.record(CoveragePoint.CONFIGURATION_ROLLED_BACK)
         snapshot = write.snapshot
@@ -109,7 +109,7 @@ class CoverageCounter:
         """Count a resumed snapshot transfer, recognised by a chunk whose offset skips ahead."""
         link, chunk = (node.node_id, send.to), send.message
         assert type(chunk) is InstallSnapshot, "this listener is registered only for chunks"
-        transfer, end = self._chunks.get(link, (0, 0))
-        if transfer == chunk.transfer and chunk.offset > end:
+        previous_transfer_id, previous_end_offset = self._chunks.get(link, (0, 0))
+        if previous_transfer_id == chunk.transfer and chunk.offset > previous_end_offset:
             self.record(CoveragePoint.SNAPSHOT_RESUMED)
         self._chunks[link] = (chunk.transfer, chunk.offset + len(chunk.data))

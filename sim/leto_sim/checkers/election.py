@@ -70,14 +70,20 @@ class ElectionChecker:
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
         """Forget the leaders of the terms that a forced recovery discards."""
-        self.leaders = {t: n for t, n in self.leaders.items() if not recovery.discards_term(t)}
+        self.leaders = {
+            term: leader_id
+            for term, leader_id in self.leaders.items()
+            if not recovery.discards_term(term)
+        }
 
-    def on_node_joins_shard(self, node: ObservedNode, old: Self) -> None:
+    def on_node_joins_shard(self, node: ObservedNode, previous_shard: Self) -> None:
         """Import a node's term, vote and that term's candidates from its old shard's checker."""
         term = node.status.current_term
-        self._candidates[term] = old._candidates.get(term, {}) | self._candidates.get(term, {})
-        if node.node_id in old._term_and_vote:
-            self._term_and_vote[node.node_id] = old._term_and_vote[node.node_id]
+        self._candidates[term] = previous_shard._candidates.get(term, {}) | self._candidates.get(
+            term, {}
+        )
+        if node.node_id in previous_shard._term_and_vote:
+            self._term_and_vote[node.node_id] = previous_shard._term_and_vote[node.node_id]
 
     def on_write_issued(self, node: ObservedNode, hard_state: "HardState") -> None:
         """Check a new term or vote: the term needs a candidate, whose log must be up to date.
@@ -92,24 +98,24 @@ class ElectionChecker:
             # have lost that vote in a crash, and have a longer log by now.
             return
         self._term_and_vote[node.node_id] = term, voted_for
-        own_last = node.memory_log.last
+        own_last_entry = node.memory_log.last
         if voted_for == node.node_id:
-            self._candidates.setdefault(term, {})[voted_for] = own_last
+            self._candidates.setdefault(term, {})[voted_for] = own_last_entry
             return
         candidates = self._candidates.get(term, {})
-        is_bootstrap = term == BOOTSTRAP_ENTRY.term and own_last == BEFORE_LOG
+        is_bootstrap = term == BOOTSTRAP_ENTRY.term and own_last_entry == BEFORE_LOG
         if term and not candidates and not is_bootstrap:
             raise node_violation(TERM_HAS_CANDIDATE, node, f"enters term {term}, which has none")
         if voted_for is None:
             return
-        candidate_last = candidates.get(voted_for)
-        if candidate_last is None:
+        candidate_last_entry = candidates.get(voted_for)
+        if candidate_last_entry is None:
             raise node_violation(TERM_HAS_CANDIDATE, node, f"votes in term {term} for {voted_for}")
-        if candidate_last < own_last:
+        if candidate_last_entry < own_last_entry:
             raise node_violation(
                 CANDIDATE_UP_TO_DATE,
                 node,
-                f"has {own_last}, and votes for {voted_for} with {candidate_last}",
+                f"has {own_last_entry}, and votes for {voted_for} with {candidate_last_entry}",
             )
 
     def on_write_durable(self, node: ObservedNode, hard_state: "HardState") -> None:
@@ -171,14 +177,14 @@ class ElectionChecker:
         A TimeoutNow with `needs_space` comes from a leader whose disk is full. Any other lets the
         target campaign in the next term without a pre-vote, which is recorded here.
         """
-        message, to = send.message, send.to
+        message, target_id = send.message, send.to
         assert type(message) is TimeoutNow, "this listener is registered only for TimeoutNow"
         if not message.needs_space:  # otherwise the target still needs pre-votes
-            self._transfer_targets.add((to, message.term + 1))
-        member = node.status.configuration.member(to)
+            self._transfer_targets.add((target_id, message.term + 1))
+        member = node.status.configuration.member(target_id)
         if member is None or not member.is_voter or not member.priority:
             raise node_violation(
-                TRANSFER_TARGET_UP_TO_DATE, node, f"asks {to} to lead, which may not"
+                TRANSFER_TARGET_UP_TO_DATE, node, f"asks {target_id} to lead, which is not eligible"
             )
         if (
             durable_state is None
@@ -189,13 +195,13 @@ class ElectionChecker:
             raise node_violation(
                 TRANSFER_TARGET_UP_TO_DATE,
                 node,
-                f"asks {to} to lead, which ends with {durable_state.last}",
+                f"asks {target_id} to lead, whose log ends with {durable_state.last}",
             )
 
-    def on_became_candidate(self, node: ObservedNode, before: Configuration) -> None:
+    def on_became_candidate(self, node: ObservedNode, configuration: Configuration) -> None:
         """Check that a new candidate won a pre-vote, or is the target of a leadership transfer.
 
-        `before` is the configuration in which it collected pre-votes. Not called for forced
+        `configuration` is the one in which it collected pre-votes. Not called for forced
         recoveries.
         """
         term = node.status.current_term
@@ -203,7 +209,9 @@ class ElectionChecker:
             (node.node_id, self._pre_vote_rounds.get(node.node_id, 0)), set()
         )
         is_transfer = self.is_transfer_target(node.node_id, term)
-        if not is_transfer and not has_quorum(before, (grants | {node.node_id}).__contains__):
+        if not is_transfer and not has_quorum(
+            configuration, (grants | {node.node_id}).__contains__
+        ):
             raise node_violation(
                 PRE_VOTE_QUORUM, node, f"campaigns in term {term}, granted by {grants}"
             )
@@ -269,7 +277,11 @@ class TermChecker:
         ] = {}
 
     def before_message(self, node: "ObservedCore", message: Message) -> None:
-        """Capture the node's state, to compare it after the message has been handled."""
+        """Capture the node's state, to compare it after the message has been handled.
+
+        The term and leader are always saved. The full state is saved only for a response from an
+        earlier term, which must change nothing.
+        """
         is_stale_response = message.term < node.status.current_term and isinstance(
             message, _RESPONSE_TYPES
         )
@@ -294,7 +306,7 @@ class TermChecker:
             and (term, leader) == self._term_and_leader_before
             and now - last_seen_at < self._stickiness_us
         ):
-            explanation = f"supports {candidate} {format_duration(now - last_seen_at)} after a word of {leader}, which leads"
+            explanation = f"supports {candidate} {format_duration(now - last_seen_at)} after a message from its leader {leader}"
             raise node_violation(LEADER_STICKINESS, node, explanation)
 
     def after_message(
@@ -311,7 +323,9 @@ class TermChecker:
             state_after.get(key, value_before) != value_before
             for key, value_before in self._state_before.items()
         ):
-            raise node_violation(STALE_TERM_IGNORED, node, f"counts in term {term} {message}")
+            raise node_violation(
+                STALE_TERM_IGNORED, node, f"reacts in term {term} to the stale {message}"
+            )
         # Candidates must not disrupt a leader (§4.2.3), and a hung disk cannot store a term.
         may_keep_term = isinstance(message, PreVote | RequestVote) or node.status.disk_has_hung
         if message.term > term and not may_keep_term:
@@ -331,14 +345,22 @@ class TermChecker:
 
     def on_leader_timer(self, node: ObservedNode, now: "Micros") -> None:
         """Check that a node that still leads has had recent responses from a quorum."""
-        response_times, since = self._response_times(node), now - self._quorum_timeout_us
+        response_times, oldest_allowed_time = (
+            self._response_times(node),
+            now - self._quorum_timeout_us,
+        )
 
         def has_responded(node_id: "NodeId") -> bool:  # a node's timeout starts at its first lookup
-            return node_id == node.node_id or response_times.setdefault(node_id, now) >= since
+            return (
+                node_id == node.node_id
+                or response_times.setdefault(node_id, now) >= oldest_allowed_time
+            )
 
         if not has_quorum(node.status.configuration, has_responded):
             raise node_violation(
-                CHECK_QUORUM, node, f"leads term {node.status.current_term}, unanswered"
+                CHECK_QUORUM,
+                node,
+                f"leads term {node.status.current_term} without responses from a quorum",
             )
 
     def _response_times(self, node: ObservedNode) -> dict["NodeId", "Micros"]:

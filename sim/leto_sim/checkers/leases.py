@@ -180,7 +180,7 @@ class LeaseChecker:
         if leader is None or read.valid_until is None:
             return
         if read.valid_until < leader.clock.reading_at(self._now()):
-            raise node_violation(LEASES_PROMISED, node, "answers by a lease that is over")
+            raise node_violation(LEASES_PROMISED, node, "serves a read with an expired lease")
         self._check_lease(node, read.valid_until)
 
     def on_leader_timer(self, node: ObservedNode) -> None:
@@ -196,10 +196,10 @@ class LeaseChecker:
         if valid_until is None or not self._trusts_clocks:
             return
         leader, term = self._voters[node.node_id], node.status.current_term
-        expires = leader.clock.world_time_of(valid_until) if leader.clock.rate else self._now()
+        expires_at = leader.clock.world_time_of(valid_until) if leader.clock.rate else self._now()
 
         def has_promised(node_id: NodeId) -> bool:
-            return node_id == node.node_id or self._has_promised(node_id, term, expires)
+            return node_id == node.node_id or self._has_promised(node_id, term, expires_at)
 
         # The last committed configuration, and all later ones.
         configurations = self._configurations.configurations_since(node, node.status.commit_index)

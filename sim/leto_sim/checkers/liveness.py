@@ -55,9 +55,7 @@ class LivenessChecker:
                 successor, term or self._term + 1
             )
             if previous_leader is not None and now >= warmup_ends_at and not is_transfer:
-                explanation = (
-                    f"led term {self._term} for {format_duration(leadership_us)}, and leads no more"
-                )
+                explanation = f"led term {self._term} for {format_duration(leadership_us)}, and is no longer the leader"
                 raise node_violation(LEADER_IS_STABLE, previous_leader, explanation)
             self._leader, self._term, self._leader_since = leader, term, now
             return False
@@ -82,10 +80,10 @@ def has_converged(leader: ObservedNode | None, nodes: Collection[ObservedNode]) 
 
 def _matches_leader(node: ObservedNode, leader: ObservedNode) -> bool:
     """Return whether a node has the leader's term, log and configuration, fully applied."""
-    status, leader_status, last = node.status, leader.status, leader.memory_log.last
+    status, leader_status, leader_last_entry = node.status, leader.status, leader.memory_log.last
     return (
         (status.current_term, status.leader) == (leader_status.current_term, leader.node_id)
-        and node.memory_log.last == node.durable_state.last == last
-        and status.last_applied == last.index
+        and node.memory_log.last == node.durable_state.last == leader_last_entry
+        and status.last_applied == leader_last_entry.index
         and status.configuration == leader_status.configuration
     )

@@ -81,19 +81,21 @@ class LogMatchingChecker:
         """
         if not write.entries:
             return
-        previous = node.durable_state.log.id_at(write.entries[0].id.index - 1)
+        previous_id = node.durable_state.log.id_at(write.entries[0].id.index - 1)
         for entry in write.entries:
             key = (entry.id.term, entry.id.index)
-            first_seen = self._entries.setdefault(key, (entry, previous))
+            first_seen = self._entries.setdefault(key, (entry, previous_id))
             if first_seen[0] is not entry and first_seen[0] != entry:
                 raise node_violation(LOG_MATCHING, node, f"stores another entry {entry.id}")
-            has_other_predecessor = first_seen[1] is not previous and first_seen[1] != previous
-            if has_other_predecessor or (previous is not None and entry.id.term < previous.term):
-                explanation = (
-                    f"stores {entry.id} behind {previous}, after {first_seen[1]} was there"
-                )
+            has_other_predecessor = (
+                first_seen[1] is not previous_id and first_seen[1] != previous_id
+            )
+            if has_other_predecessor or (
+                previous_id is not None and entry.id.term < previous_id.term
+            ):
+                explanation = f"stores {entry.id} after {previous_id}, but elsewhere it follows {first_seen[1]}"
                 raise node_violation(LOG_MATCHING, node, explanation)
-            previous = entry.id
+            previous_id = entry.id
 
 
 class CommittedLog:
@@ -117,11 +119,11 @@ class CommittedLog:
         Otherwise its log must supply all entries up to it, which are recorded.
         """
         commit_index = node.status.commit_index
-        known = self.id_at(commit_index)
-        if known is not None:
-            if not node.memory_log.contains(known):
+        known_committed_id = self.id_at(commit_index)
+        if known_committed_id is not None:
+            if not node.memory_log.contains(known_committed_id):
                 raise node_violation(
-                    COMMITTED_NEVER_LOST, node, f"commits another entry than {known}"
+                    COMMITTED_NEVER_LOST, node, f"commits another entry than {known_committed_id}"
                 )
             return ()
         newly_committed = [
@@ -133,7 +135,7 @@ class CommittedLog:
             or newly_committed[-1].index != commit_index
         ):
             raise node_violation(
-                COMMITTED_NEVER_LOST, node, f"commits entry {commit_index} without it"
+                COMMITTED_NEVER_LOST, node, f"commits entry {commit_index}, which is not in its log"
             )
         self._ids.extend(newly_committed)
         self._terms.extend([node.status.current_term] * len(newly_committed))
@@ -146,9 +148,9 @@ class CommittedLog:
             index -= 1
         return index
 
-    def inherit(self, old: Self, until: Index) -> None:
+    def inherit(self, parent: Self, until: Index) -> None:
         """Copy the parent shard's committed entries up to `until`, the index of the split."""
-        self._ids, self._terms = old._ids[: until + 1], old._terms[: until + 1]
+        self._ids, self._terms = parent._ids[: until + 1], parent._terms[: until + 1]
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
         """Forget the committed entries that a forced recovery has lost."""
@@ -183,9 +185,11 @@ BOOTSTRAP_ENTRY: Final = EntryId(term=1, index=1)
 def check_commits_own_term(node: ObservedNode) -> None:
     """Check that a leader advances its commit index only to an entry of its own term (§3.6.2)."""
     _, term, commit_index, _ = node.status.summary
-    last = node.memory_log.id_at(commit_index)
-    if last is not None and last.term != term:
-        raise node_violation(COMMITS_OWN_TERM, node, f"leads term {term}, and commits up to {last}")
+    committed_id = node.memory_log.id_at(commit_index)
+    if committed_id is not None and committed_id.term != term:
+        raise node_violation(
+            COMMITS_OWN_TERM, node, f"leads term {term}, and commits up to {committed_id}"
+        )
 
 
 def check_committed(
@@ -228,7 +232,9 @@ def _find_electable_without(
         if durable_state is None or durable_state.contains(entry):
             continue
         would_vote = {
-            voter for voter, other in durable_states.items() if durable_state.last >= other.last
+            voter
+            for voter, voter_state in durable_states.items()
+            if durable_state.last >= voter_state.last
         }
         if has_quorum(configuration, would_vote.__contains__):
             return candidate
@@ -243,15 +249,19 @@ class DurabilityChecker:
 
     def __init__(self, nodes: Mapping[NodeId, ObservedNode]) -> None:
         self._nodes = nodes
-        self._acked: dict[NodeId, tuple[Term, Index]] = {}  # each node's highest acknowledgement
+        self._highest_ack: dict[
+            NodeId, tuple[Term, Index]
+        ] = {}  # each node's highest acknowledgement
 
     def on_node_started(self, node: ObservedNode) -> None:
         """Check that a node has recovered its hard state and every entry that it acknowledged."""
         hard_state, last_index = node.durable_state.hard_state, node.durable_state.log.last_index
         check_hard_state_written(node, hard_state)
-        term, acked = self._acked.get(node.node_id, (0, 0))
-        if (hard_state.current_term, last_index) < (term, acked):
-            explanation = f"finds a log up to {last_index}, and has acknowledged entry {acked}"
+        acked_term, acked_index = self._highest_ack.get(node.node_id, (0, 0))
+        if (hard_state.current_term, last_index) < (acked_term, acked_index):
+            explanation = (
+                f"finds a log up to {last_index}, and has acknowledged entry {acked_index}"
+            )
             raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, explanation)
 
     def check_truncation(self, node: ObservedNode, write: "Write") -> None:
@@ -259,12 +269,19 @@ class DurabilityChecker:
 
         Called before the write is applied to `node.durable_state`.
         """
-        index, hard_state = write.truncate_from, write.hard_state or node.durable_state.hard_state
-        assert index is not None, "the caller passes only writes that truncate"
-        term, acked = self._acked.get(node.node_id, (0, 0))
+        truncate_from, hard_state = (
+            write.truncate_from,
+            write.hard_state or node.durable_state.hard_state,
+        )
+        assert truncate_from is not None, "the caller passes only writes that truncate"
+        acked_term, acked_index = self._highest_ack.get(node.node_id, (0, 0))
         # A snapshot contains the entries that it replaces.
-        if hard_state.current_term <= term and index <= acked and write.snapshot is None:
-            explanation = f"drops entry {index}, and has acknowledged entry {acked}"
+        if (
+            hard_state.current_term <= acked_term
+            and truncate_from <= acked_index
+            and write.snapshot is None
+        ):
+            explanation = f"drops entry {truncate_from}, and has acknowledged entry {acked_index}"
             raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, explanation)
 
     def on_send(self, node: ObservedNode, send: "Send") -> None:
@@ -273,15 +290,17 @@ class DurabilityChecker:
         term, durable_term = message.term, durable_state.hard_state.current_term
         if durable_term < term:
             raise node_violation(
-                SENDS_ONLY_DURABLE, node, f"speaks in term {term}, not {durable_term}"
+                SENDS_ONLY_DURABLE,
+                node,
+                f"sends in term {term}, but its durable term is {durable_term}",
             )
         if durable_term == term and isinstance(message, _ACKNOWLEDGEMENTS):
             index = message.match_index
             if index > durable_state.log.last_index:
                 explanation = f"acknowledges entry {index}, and holds {durable_state.last}"
                 raise node_violation(SENDS_ONLY_DURABLE, node, explanation)
-            if index and (term, index) > self._acked.get(node.node_id, (0, 0)):
-                self._acked[node.node_id] = term, index
+            if index and (term, index) > self._highest_ack.get(node.node_id, (0, 0)):
+                self._highest_ack[node.node_id] = term, index
 
     def check_match_index(self, node: ObservedNode, sender: NodeId) -> None:
         """Check that the leader's match index for `sender` is durable on that follower.
@@ -309,4 +328,6 @@ def check_hard_state_written(node: ObservedNode, written: "HardState") -> None:
     """Check that the node's term and vote equal the hard state that it last wrote."""
     in_memory = node.status.hard_state
     if in_memory != written:
-        raise node_violation(HARD_STATE_WRITTEN, node, f"is {in_memory}; written is {written}")
+        raise node_violation(
+            HARD_STATE_WRITTEN, node, f"has {in_memory} in memory, but wrote {written}"
+        )

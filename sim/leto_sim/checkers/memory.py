@@ -120,8 +120,8 @@ def find_excess(
 ) -> Iterator[Excess]:
     """Yield (node name, path, size) for each container that is larger than allowed.
 
-    `name` is the node's name. The limit is the container's entry in `bounds`, which is keyed by
-    `Class.attribute`, or else `default_bound`.
+    The limit is the container's entry in `bounds`, which is keyed by `Class.attribute`, or else
+    `default_bound`.
     """
     for path, field, size in sizes:
         if size > bounds.get(field, default_bound):
@@ -129,7 +129,7 @@ def find_excess(
 
 
 def check_bounds(name: str, sizes: Iterable[ContainerSize], bounds: Bounds) -> None:
-    """Raise `PropertyViolated` if a container of the node called `name` exceeds its bound."""
+    """Raise `PropertyViolated` if one of a node's containers exceeds its bound."""
     for _, path, size in find_excess(name, sizes, bounds, DEFAULT_SIZE_MAX):
         raise PropertyViolated(BOUNDED_MEMORY, f"{name} holds {size} in {path}", node=name)
 
@@ -143,24 +143,30 @@ class IdleMemoryCheck:
         `find_oversized` yields (node name, path, size) for each container that is now too large.
         """
         self._find_excess = find_oversized
-        self._overfull: dict[tuple[str, str], int] | None = None  # by node name and path
+        self._oversized_at_every_poll: dict[tuple[str, str], int] | None = (
+            None  # by node name and path
+        )
 
     def poll(self) -> None:
         """Measure again, and keep only the containers that were oversized at every poll."""
-        oversized = {(name, path): size for name, path, size in self._find_excess()}
-        before = oversized if self._overfull is None else self._overfull
-        self._overfull = {key: size for key, size in oversized.items() if key in before}
+        oversized = {(node_name, path): size for node_name, path, size in self._find_excess()}
+        always_oversized = (
+            oversized if self._oversized_at_every_poll is None else self._oversized_at_every_poll
+        )
+        self._oversized_at_every_poll = {
+            key: size for key, size in oversized.items() if key in always_oversized
+        }
 
     @property
     def has_passed(self) -> bool:
         """True once every container has been within its bound at one poll or another."""
-        return self._overfull is not None and not self._overfull
+        return self._oversized_at_every_poll is not None and not self._oversized_at_every_poll
 
     def raise_violation(self) -> None:
         """Raise `PropertyViolated` if a container is still oversized; called at the deadline."""
-        for (name, path), size in (self._overfull or {}).items():
-            explanation = f"{name} holds {size} in {path} while nothing is to be done"
-            raise PropertyViolated(BOUNDED_MEMORY, explanation, node=name)
+        for (node_name, path), size in (self._oversized_at_every_poll or {}).items():
+            explanation = f"{node_name} holds {size} in {path} while nothing is to be done"
+            raise PropertyViolated(BOUNDED_MEMORY, explanation, node=node_name)
 
 
 # --- The Raft core ------------------------------------------------------------------------------
@@ -176,7 +182,10 @@ class ObservedCore(ObservedNode, Protocol):
 
 
 def core_idle_bounds(core: ObservedNode) -> Bounds:
-    """Return the bounds of the containers that may be non-empty in an idle Raft core."""
+    """Return the size limits of the containers that may be non-empty in an idle Raft core.
+
+    The keys have the form `Class.attribute`. Any container that is not listed must be empty.
+    """
     log = core.memory_log.entries
     configuration_count = sum(isinstance(entry.payload, Configuration) for entry in log)
     return {
@@ -195,11 +204,11 @@ def check_busy_memory(core: ObservedCore) -> None:
     check_bounds(core.name, core_container_sizes(core), CORE_BUSY_BOUNDS)
 
 
-def make_idle_check(cores: Callable[[], Sequence[ObservedCore]]) -> IdleMemoryCheck:
+def make_idle_check(get_cores: Callable[[], Sequence[ObservedCore]]) -> IdleMemoryCheck:
     """Return a check that the cores release their memory once they get no more requests."""
 
-    def find() -> Iterator[Excess]:
-        for core in cores():
+    def find_oversized() -> Iterator[Excess]:
+        for core in get_cores():
             yield from find_excess(core.name, core_container_sizes(core), core_idle_bounds(core))
 
-    return IdleMemoryCheck(find)
+    return IdleMemoryCheck(find_oversized)

@@ -62,7 +62,9 @@ class ForcedRecoveryChecker:
         candidate.
         """
         if leader is not None and node.status.role is RoleName.CANDIDATE:
-            raise node_violation(ONLY_WITHOUT_QUORUM, node, f"asks survivors, and follows {leader}")
+            raise node_violation(
+                ONLY_WITHOUT_QUORUM, node, f"starts a forced recovery while it follows {leader}"
+            )
 
     def check_and_record(
         self,
@@ -79,7 +81,9 @@ class ForcedRecoveryChecker:
 
         Return false if a recovery in the same or a later term was recorded before.
         """
-        voters = sorted(m.node_id for m in recovery.configuration.members if m.is_voter)
+        voters = sorted(
+            member.node_id for member in recovery.configuration.members if member.is_voter
+        )
         requests = self._requests.get(node.node_id, {})
         matching_ids = [
             request_id
@@ -88,11 +92,15 @@ class ForcedRecoveryChecker:
         ]
         if not matching_ids:
             requested = [request.survivors for request in requests.values()]
-            raise node_violation(FORCED_AS_ORDERED, node, f"goes on with {voters}, not {requested}")
+            raise node_violation(
+                FORCED_AS_ORDERED, node, f"forces the voters {voters}, not {requested}"
+            )
         if requests[matching_ids[0]].survivors:
             del requests[matching_ids[0]]
         if has_quorum(old_configuration, frozenset(voters).__contains__):
-            raise node_violation(ONLY_WITHOUT_QUORUM, node, f"goes on with {voters}, which are one")
+            raise node_violation(
+                ONLY_WITHOUT_QUORUM, node, f"forces the voters {voters}, which are still a quorum"
+            )
         term = recovery.entry.term
         electors = self._elections.voters_of(term, node.node_id)
         for survivor in voters:

@@ -100,12 +100,18 @@ class RequestChecker:
             self._proposed |= dict.fromkeys([proposal.data for proposal in event.proposals])
         else:
             requests = [(event.request_id, None)]
-        committed = self._committed_log.last.index
-        for request_id, data in requests:
+        commit_index = self._committed_log.last.index
+        for request_id, command in requests:
             assert request_id not in self.open_requests, f"request {request_id} is made twice"
             self._request_count += 1
             self.open_requests[request_id] = UnansweredRequest(
-                node.node_id, data, committed, self._request_count, now, event, node.status.leader
+                node.node_id,
+                command,
+                commit_index,
+                self._request_count,
+                now,
+                event,
+                node.status.leader,
             )
 
     def on_append_response(self, node: ObservedNode, send: Send) -> None:
@@ -128,9 +134,9 @@ class RequestChecker:
             self._check_committed(node, request, outcome.id)
         elif type(outcome) is Refused and request.data is not None:
             self._refused.add(request.data)
-            if (applied := self._proposed[request.data]) is not None:
+            if (applied_entry_id := self._proposed[request.data]) is not None:
                 raise node_violation(
-                    REFUSED_NEVER_APPLIED, node, f"refuses {applied}, which is applied"
+                    REFUSED_NEVER_APPLIED, node, f"refuses {applied_entry_id}, which is applied"
                 )
         elif type(outcome) is Readable and outcome.policy not in self._stale_policies:
             if outcome.index < request.commit_index or node.status.last_applied < outcome.index:
@@ -142,7 +148,9 @@ class RequestChecker:
                 )
             if outcome.policy is ReadPolicy.INDEX and not self._is_confirmed(node, request):
                 raise node_violation(
-                    READ_CONFIRMED_BY_QUORUM, node, f"answers {answer}, and no quorum was asked"
+                    READ_CONFIRMED_BY_QUORUM,
+                    node,
+                    f"answers {answer}, without confirmation by a quorum",
                 )
 
     def _is_confirmed(self, node: ObservedNode, request: UnansweredRequest) -> bool:
@@ -178,7 +186,11 @@ class RequestChecker:
 
     def on_node_ended(self, node: ObservedNode) -> None:
         """Drop the pending requests of a node that has stopped; they will never be answered."""
-        for request_id in [k for k, r in self.open_requests.items() if r.node_id == node.node_id]:
+        for request_id in [
+            pending_id
+            for pending_id, request in self.open_requests.items()
+            if request.node_id == node.node_id
+        ]:
             del self.open_requests[request_id]
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
@@ -211,18 +223,20 @@ class RequestChecker:
             return
         raise node_violation(ACKNOWLEDGED_SURVIVES, node, explanation)
 
-    def _check_applied(self, node: ObservedNode, entry: EntryId, data: bytes) -> None:
-        """Check that applied data was proposed, was not refused, and appears in only one entry."""
-        if data in self._refused:
-            raise node_violation(REFUSED_NEVER_APPLIED, node, f"applies {entry}, which was refused")
-        if data not in self._proposed:
+    def _check_applied(self, node: ObservedNode, entry_id: EntryId, command: bytes) -> None:
+        """Check that an applied command was proposed, was not refused, and is in only one entry."""
+        if command in self._refused:
             raise node_violation(
-                ONLY_PROPOSED_APPLIED, node, f"applies {entry}, which no client proposed"
+                REFUSED_NEVER_APPLIED, node, f"applies {entry_id}, which was refused"
             )
-        first_entry = self._proposed[data]
-        if first_entry is None:
-            self._proposed[data] = entry
-        elif first_entry != entry:
+        if command not in self._proposed:
             raise node_violation(
-                ONLY_PROPOSED_APPLIED, node, f"applies {entry} again, after {first_entry}"
+                ONLY_PROPOSED_APPLIED, node, f"applies {entry_id}, which no client proposed"
+            )
+        first_entry_id = self._proposed[command]
+        if first_entry_id is None:
+            self._proposed[command] = entry_id
+        elif first_entry_id != entry_id:
+            raise node_violation(
+                ONLY_PROPOSED_APPLIED, node, f"applies {entry_id} again, after {first_entry_id}"
             )

@@ -76,8 +76,8 @@ class StateMachineSafety:
     ) -> None:
         """Create the reference machine, which replays the log to give the expected contents.
 
-        `machine` is its factory, `command_at` the offset of the command in an entry's data, and
-        `format_diff` describes two differing snapshots.
+        `machine` is its factory, and `command_at` the byte offset of the command in an entry's
+        data. `format_diff` describes two differing snapshots.
         """
         self._format_diff = format_diff or format_bytes_diff
         self._new_reference, self._command_offset = machine, command_at
@@ -96,17 +96,25 @@ class StateMachineSafety:
         """Record that a starting node's state machine is at log index `at`."""
         self._last_applied[node.node_id] = self._restored_index[node.node_id] = at
 
-    def inherit(self, old: Self, until: Index) -> None:
+    def inherit(self, parent: Self, until: Index) -> None:
         """Copy the parent shard's applied entries up to `until`, and its reference factory."""
-        self._applied = {index: entry for index, entry in old._applied.items() if index <= until}
-        if old._new_reference is not None:
-            self.set_reference(old._new_reference, old._command_offset, old._format_diff)
+        self._applied = {index: entry for index, entry in parent._applied.items() if index <= until}
+        if parent._new_reference is not None:
+            self.set_reference(parent._new_reference, parent._command_offset, parent._format_diff)
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
         """Archive the applied entries, and discard all that depends on the lost ones."""
         self._applied_before_recovery[recovery.entry] = self._applied
-        self._applied = {i: e for i, e in self._applied.items() if not recovery.discards_index(i)}
-        self._contents = {i: c for i, c in self._contents.items() if not recovery.discards_index(i)}
+        self._applied = {
+            index: entry
+            for index, entry in self._applied.items()
+            if not recovery.discards_index(index)
+        }
+        self._contents = {
+            index: content
+            for index, content in self._contents.items()
+            if not recovery.discards_index(index)
+        }
         if self._new_reference is not None and recovery.discards_index(self._reference_index):
             self._reference, self._reference_index = self._new_reference(), 0
 
@@ -157,10 +165,10 @@ class StateMachineSafety:
             return
         if self._new_reference is not None and has_digest(self._reference):
             content = _digest_of_snapshot(node.name, self._new_reference(), content)
-        other, other_name = self._contents.setdefault(index, (content, node.name))
-        if other != content:
-            ours, theirs = self._format_diff(content, other, None)
-            explanation = f"as of entry {index} {node.name} holds {ours}, and {other_name} {theirs}"
+        first_content, first_node_name = self._contents.setdefault(index, (content, node.name))
+        if first_content != content:
+            actual_text, expected_text = self._format_diff(content, first_content, None)
+            explanation = f"as of entry {index} {node.name} holds {actual_text}, and {first_node_name} {expected_text}"
             raise PropertyViolated(SAME_CONTENT, explanation, node=node.name)
         if self._new_reference is None or index <= self._reference_index:
             return
@@ -178,10 +186,8 @@ class StateMachineSafety:
                 self._reference.apply(entry.payload.data[self._command_offset :])
         self._reference_index = index
         if (expected := content_of(self._reference)) != content:
-            ours, theirs = self._format_diff(content, expected, self._reference)
-            explanation = (
-                f"as of entry {index} {node.name} holds {ours}; the log's commands lead to {theirs}"
-            )
+            actual_text, expected_text = self._format_diff(content, expected, self._reference)
+            explanation = f"as of entry {index} {node.name} holds {actual_text}; the log's commands lead to {expected_text}"
             raise PropertyViolated(SNAPSHOT_MATCHES_LOG, explanation, node=node.name)
 
 
@@ -228,28 +234,37 @@ class DeterminismChecker:
             content: The state machine's snapshot or digest afterwards; None if it is not compared.
             nth: The position of the command within its entry.
         """
-        first = self._first_results.get((index, nth))
-        if first is None:
+        first_outcome = self._first_results.get((index, nth))
+        if first_outcome is None:
             self._first_results[index, nth] = _FirstResult(result, content, node.name)
             return
-        if first.result != result:
-            verb, before, current = "returned", first.result, result
-        elif content is not None and first.content is not None and first.content != content:
-            verb, before, current = "led to", first.content, content
+        if first_outcome.result != result:
+            verb, first_value, current_value = "returned", first_outcome.result, result
+        elif (
+            content is not None
+            and first_outcome.content is not None
+            and first_outcome.content != content
+        ):
+            verb, first_value, current_value = "led to", first_outcome.content, content
         else:
             return
-        first_origin = "earlier" if first.node == node.name else f"on {first.node}"
-        contrast = f"{format_bytes(current, before)} on {node.name}, and {format_bytes(before, current)} {first_origin}"
+        first_origin = "earlier" if first_outcome.node == node.name else f"on {first_outcome.node}"
+        contrast = f"{format_bytes(current_value, first_value)} on {node.name}, and {format_bytes(first_value, current_value)} {first_origin}"
         explanation = f"entry {index}, {format_bytes(command)}, {verb} {contrast}"
         raise PropertyViolated(DETERMINISM, explanation, node=node.name)
 
 
 def call_checked(
-    node: str, method_name: str, method: Callable[..., object], *arguments: bytes, where: str = ""
+    node_name: str,
+    method_name: str,
+    method: Callable[..., object],
+    *arguments: bytes,
+    where: str = "",
 ) -> bytes:
     """Call a method of a user's state machine, and check that it returns bytes without raising.
 
-    `node`, `method_name` and `where` serve only to describe a violation.
+    `node_name`, `method_name` and `where` (such as " at index 5") serve only to describe a
+    violation.
     """
     try:
         returned = method(*arguments)
@@ -257,13 +272,13 @@ def call_checked(
         explanation = (
             f"{_format_call(method_name, arguments)}{where} raised {type(error).__name__}: {error}"
         )
-        raise PropertyViolated(NEVER_RAISES, explanation, node=node) from error
+        raise PropertyViolated(NEVER_RAISES, explanation, node=node_name) from error
     if isinstance(returned, bytes):
         return returned
     if method_name == "restore":
         return b""  # `restore` has no result
     explanation = f"{_format_call(method_name, arguments)}{where} returned a {type(returned).__name__}, not bytes"
-    raise PropertyViolated(RETURNS_BYTES, explanation, node=node)
+    raise PropertyViolated(RETURNS_BYTES, explanation, node=node_name)
 
 
 def has_digest(machine: object) -> bool:
@@ -281,39 +296,43 @@ def content_of(machine: object) -> bytes:
     return cast("bytes", getattr(machine, content_method_of(machine))())
 
 
-def content_checked(node: str, machine: StateMachine) -> bytes:
+def content_checked(node_name: str, machine: StateMachine) -> bytes:
     """Return `content_of` a user's machine, and check that it gives bytes without raising."""
     method_name = content_method_of(machine)
-    return call_checked(node, method_name, getattr(machine, method_name))
+    return call_checked(node_name, method_name, getattr(machine, method_name))
 
 
-def _digest_of_snapshot(node: str, new_machine: object, snapshot: bytes) -> bytes:
+def _digest_of_snapshot(node_name: str, new_machine: object, snapshot: bytes) -> bytes:
     """Restore a snapshot into a new machine, and return the digest of the resulting state."""
     machine = cast("StateMachine", new_machine)
-    call_checked(node, "restore", machine.restore, snapshot)
-    return content_checked(node, machine)
+    call_checked(node_name, "restore", machine.restore, snapshot)
+    return content_checked(node_name, machine)
 
 
-def restore_checked(node: str, machine: StateMachine, content: bytes, *, is_compared: bool) -> None:
+def restore_checked(
+    node_name: str, machine: StateMachine, content: bytes, *, is_compared: bool
+) -> None:
     """Restore a user's state machine; if `is_compared`, check that it then holds `content`."""
-    call_checked(node, "restore", machine.restore, content)
+    call_checked(node_name, "restore", machine.restore, content)
     if not is_compared or has_digest(machine):  # its snapshots need not be equal
         return
-    if (restored := content_checked(node, machine)) != content:
+    if (restored := content_checked(node_name, machine)) != content:
         explanation = f"holds {format_bytes(restored, content)} after restore({format_bytes(content, restored)})"
-        raise PropertyViolated(RESTORE_ROUND_TRIPS, explanation, node=node)
+        raise PropertyViolated(RESTORE_ROUND_TRIPS, explanation, node=node_name)
 
 
 def _format_call(method_name: str, arguments: Sequence[bytes]) -> str:
     return f"{method_name}({', '.join(map(format_bytes, arguments))})"
 
 
-def format_bytes(content: bytes, other: bytes = b"") -> str:
-    """Format bytes for display. Of long content, show where it starts to differ from `other`."""
+def format_bytes(content: bytes, compared_with: bytes = b"") -> str:
+    """Format bytes for display. If long, show where they first differ from `compared_with`."""
     if len(content) <= _DISPLAY_BYTES_MAX:
         return repr(content)
-    pairs = enumerate(zip(content, other, strict=False))
-    differs_at = next((offset for offset, (ours, theirs) in pairs if ours != theirs), len(other))
+    pairs = enumerate(zip(content, compared_with, strict=False))
+    differs_at = next(
+        (offset for offset, (ours, theirs) in pairs if ours != theirs), len(compared_with)
+    )
     start = max(0, min(differs_at, len(content)) - _DISPLAY_BYTES_MAX // 4)
     excerpt = content[start : start + _DISPLAY_BYTES_MAX]
     return f"{len(content)} bytes, from {start} on {excerpt!r}"

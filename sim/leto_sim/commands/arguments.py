@@ -96,6 +96,7 @@ def add_budget_flag(parser: ArgumentParser) -> None:
 
 
 def add_executor_flag(parser: ArgumentParser) -> None:
+    """Add `--executor`, which lets other machines run the seeds."""
     parser.add_argument(
         "--executor",
         metavar="MODULE:NAME",
@@ -143,9 +144,9 @@ def _is_seed(text: str) -> bool:
 
 def parse_duration(text: str) -> float:
     """Parse a duration such as `90s`, `10m` or `1h` into seconds."""
-    number, unit = text[:-1], text[-1:]
-    if unit in _UNITS and number.isdecimal() and int(number) > 0:
-        return float(int(number) * _UNITS[unit])
+    digits, unit = text[:-1], text[-1:]
+    if unit in _UNITS and digits.isdecimal() and int(digits) > 0:
+        return float(int(digits) * _UNITS[unit])
     raise ArgumentTypeError(f"must be a time such as 90s, 10m or 1h, not {text!r}")
 
 
@@ -172,8 +173,11 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
     try:
         saved = read_scenario(Path(arguments.scenario).read_text(encoding="utf-8"))
         level = saved.find_level()
-        for name in () if saved.made_with is None else saved.made_with.left_out:
-            print(f"not asked: the invariant {name!r}, which only its test knows", file=sys.stderr)
+        for invariant_name in () if saved.made_with is None else saved.made_with.left_out:
+            print(
+                f"not checked: the invariant {invariant_name!r}, which cannot be imported",
+                file=sys.stderr,
+            )
     except OSError as error:
         raise CommandLineError(f"neither a seed nor a file: {describe_os_error(error)}") from error
     except UnicodeDecodeError as error:
@@ -204,7 +208,7 @@ def describe_success(saved: SavedScenario) -> str:
     caveat = ", or the file does not say with which machine it was made"
     return (
         f"every property holds, also {saved.violates!r}, which the file was kept for:"
-        f" that is mended{caveat if saved.made_with is None else ''}"
+        f" the bug is fixed{caveat if saved.made_with is None else ''}"
     )
 
 
@@ -229,6 +233,7 @@ def write_file(flag: str, file: Path, text: str) -> None:
 
 
 def add_json_flag(parser: ArgumentParser) -> None:
+    """Add `--json`, whose value is `-` for standard output if no file is given."""
     parser.add_argument(
         "--json",
         nargs="?",
@@ -280,17 +285,17 @@ def progress_bar(
 
 def run_with_progress(run: AnyRun, events_max: int) -> RunResult:
     """Execute a run, and show its event count in a progress bar if it takes long."""
-    is_over = Event()
+    run_finished = Event()
 
     def update_progress() -> None:
         with progress_bar(events_max, "event", delay=_PROGRESS_DELAY_SECONDS) as bar:
-            while not is_over.wait(1):
+            while not run_finished.wait(1):
                 bar.update(run.journal.events - bar.n)
 
-    watcher = Thread(target=update_progress, name="tells how far the run has come", daemon=True)
-    watcher.start()
+    progress_thread = Thread(target=update_progress, name="progress bar", daemon=True)
+    progress_thread.start()
     try:
         return run.run()
     finally:
-        is_over.set()
-        watcher.join()
+        run_finished.set()
+        progress_thread.join()

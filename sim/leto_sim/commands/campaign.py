@@ -39,6 +39,7 @@ Progress: TypeAlias = dict[Campaign, CampaignTotals]
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim campaign` to its parser."""
     add = parser.add_argument
     add(
         "--seeds",
@@ -65,7 +66,11 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
-    """Run or resume the campaign, print its report, and return the exit code."""
+    """Run or resume the campaign, print its report, and return the exit code.
+
+    With `--enforce-sometimes`, it is also a failure if some rare situation (coverage point) was
+    never reached, or some Redis command was never executed.
+    """
     campaigns = _select_campaigns(arguments)
     for flag, file in (("--json", arguments.json), ("--state", arguments.state)):
         if file not in (None, "-"):
@@ -80,7 +85,7 @@ def run(arguments: Namespace) -> int:
     except BrokenExecutor as error:
         raise CommandLineError("a process has died; --jobs 1 needs the least memory") from error
     except ExecutorFailed as error:
-        raise CommandLineError(f"no seed can be run there: {error}") from error
+        raise CommandLineError(f"the executor cannot run any seed: {error}") from error
     finally:
         _save_progress(campaigns[0], progress[campaigns[0]], arguments)
     _print_report(progress, arguments)
@@ -98,21 +103,21 @@ def _select_campaigns(arguments: Namespace) -> list[Campaign]:
     """
     if arguments.seeds is None and arguments.budget is None:
         raise CommandLineError("--seeds or --for is required")
-    level = shared.selected_level(arguments).name
+    selected_level_name = shared.selected_level(arguments).name
     runs_all_walks = arguments.budget is not None and arguments.level is None
     if runs_all_walks and arguments.state is not None:
         raise CommandLineError("--state with --for needs --level")
     first_seed, last_seed = arguments.seeds or (1, _LAST_SEED)
     return [
         Campaign(
-            level=name,
+            level=level_name,
             first_seed=first_seed,
             last_seed=last_seed,
             nodes=arguments.nodes,
             events_max=arguments.events,
             divides=arguments.split,
         )
-        for name in (WALKS if runs_all_walks else (level,))
+        for level_name in (WALKS if runs_all_walks else (selected_level_name,))
     ]
 
 
@@ -270,7 +275,7 @@ def _report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
         yield f"  {'never':>10}  {title}"
     if totals.commands:
         missed = totals.missed_commands(campaign.level)
-        yield f"\ncommands    {sum(totals.commands.values())} done by clients that send any"
+        yield f"\ncommands    {sum(totals.commands.values())} executed by clients"
         yield from (f"  {'never':>10}  {variant}" for variant in missed[:_LISTED_MAX])
         if len(missed) > _LISTED_MAX:
             yield f"  and {len(missed) - _LISTED_MAX} others never: --json names them"

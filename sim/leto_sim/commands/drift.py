@@ -21,7 +21,7 @@ PERCENTS = (0, 5, 10, 11, 12, 14, 16, 20)
 ELECTION_US = 200 * MS
 _ROUND_US = 1_000 * MS  # between isolations, so that the cluster can recover
 _ROUNDS = 4
-_FOREVER_US = 10**9
+_UNLIMITED_EVENTS = 10**9
 _CLIENT_PROFILE = ClientProfile(
     clients=5, keys=1, reads=0.7, thinking_us=MS, lease_reads=1.0, loyalty=0.9, patience_us=50 * MS
 )
@@ -33,7 +33,7 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
-    """Print the measurements. Return 1 only if a lease broke within the tolerated drift."""
+    """Print how often leases broke at each drift; return 1 if one broke within the tolerance."""
     measured = measure((percent / 100 for percent in PERCENTS), range(arguments.seeds))
     if arguments.json:
         print(json.dumps({"measured": [attrs.asdict(row) for row in measured]}))
@@ -69,7 +69,7 @@ def drift_scenario(seed: int, drift: float) -> Scenario:
         plan.append(PlannedFault(at_us + ELECTION_US, cut))
     return Scenario(
         seed=seed,
-        events_max=_FOREVER_US,
+        events_max=_UNLIMITED_EVENTS,
         duration_us=(_ROUNDS + 1) * _ROUND_US,
         config=Config(
             election_timeout_min_us=ELECTION_US,

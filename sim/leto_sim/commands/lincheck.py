@@ -29,6 +29,7 @@ VERDICTS: Final = {  # the printed name and the exit code of each verdict
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim lincheck` to its parser."""
     parser.add_argument(
         "file", metavar="FILE", help="JSON, EDN, CSV or a log from Jepsen; - for standard input"
     )
@@ -47,19 +48,23 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def run(arguments: Namespace) -> int:
-    """Read and check the history, print the verdict and any witness, and return the exit code."""
+    """Read and check the history, print the verdict, and return the exit code.
+
+    If the history is not linearizable, also print a witness: a small subset of its operations that
+    shows the violation. `explained` is the longest valid order within the witness.
+    """
     file = arguments.file
     sys.path.insert(0, "")  # a custom model may be in the working directory
     try:
-        data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
-        if transactions := () if arguments.model else read_transactions(data):
+        file_content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+        if transactions := () if arguments.model else read_transactions(file_content):
             return _check_transactions(transactions, as_json=arguments.json)
-        history_file = read_file(data, arguments.model, arguments.initial)
+        history_file = read_file(file_content, arguments.model, arguments.initial)
     except OSError as error:
         raise CommandLineError(describe_os_error(error)) from error
     except HistoryError as error:
         raise CommandLineError(f"{file}, {error}") from error
-    dialect, history, model = history_file.dialect, history_file.operations, history_file.model
+    encoding, history, model = history_file.dialect, history_file.operations, history_file.model
     finding = check_history(history, model, arguments.budget)
     verdict, exit_code = VERDICTS[finding.verdict]
     is_illegal = finding.verdict is Verdict.ILLEGAL
@@ -69,12 +74,14 @@ def run(arguments: Namespace) -> int:
         witness_operations = witness.operations
         report = {
             "verdict": verdict,
-            "model": dialect.name,
+            "model": encoding.name,
             "operations": len(history),
             "keys": key_count,
             "steps": finding.steps,
             "key": str(finding.key) if exit_code else None,
-            "witness": [json.loads(line) for line in write_history(witness_operations, dialect)][1:]
+            "witness": [json.loads(line) for line in write_history(witness_operations, encoding)][
+                1:
+            ]
             or None,
             "explained": [
                 witness_operations.index(explained_operation)
@@ -85,17 +92,17 @@ def run(arguments: Namespace) -> int:
         }
         print(json.dumps(report))
         return exit_code
-    size = f"{pluralize(len(history), 'operation')} on {pluralize(key_count, 'key')}"
+    size_text = f"{pluralize(len(history), 'operation')} on {pluralize(key_count, 'key')}"
     if is_illegal:
-        key = "" if finding.key == "" else f"on key {finding.key} "
-        print(f"NOT LINEARIZABLE: {size}; {key}no order explains these:\n")
-        print("\n".join(timeline(witness, dialect)))
+        key_text = "" if finding.key == "" else f"on key {finding.key} "
+        print(f"NOT LINEARIZABLE: {size_text}; {key_text}no order explains these:\n")
+        print("\n".join(timeline(witness, encoding)))
         print(f"\n{pluralize(witness.left_out, 'operation')} on this key left out.")
         print("In front: the longest order that there is, and - for what it cannot explain.")
     elif exit_code:
-        print(f"UNKNOWN: {size}; given up on key {finding.key} after {finding.steps} steps")
+        print(f"UNKNOWN: {size_text}; given up on key {finding.key} after {finding.steps} steps")
     else:
-        print(f"linearizable: {size}, {finding.steps} steps")
+        print(f"linearizable: {size_text}, {finding.steps} steps")
     return exit_code
 
 

@@ -1,4 +1,5 @@
-"""`leto-sim mutants`: plant bugs, and report which property catches each one, and how fast.
+"""`leto-sim mutants`: plant bugs (mutants) in a copy of the source, and report which property of
+the simulator catches (kills) each one, and how fast. A finding is the result of one search.
 
 The exit code is 1 if a mutant survives, or is killed by a property other than the expected ones.
 """
@@ -32,6 +33,7 @@ _TABLE_HEADER: Final = """\
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim mutants` to its parser."""
     add = parser.add_argument
     add("--only", nargs="+", metavar="ID", help="only these bugs, by id or name")
     add("--level", metavar="LEVEL", help="only the bugs of this level")
@@ -60,19 +62,19 @@ def run(arguments: Namespace) -> int:
     """List or run the selected mutants, and return the exit code."""
     try:
         catalog = read_catalog(arguments.directory or _find_mutants_directory(Path.cwd()))
-        bugs = _select_mutants(catalog, arguments)
+        mutants = _select_mutants(catalog, arguments)
         if arguments.list:
-            for bug in bugs:
-                spec = bug.description
-                print(f"{spec.id:5} {spec.level:6} {bug.name}: {spec.title}")
+            for mutant in mutants:
+                spec = mutant.description
+                print(f"{spec.id:5} {spec.level:6} {mutant.name}: {spec.title}")
             return 0
-        return _run_and_report(catalog, bugs, arguments)
+        return _run_and_report(catalog, mutants, arguments)
     except MutantError as error:
         raise CommandLineError(str(error)) from error
 
 
 def _run_mutants(
-    catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: Namespace
+    catalog: MutantCatalog, mutants: Sequence[Mutant], arguments: Namespace
 ) -> Iterator[MutantOutcome]:
     """Run the mutants in parallel, and yield each outcome as soon as it is ready.
 
@@ -92,7 +94,7 @@ def _run_mutants(
         if arguments.executor
         else ThreadPoolExecutor(arguments.jobs)
     )
-    futures = [executor.submit(search, bug) for bug in bugs]
+    futures = [executor.submit(search, mutant) for mutant in mutants]
     try:
         for finished in as_completed(futures):
             yield finished.result()
@@ -102,7 +104,7 @@ def _run_mutants(
         executor.shutdown(wait=not arguments.executor)
 
 
-def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: Namespace) -> int:
+def _run_and_report(catalog: MutantCatalog, mutants: Sequence[Mutant], arguments: Namespace) -> int:
     """Run the mutants, write the reports, and return the exit code.
 
     Each table row is printed as soon as it is known, so an interrupt loses no results.
@@ -110,17 +112,19 @@ def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: N
     A mutant is killed if a simulation detects it, and that is expected if the violated property is
     one that the mutant's file lists. In the output, `hunted` counts the mutants that were run.
     """
-    file, page = arguments.json, arguments.markdown
-    if file not in (None, "-"):
-        shared.check_writable("--json", Path(file))
-    text_before_table, text_after_table = ("", "") if page is None else _text_around_matrix(page)
+    json_path, markdown_path = arguments.json, arguments.markdown
+    if json_path not in (None, "-"):
+        shared.check_writable("--json", Path(json_path))
+    text_before_table, text_after_table = (
+        ("", "") if markdown_path is None else _text_around_matrix(markdown_path)
+    )
     outcomes: list[MutantOutcome] = []
-    exit_code, prints_table = 0, file != "-"
+    exit_code, prints_table = 0, json_path != "-"
     if prints_table:
         print(_TABLE_HEADER, flush=True)
     try:
-        with shared.progress_bar(len(bugs), "bug") as bar:
-            for outcome in _run_mutants(catalog, bugs, arguments):
+        with shared.progress_bar(len(mutants), "bug") as bar:
+            for outcome in _run_mutants(catalog, mutants, arguments):
                 outcomes.append(outcome)
                 if prints_table:
                     bar.write(_format_row(outcome))
@@ -129,24 +133,29 @@ def _run_and_report(catalog: MutantCatalog, bugs: Sequence[Mutant], arguments: N
     except KeyboardInterrupt:
         exit_code = EXIT_INTERRUPTED
     run_count = sum(outcome.was_run for outcome in outcomes)
-    killed = sum(outcome.is_killed for outcome in outcomes)
-    expected = sum(outcome.is_expected for outcome in outcomes)
+    killed_count = sum(outcome.is_killed for outcome in outcomes)
+    expected_count = sum(outcome.is_expected for outcome in outcomes)
     seconds = sum(finding.cpu_seconds for outcome in outcomes for finding in outcome.findings)
     summary = (
-        f"{len(bugs)} planted{f', only {run_count} hunted' if run_count < len(bugs) else ''}, {killed}"
-        f" killed, {expected} of them by a property expected to; {seconds:.0f} s of CPU time."
+        f"{len(mutants)} planted{f', only {run_count} hunted' if run_count < len(mutants) else ''}, {killed_count}"
+        f" killed, {expected_count} of them by a property expected to; {seconds:.0f} s of CPU time."
     )
-    counts = {"planted": len(bugs), "hunted": run_count, "killed": killed, "expected": expected}
+    counts = {
+        "planted": len(mutants),
+        "hunted": run_count,
+        "killed": killed_count,
+        "expected": expected_count,
+    }
     outcomes_json = {outcome.bug.name: _as_json(outcome) for outcome in outcomes}
     report = json.dumps({**counts, "bugs": outcomes_json})
     print(f"\n{summary}" if prints_table else report)
-    if file not in (None, "-"):
-        shared.write_file("--json", Path(file), report + "\n")
-    if page is not None:
+    if json_path not in (None, "-"):
+        shared.write_file("--json", Path(json_path), report + "\n")
+    if markdown_path is not None:
         rows = sorted(map(_format_row, outcomes))
         table = "\n".join([MATRIX_BEGIN, _TABLE_HEADER, *rows, "", summary, MATRIX_END])
-        shared.write_file("--markdown", page, text_before_table + table + text_after_table)
-    return exit_code or int(expected < len(outcomes))
+        shared.write_file("--markdown", markdown_path, text_before_table + table + text_after_table)
+    return exit_code or int(expected_count < len(outcomes))
 
 
 def _format_row(outcome: MutantOutcome) -> str:
@@ -154,15 +163,15 @@ def _format_row(outcome: MutantOutcome) -> str:
 
     A mutant has a second search result (finding) if its search was repeated without assertions.
     """
-    bug, findings = outcome.bug.description, outcome.findings
-    killers = ", then ".join(finding.violated or "survives" for finding in findings)
+    spec, findings = outcome.bug.description, outcome.findings
+    violated_properties = ", then ".join(finding.violated or "survives" for finding in findings)
     caveat = " (as without the bug!)" if outcome.fails_without_mutant else ""
     cells = (
-        bug.id,
+        spec.id,
         f"`{outcome.bug.name}`",
-        outcome.finding.level or bug.level,
+        outcome.finding.level or spec.level,
         ", ".join(f"`{file}`" for file in outcome.bug.changed_files),
-        killers + caveat if outcome.was_run else "not hunted: there was no time",
+        violated_properties + caveat if outcome.was_run else "not run: the time limit was reached",
         "yes" if outcome.is_expected else "NO",
         " + ".join(str(finding.seeds) for finding in findings),
         " + ".join(f"{finding.cpu_seconds:.1f}" for finding in findings),
@@ -171,13 +180,13 @@ def _format_row(outcome: MutantOutcome) -> str:
     return f"| {' | '.join(cells)} |"
 
 
-def _replay_command(bug: Mutant, finding: SearchResult) -> str | None:
+def _replay_command(mutant: Mutant, finding: SearchResult) -> str | None:
     """Return the command that repeats a failure once the bug is planted, if `leto-sim` has one.
 
     `finding` has the failing seed and its simulation level. Return None if that level runs its
     seeds through a custom function (`level.run`), which the command line cannot name.
     """
-    for level in (bug.level, *bug.covering_levels):
+    for level in (mutant.level, *mutant.covering_levels):
         if level.name == finding.level and not level.run:
             nodes = f" --nodes {finding.nodes}" if finding.nodes else ""
             flags = f"--level {level.name}{nodes} --events {level.events}"
@@ -187,20 +196,22 @@ def _replay_command(bug: Mutant, finding: SearchResult) -> str | None:
 
 def _as_json(outcome: MutantOutcome) -> JsonObject:
     """Convert a mutant's description and outcome to its object in the JSON report."""
-    bug, without = outcome.bug.description, outcome.without_asserts
+    spec, result_without_asserts = outcome.bug.description, outcome.without_asserts
     return {
-        "id": bug.id,
-        "title": bug.title,
-        "origin": bug.origin,
-        "level": bug.level,
+        "id": spec.id,
+        "title": spec.title,
+        "origin": spec.origin,
+        "level": spec.level,
         "planted_in": ", ".join(outcome.bug.changed_files),
-        "caught_by": ", ".join(bug.caught_by),
+        "caught_by": ", ".join(spec.caught_by),
         "killed": int(outcome.is_killed),
         "expected": int(outcome.is_expected),
         "is_red_without_bug": int(outcome.fails_without_mutant),
         "replay": _replay_command(outcome.bug, outcome.finding),
         "finding": _finding_as_json(outcome.finding),
-        "without_asserts": None if without is None else _finding_as_json(without),
+        "without_asserts": None
+        if result_without_asserts is None
+        else _finding_as_json(result_without_asserts),
     }
 
 
@@ -236,16 +247,18 @@ def _find_mutants_directory(start: Path) -> Path:
 
 def _select_mutants(catalog: MutantCatalog, arguments: Namespace) -> list[Mutant]:
     """Return the mutants that `--only` and `--level` select; reject unknown names."""
-    names = set(arguments.only or ())
-    known = {bug.name for bug in catalog.mutants} | {bug.description.id for bug in catalog.mutants}
-    if unknown := sorted(names - known):
+    requested_names = set(arguments.only or ())
+    known_names = {mutant.name for mutant in catalog.mutants} | {
+        mutant.description.id for mutant in catalog.mutants
+    }
+    if unknown := sorted(requested_names - known_names):
         raise MutantError(f"no planted bug is called {', '.join(unknown)} (see --list)")
-    bugs = [
-        bug
-        for bug in catalog.mutants
-        if (not names or names & {bug.name, bug.description.id})
-        and arguments.level in (None, bug.description.level)
+    mutants = [
+        mutant
+        for mutant in catalog.mutants
+        if (not requested_names or requested_names & {mutant.name, mutant.description.id})
+        and arguments.level in (None, mutant.description.level)
     ]
-    if not bugs:
+    if not mutants:
         raise MutantError("no planted bug is left to hunt (see --list)")
-    return bugs
+    return mutants

@@ -9,6 +9,7 @@ from leto_sim.programs.proxy import SERVER, Address, Proxy, RandomFaultTracker
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim proxy` to its parser."""
     parser.add_argument(
         "server", type=parse_address, metavar="HOST:PORT", help="the address of the real server"
     )

@@ -10,6 +10,7 @@ from leto_sim.reports.text import render_replay
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim replay` to its parser."""
     shared.add_scenario_flags(parser)
     shared.add_count_flag(parser, "--until", "stop after this event", metavar="EVENT")
     parser.add_argument(
@@ -26,16 +27,16 @@ def run(arguments: Namespace) -> int:
     """Replay the scenario, up to `--until` if given. Return 1 if a property is violated."""
     saved, level = shared.selected_scenario(arguments)
     simulation = level.create_run(saved.scenario, traced=True)
-    simulation.journal.halt_at = until = arguments.until
+    simulation.journal.halt_at = last_event = arguments.until
     result = shared.run_with_progress(simulation, saved.scenario.events_max)
-    nodes = list(_describe_nodes(simulation, arguments.node))
+    node_lines = list(_describe_nodes(simulation, arguments.node))
     print(render_replay(result, lines=arguments.lines, columns=shared.terminal_columns()))
     if result.violation is None:
-        if until is not None and result.events >= until:
+        if last_event is not None and result.events >= last_event:
             print(f"stopped after event {result.events}; nothing is violated so far")
         else:
             print(f"{shared.describe_success(saved)}; the run ends with event {result.events}")
-    for line in nodes:
+    for line in node_lines:
         print(line)
     return 0 if result.violation is None else 1
 

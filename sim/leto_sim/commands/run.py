@@ -8,6 +8,7 @@ from leto_sim.reports.text import render
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim run` to its parser."""
     parser.add_argument(
         "--seed",
         type=shared.parse_seed,
@@ -37,9 +38,17 @@ def run(arguments: Namespace) -> int:
     if arguments.json:
         print(json.dumps(result.as_json()))
     else:
-        replay, view, shrink = (
-            shared.format_command_line(name, arguments.seed, arguments)
-            for name in ("replay", "view", "shrink")
+        replay_command, view_command, shrink_command = (
+            shared.format_command_line(subcommand, arguments.seed, arguments)
+            for subcommand in ("replay", "view", "shrink")
         )
-        print(render(result, replay, view, shrink=shrink, columns=shared.terminal_columns()))
+        print(
+            render(
+                result,
+                replay_command,
+                view_command,
+                shrink=shrink_command,
+                columns=shared.terminal_columns(),
+            )
+        )
     return 0 if result.violation is None else 1

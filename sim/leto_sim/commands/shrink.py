@@ -18,6 +18,7 @@ from leto_sim.world.scenario import AnyScenario
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim shrink` to its parser."""
     shared.add_scenario_flags(parser)
     shared.add_time_flag(parser)
     shared.add_count_flag(parser, "--attempts", "stop after this many runs", 2_000)

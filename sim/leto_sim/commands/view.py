@@ -8,6 +8,7 @@ from leto_sim.reports.view.document import build_document, render_page
 
 
 def add_flags(parser: ArgumentParser) -> None:
+    """Add the flags of `leto-sim view` to its parser."""
     shared.add_scenario_flags(parser)
     parser.add_argument(
         "-o",
@@ -25,9 +26,9 @@ def run(arguments: Namespace) -> int:
     simulation = level.create_run(saved.scenario, traced=True)
     recording = simulation.record()
     result = shared.run_with_progress(simulation, saved.scenario.events_max)
-    replay = shared.format_command_line("replay", arguments.scenario, arguments)
+    replay_command = shared.format_command_line("replay", arguments.scenario, arguments)
     shared.write_file(
-        "--output", file, render_page(build_document(recording, result, simulation, replay))
+        "--output", file, render_page(build_document(recording, result, simulation, replay_command))
     )
     print(f"{file}: {len(recording.moments)} moments, {file.stat().st_size / 1e6:.1f} MB")
     if result.violation is None:

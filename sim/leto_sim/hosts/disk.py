@@ -22,7 +22,7 @@ from leto_sim.hosts.power_loss import Loss, PowerLoss
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, Scheduler
 
-_SYNC_LEAST_US: Final = 200
+_SYNC_MIN_US: Final = 200
 _SYNC_TAIL_US: Final = MS
 
 
@@ -129,7 +129,7 @@ class Disk:
             commit = self._prepare_sync(inode, extent)
         if self.state is DiskState.FAILING:
             raise _injected_error(errno.EIO)
-        duration_us = _SYNC_LEAST_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
+        duration_us = _SYNC_MIN_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
         self._syncs_done_at_us = max(self._syncs_done_at_us, self._scheduler.now + duration_us)
         inode.syncs_in_progress += 1
         self._scheduler.at(
@@ -143,27 +143,28 @@ class Disk:
     def _prepare_sync(self, inode: Inode, extent: range | None) -> Callable[[], None]:
         """Read the current state of an inode, and return a function that makes that durable."""
         if stat.S_ISDIR(inode.mode):
-            names = self._list_directory(inode)
+            entries = self._list_directory(inode)
             self._release_deleted(inode.durable_names.values())
-            return lambda: setattr(inode, "durable_names", names)
+            return lambda: setattr(inode, "durable_names", entries)
         if extent is None or inode.descriptor is None:
             content = bytearray(inode.read())
             return lambda: setattr(inode, "durable_content", content)
-        data = os.pread(inode.descriptor, len(extent), extent.start)
+        extent_content = os.pread(inode.descriptor, len(extent), extent.start)
 
         def commit() -> None:
             inode.durable_content += bytes(max(0, extent.start - len(inode.durable_content)))
-            inode.durable_content[extent.start : extent.start + len(data)] = data
+            inode.durable_content[extent.start : extent.start + len(extent_content)] = (
+                extent_content
+            )
 
         return commit
 
-    def _finish_sync(self, inode: Inode, commit: Callable[[], None], power_losses: int) -> None:
-        """Complete a sync by calling `commit`, unless the power was lost while it was in progress.
-
-        `power_losses` is the number of power losses when the sync began.
-        """
+    def _finish_sync(
+        self, inode: Inode, commit: Callable[[], None], power_losses_at_start: int
+    ) -> None:
+        """Complete a sync by calling `commit`, unless the power was lost in the meantime."""
         inode.syncs_in_progress -= 1
-        if power_losses == self._power_loss_count:
+        if power_losses_at_start == self._power_loss_count:
             commit()
 
     # --- Operations of the host ---
@@ -232,10 +233,10 @@ class Disk:
             if is_directory and inode in seen:
                 continue  # it was moved, and only one of its two parents was synced
             if is_directory:
-                names = self._list_directory(inode)
+                entries = self._list_directory(inode)
                 if power_loss is not None:
-                    names = power_loss.surviving_names(str(path), inode, names)
-                pending += [(path / name, entry) for name, entry in names.items()]
+                    entries = power_loss.surviving_names(str(path), inode, entries)
+                pending += [(path / name, entry) for name, entry in entries.items()]
             elif inode not in seen:
                 content = inode.read()
                 inode.opener = self.openers.get(str(self.path / path), inode.opener)
@@ -246,7 +247,11 @@ class Disk:
         self._replace_tree(tree)
 
     def _replace_tree(self, tree: Sequence[tuple[Path, Inode, bytes]]) -> None:
-        """Delete the real directory, and write `tree` in its place."""
+        """Delete the real directory, and write `tree` in its place.
+
+        `tree` lists (relative path, inode, content), with each directory before its entries. An
+        inode that appears again becomes a hard link.
+        """
         shutil.rmtree(self.path)
         self._release_deleted(list(self._inodes.values()))
         first_paths: dict[Inode, Path] = {}
@@ -286,6 +291,7 @@ class Disk:
         return inodes
 
     def _list_directory(self, directory: Inode) -> Mapping[str, Inode]:
+        """Return a directory's current entries, sorted by name; none if it has been deleted."""
         descriptor = directory.descriptor
         names = [] if descriptor is None else sorted(os.listdir(descriptor))  # noqa: PTH208
         return {name: self._inode_at(name, descriptor) for name in names}
@@ -315,8 +321,8 @@ class Disk:
                 inode.close()
 
 
-def _injected_error(number: int) -> OSError:
+def _injected_error(error_number: int) -> OSError:
     """Return the error of a faulty disk, and note that the calling process has seen one."""
     if process := current_process():
         process.has_seen_disk_error = True
-    return os_error(number)
+    return os_error(error_number)

@@ -1,4 +1,8 @@
-"""The operating system's side of simulated sockets: buffers and states. Nothing here blocks."""
+"""The operating system's side of simulated sockets: buffers and states.
+
+Nothing here blocks. To dial is to start an outgoing connection, and a `table` holds all sockets of
+one process.
+"""
 
 import errno
 from collections import deque
@@ -157,7 +161,9 @@ class Endpoint:
         if host not in {ANY, LOOPBACK, table.host}:
             raise os_error(errno.EADDRNOTAVAIL)
         port = port or next(
-            free for free in table.ephemeral_ports if (self.kind, table.host, free) not in bindings
+            free_port
+            for free_port in table.ephemeral_ports
+            if (self.kind, table.host, free_port) not in bindings
         )
         if bindings.setdefault((self.kind, table.host, port), self) is not self:
             raise os_error(errno.EADDRINUSE)
@@ -196,18 +202,19 @@ class DatagramEndpoint(Endpoint):
             self.bind(LOOPBACK if self.remote[0] == LOOPBACK else self.table.host, 0)
 
     def send(self, data: bytes) -> int:
+        """Send a datagram to the address given to `connect`, and return its size."""
         if self.remote is None:
             raise os_error(errno.EDESTADDRREQ)
         return self.send_to(data, *self.remote)
 
-    def send_to(self, data: bytes, name: str, port: int) -> int:
-        """Send a datagram to host `name`, binding to a free port if necessary; return its size."""
-        if len(data) > _DATAGRAM_BYTES_MAX:
+    def send_to(self, payload: bytes, name: str, port: int) -> int:
+        """Send a datagram, binding to a free port if necessary, and return its size."""
+        if len(payload) > _DATAGRAM_BYTES_MAX:
             raise os_error(errno.EMSGSIZE)
         if self.local == _UNBOUND:
             self.bind(ANY, 0)
-        self.table.network.send_datagram(self, self._resolve_target(name, port), data)
-        return len(data)
+        self.table.network.send_datagram(self, self._resolve_target(name, port), payload)
+        return len(payload)
 
     def receive(self, size: int, *, peek: bool) -> tuple[bytes, Address | None]:
         data, source = self._queue[0] if peek else self._queue.popleft()
@@ -220,7 +227,7 @@ class DatagramEndpoint(Endpoint):
             wake_all(self.waiters)
 
     def _resolve_target(self, name: str, port: int) -> Address:
-        """Return the IP address and port to which a datagram for host `name` is sent."""
+        """Return the IP address and port to which a datagram for the named host is sent."""
         return (LOOPBACK, port) if name in LOCAL_NAMES else self.table.resolve(name, port)[0]
 
 
@@ -292,14 +299,14 @@ class StreamEndpoint(Endpoint):
     # --- Connecting ---
 
     def connect(self, name: str, port: int) -> None:
-        """Start to connect, trying each address of host `name` in turn."""
+        """Start to connect, trying each address of the named host in turn."""
         if self.remote is not None or self.descriptor in self.table.dials:
             raise os_error(errno.EISCONN if self.remote else errno.EALREADY)
         self._untried_addresses = deque(self._routes(name, port))
         self._dial_next()
 
     def _routes(self, name: str, port: int) -> Sequence[str]:
-        """Return the `host:port` addresses to try for a connection to host `name`.
+        """Return the `host:port` addresses to try for a connection to the named host.
 
         A local name leads to the host's own listener: at the host's address if it listens on all
         interfaces, and otherwise at the host's loopback interface, which a suffix marks.
@@ -366,13 +373,18 @@ class StreamEndpoint(Endpoint):
         """Return up to `size` buffered bytes, and resume a paused connection if there is space."""
         if self.error and not self._received:
             raise os_error(self.take_error())
-        data, end = bytes(self._received[:size]), self._connection_end
+        received, connection_end = bytes(self._received[:size]), self._connection_end
         if not peek:
             del self._received[:size]
         has_space = len(self._received) <= BUFFER_BYTES
-        if end is not None and end.is_paused and has_space and not end.outgoing.is_closing:
-            self.table.network.streams.resume(self.table, end.connection)
-        return data, None
+        if (
+            connection_end is not None
+            and connection_end.is_paused
+            and has_space
+            and not connection_end.outgoing.is_closing
+        ):
+            self.table.network.streams.resume(self.table, connection_end.connection)
+        return received, None
 
     def on_data(self, data: bytes) -> None:
         """Buffer arriving bytes and wake the readers. Pause the connection if the buffer is full.
@@ -380,15 +392,15 @@ class StreamEndpoint(Endpoint):
         On a half-closed connection, the last byte is not data but the marker `_FIN`.
         """
         self._received += data
-        end, network = self._connection_end, self.table.network
-        if end is not None:
-            pipe = end.incoming
+        connection_end, network = self._connection_end, self.table.network
+        if connection_end is not None:
+            pipe = connection_end.incoming
             if pipe in network.half_closed and not pipe.in_flight and not pipe.unsent:
                 network.half_closed.remove(pipe)
                 del self._received[-len(_FIN) :]
                 self._is_at_eof = True
             elif len(self._received) > BUFFER_BYTES:
-                network.streams.pause(self.table, end.connection)
+                network.streams.pause(self.table, connection_end.connection)
         wake_all(self.waiters)
 
     # --- Closing ---
@@ -403,17 +415,17 @@ class StreamEndpoint(Endpoint):
         In a socket pair, the other end is notified directly. A simulated program is sent the marker
         byte `_FIN`, which `half_closed` distinguishes from data.
         """
-        end, network = self._connection_end, self.table.network
+        connection_end, network = self._connection_end, self.table.network
         could_send, self._can_send = self._can_send, False
         if self.other_end is not None:
             self.other_end.shut_down_reading()
-        elif end is None or end.is_gone or not could_send:
+        elif connection_end is None or connection_end.is_gone or not could_send:
             return
-        elif isinstance(end.peer.sockets, SocketTable):
-            network.half_closed.add(end.outgoing)
-            network.streams.transmit(self.table, end.connection, _FIN)
+        elif isinstance(connection_end.peer.sockets, SocketTable):
+            network.half_closed.add(connection_end.outgoing)
+            network.streams.transmit(self.table, connection_end.connection, _FIN)
         else:  # a simulated Redis server would close the connection in response
-            network.streams.close(self.table, end.connection, abort=False)
+            network.streams.close(self.table, connection_end.connection, abort=False)
 
     def on_closed(self, *, is_reset: bool) -> None:
         """Handle the end of the connection: reads reach EOF, or fail if it was reset."""
@@ -431,9 +443,9 @@ class StreamEndpoint(Endpoint):
         streams = self.table.network.streams
         if self.backlog is not None:
             streams.unlisten(self._listen_address)
-            for waiting in self.backlog:
-                if not waiting.is_closed:
-                    waiting.close()
+            for unaccepted in self.backlog:
+                if not unaccepted.is_closed:
+                    unaccepted.close()
         elif self.other_end is not None:
             self.other_end.shut_down_reading()
         elif self._connection_end is not None:

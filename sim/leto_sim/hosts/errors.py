@@ -19,6 +19,6 @@ class Killed(SystemExit):
     """The exception that unwinds a thread after the run. asyncio never swallows a `SystemExit`."""
 
 
-def os_error(number: int) -> OSError:
+def os_error(error_number: int) -> OSError:
     """Return the exception that Python raises for an `errno` value."""
-    return OSError(number, os.strerror(number))
+    return OSError(error_number, os.strerror(error_number))

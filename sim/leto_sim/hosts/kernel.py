@@ -93,10 +93,12 @@ class Kernel:
 
 def _trim_traceback(error: BaseException) -> BaseException:
     """Drop the frames of the simulator and the event loop that precede the user's code."""
-    entry = error.__traceback__
-    while entry is not None and not is_user_module(entry.tb_frame.f_globals.get("__name__", "")):
-        entry = entry.tb_next
-    return error.with_traceback(entry or error.__traceback__)
+    traceback = error.__traceback__
+    while traceback is not None and not is_user_module(
+        traceback.tb_frame.f_globals.get("__name__", "")
+    ):
+        traceback = traceback.tb_next
+    return error.with_traceback(traceback or error.__traceback__)
 
 
 def _run_if_coroutine(result: object) -> object:

@@ -75,13 +75,13 @@ class Network:
         self._rng = stream(seed, "datagrams")
         self._datagram_numbers = count()
 
-    def send_datagram(self, sender: "DatagramEndpoint", target: Address, data: bytes) -> None:
+    def send_datagram(self, sender: "DatagramEndpoint", target: Address, payload: bytes) -> None:
         """Send a datagram, which may be lost, duplicated, or overtaken by a later one."""
-        host, number = sender.table.host, next(self._datagram_numbers)
+        host, datagram_id = sender.table.host, next(self._datagram_numbers)
         is_loopback = target[0] == LOOPBACK
         link = host, host if is_loopback else target[0]
         source = LOOPBACK if is_loopback else host, sender.local[1]
-        self.observer.on_datagram_sent(number, *link, data)
+        self.observer.on_datagram_sent(datagram_id, *link, payload)
         if self.streams.is_blocked(link) or (not is_loopback and self._rng.random() < self.loss):
             return
 
@@ -89,8 +89,8 @@ class Network:
             receiver = self.bindings.get((sender.kind, link[1], target[1]))
             is_bound = receiver is not None and receiver.local[0] in {ANY, target[0]}
             if receiver is not None and is_bound and not self.streams.is_blocked(link):
-                self.observer.on_datagram_arrived(number, receiver.table.process, data)
-                receiver.on_datagram(data, source)
+                self.observer.on_datagram_arrived(datagram_id, receiver.table.process, payload)
+                receiver.on_datagram(payload, source)
 
         for _ in range(1 + (not is_loopback and self._rng.random() < self.duplication)):
             self._scheduler.after(self.streams.draw_delay_us(link), arrive)

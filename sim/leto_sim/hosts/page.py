@@ -109,14 +109,22 @@ class RecordingJournal(Journal):
             "times_us": [time_us for time_us, _, _ in self._timeline],
             "lanes": [column.get(host, _WORLD_COLUMN) for _, host, _ in self._timeline],
             "texts": [text for _, _, text in self._timeline],
-            "standings": [[at, column[state.name], *state[1:]] for at, state in self._summaries],
+            "standings": [
+                [position, column[state.name], *state[1:]] for position, state in self._summaries
+            ],
             "messages": [
-                [column[m.source], column[m.target], m.text, m.sent, [[a, a] for a in m.arrivals]]
-                for m in self._messages
+                [
+                    column[message.source],
+                    column[message.target],
+                    message.text,
+                    message.sent,
+                    [[arrival, arrival] for arrival in message.arrivals],
+                ]
+                for message in self._messages
             ],
             "cuts": [
-                [at, [[column[self._host_at(end)] for end in link] for link in links]]
-                for at, links in self._cut_links_history
+                [position, [[column[self._host_at(end)] for end in link] for link in links]]
+                for position, links in self._cut_links_history
             ],
             "witness": {
                 "lines": list(describe_losses(self.entries)),
@@ -169,12 +177,14 @@ class RecordingJournal(Journal):
         An empty `host` means an event of the whole simulation, which may change any host's state.
         """
         affects_one_host = host and self._timeline
-        for name in (
-            [host] if affects_one_host else [*(other.name for other in self._world.hosts), TEST]
+        for host_name in (
+            [host]
+            if affects_one_host
+            else [*(any_host.name for any_host in self._world.hosts), TEST]
         ):
-            summary = self._summarize(name)
-            if self._latest_summaries.get(name) != summary:
-                self._latest_summaries[name] = summary
+            summary = self._summarize(host_name)
+            if self._latest_summaries.get(host_name) != summary:
+                self._latest_summaries[host_name] = summary
                 self._summaries.append((len(self._timeline), summary))
         self._timeline.append((self._scheduler.now, host, text))
 

@@ -70,17 +70,17 @@ class PowerLoss:
         durable = directory.durable_names
         if current == durable or path in self._spared:
             return current
-        names = self._revert_names(durable, current, stream(self._seed, path))
+        surviving = self._revert_names(durable, current, stream(self._seed, path))
         changes = [
-            _describe_name(name, names, current)
-            for name in sorted({*names, *current})
-            if names.get(name) is not current.get(name)
+            _describe_name(name, surviving, current)
+            for name in sorted({*surviving, *current})
+            if surviving.get(name) is not current.get(name)
         ]
         if changes:
-            more = ["…"] * (len(changes) > _NAMES_SHOWN_MAX)
-            description = ", ".join(changes[:_NAMES_SHOWN_MAX] + more)
+            ellipsis = ["…"] * (len(changes) > _NAMES_SHOWN_MAX)
+            description = ", ".join(changes[:_NAMES_SHOWN_MAX] + ellipsis)
             self._record(path, description, directory, "the directory")
-        return names
+        return surviving
 
     def _record(self, path: str, description: str, inode: "Inode", subject: str) -> None:
         """Add a `Loss` for the failure report, which names the missing sync of `subject`."""
@@ -116,16 +116,16 @@ class PowerLoss:
         The choice is made once for each file, so that a rename is atomic.
         """
         is_reverted: dict[Inode, bool] = {}
-        names = {}
+        surviving = {}
         for name in sorted({*durable, *current}):
-            subject = current.get(name) or durable[name]
-            reverts = is_reverted.setdefault(subject, rng.random() < self._loss_probability)
+            deciding_inode = current.get(name) or durable[name]
+            reverts = is_reverted.setdefault(deciding_inode, rng.random() < self._loss_probability)
             if inode := (durable if reverts else current).get(name):
-                names[name] = inode
+                surviving[name] = inode
         # A file was renamed, and another one took its old name: that implies the first rename.
-        old_files, kept_files = set(durable.values()), set(names.values())
+        old_files, kept_files = set(durable.values()), set(surviving.values())
         dropped = old_files - kept_files
-        return names | {name: inode for name, inode in current.items() if inode in dropped}
+        return surviving | {name: inode for name, inode in current.items() if inode in dropped}
 
 
 def _describe_damage(before: bytes, after: bytes) -> str:
@@ -135,8 +135,8 @@ def _describe_damage(before: bytes, after: bytes) -> str:
         return f"lost {extent} {len(before):,} bytes"
     if after.startswith(before):
         return f"is {len(after):,} bytes long again, after it was truncated to {len(before):,}"
-    pairs = enumerate(zip(before, after, strict=False))
-    first_difference = next(offset for offset, (old, new) in pairs if old != new)
+    byte_pairs = enumerate(zip(before, after, strict=False))
+    first_difference = next(offset for offset, (old, new) in byte_pairs if old != new)
     return f"lost writes, the first at offset {first_difference:,} of {len(before):,} bytes"
 
 

@@ -75,7 +75,7 @@ class Process:
         self.kernel: Kernel = kernel
         self.name: str = name
         self.modules, self.disk = modules, disk
-        incarnation = 1 + sum(other.name == name for other in kernel.processes)
+        incarnation = 1 + sum(earlier_process.name == name for earlier_process in kernel.processes)
         self.pid = _FIRST_PID + len(kernel.processes)
         self.rng = stream(kernel.seed, name, incarnation)
         self.sockets = SocketTable(self, address)
@@ -166,6 +166,7 @@ class Process:
         self.is_paused = True
 
     def resume(self) -> None:
+        """End a pause, and wake each live thread, because wake-ups are dropped during a pause."""
         self.is_paused = False
         for thread in self.threads:
             if not thread.is_done:
@@ -229,29 +230,29 @@ class Process:
 
     # --- Signals ---
 
-    def send_signal(self, number: int) -> bool:
+    def send_signal(self, signal_number: int) -> bool:
         """Queue a signal for the main thread; return False if the process has no handler for it."""
-        handler = self.signal_handlers.get(number, signal.SIG_DFL)
+        handler = self.signal_handlers.get(signal_number, signal.SIG_DFL)
         if callable(handler):
-            self._pending_signals.append(number)
+            self._pending_signals.append(signal_number)
             self.threads[0].wake()
-            if wakeup := self.sockets.endpoints.get(self.wakeup_descriptor):
-                wakeup.send(bytes([number]))
+            if wakeup_socket := self.sockets.endpoints.get(self.wakeup_descriptor):
+                wakeup_socket.send(bytes([signal_number]))
         return handler != signal.SIG_DFL
 
-    def raise_signal(self, number: int) -> None:
+    def raise_signal(self, signal_number: int) -> None:
         """Send a signal from the process to itself. Without a handler, the process ends."""
-        if not self.send_signal(number):
-            self.exit_now(SystemExit(-number))
+        if not self.send_signal(signal_number):
+            self.exit_now(SystemExit(-signal_number))
         elif thread := current_thread():
             self.handle_signals(thread)
 
     def handle_signals(self, thread: SimulatedThread) -> None:
         """Run the handlers of the pending signals, if `thread` is the main thread."""
         while self._pending_signals and thread is self.threads[0]:
-            number = self._pending_signals.popleft()
-            if callable(handler := self.signal_handlers.get(number)):
-                handler(number, None)
+            signal_number = self._pending_signals.popleft()
+            if callable(handler := self.signal_handlers.get(signal_number)):
+                handler(signal_number, None)
 
     def exit_now(self, status: SystemExit) -> None:
         """End the process from one of its threads, without unwinding any of them."""

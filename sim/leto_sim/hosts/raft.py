@@ -106,7 +106,11 @@ class WatchedNode:
         self._checkers.safety.on_node_started(self, self.status.last_applied)
 
     def on_handled(self, event: ev.Event, actions: Sequence[act.Action] | None) -> None:
-        """Check an event and the actions that it caused."""
+        """Pass an event that the node has handled, and its resulting actions, to the checkers.
+
+        A `Written` event makes the pending writes up to its sequence number durable. `actions` is
+        None if there are none to check. The checkers do not support a shard split here.
+        """
         if self._group.nodes[self.node_id] is not self:
             self._reject_duplicate_id(self._group.nodes[self.node_id])
         if type(event) is ev.Written:
@@ -197,19 +201,21 @@ class WatchedNode:
     def _check_nothing_added(self, previous: "WatchedNode") -> None:
         """Raise a violation if the node restarts with an entry that `previous` did not write."""
         log = previous.durable_state.log
-        known = {entry.id: entry for entry in log.entries}
+        written_entries = {entry.id: entry for entry in log.entries}
         for write in previous.pending_writes:
-            known.update((entry.id, entry) for entry in write.entries)
+            written_entries.update((entry.id, entry) for entry in write.entries)
         for entry in self.memory_log.entries:
-            if entry.id.index > log.before_log.index and known.get(entry.id) != entry:
-                reason = "with other content" if entry.id in known else "that it had truncated"
+            if entry.id.index > log.before_log.index and written_entries.get(entry.id) != entry:
+                reason = (
+                    "with other content" if entry.id in written_entries else "that it had truncated"
+                )
                 explanation = f"restarts with an entry {entry.id} {reason}"
                 raise node_violation(RESTORED_WAS_WRITTEN, self, explanation)
 
-    def _reject_duplicate_id(self, other: "WatchedNode") -> None:
-        """Fail the run because `other`, which is still running, has the same node ID."""
+    def _reject_duplicate_id(self, running_node: "WatchedNode") -> None:
+        """Fail the run because `running_node` has the same node ID as this one."""
         self.process.reject(
-            f"a second Raft node with id {self.node_id}, beside one on {other.name}; {_GROUPS_HINT}"
+            f"a second Raft node with id {self.node_id}, beside one on {running_node.name}; {_GROUPS_HINT}"
         )
 
 

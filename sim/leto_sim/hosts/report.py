@@ -66,6 +66,7 @@ class Totals:
         return self
 
     def describe_raft(self) -> str:
+        """Return the numbers of Raft nodes, starts and events that were checked, as text."""
         if not self.raft_nodes:
             return "no Raft nodes"
         counts = pluralize(self.raft_nodes, "Raft node"), pluralize(self.raft_starts, "start")

@@ -76,24 +76,24 @@ class Shrinker:
 
         These are no faults, only the last one, and then all but one chunk, for halving chunk sizes.
         """
-        numbers = sorted(self.best.world.storms.injected)
-        for kept in ([], numbers[-1:]):
-            if len(kept) < len(numbers):
+        fault_ids = sorted(self.best.world.storms.injected)
+        for kept in ([], fault_ids[-1:]):
+            if len(kept) < len(fault_ids):
                 yield Selection(frozenset(kept))
-        size = len(numbers) // 2
-        while size:
-            for start in range(0, len(numbers), size):
-                yield Selection(frozenset(numbers[:start] + numbers[start + size :]))
-            size //= 2
+        chunk_size = len(fault_ids) // 2
+        while chunk_size:
+            for start in range(0, len(fault_ids), chunk_size):
+                yield Selection(frozenset(fault_ids[:start] + fault_ids[start + chunk_size :]))
+            chunk_size //= 2
 
     def _with_fewer_losses(self) -> Iterator[Selection]:
         """Yield variants of the smallest failing run in which power losses damage fewer files.
 
         The first variant protects (spares) all damaged files, and each later one a single file.
         """
-        best, paths = self.best.world.selection, self.best.damaged_paths
+        best_selection, paths = self.best.world.selection, self.best.damaged_paths
         for spared in (paths, *([path] for path in paths)) if paths else ():
-            yield attrs.evolve(best, spared=best.spared | frozenset(spared))
+            yield attrs.evolve(best_selection, spared=best_selection.spared | frozenset(spared))
 
     def _try_selection(self, selection: Selection) -> bool:
         """Run the selected faults; on the same failure, update `best` and return True.

@@ -47,10 +47,12 @@ class SimulatedSocket(_Socket):
     @classmethod
     def wrap(cls, endpoint: Endpoint) -> Self:
         """Return a new socket object for an endpoint."""
-        new: Any = socket.SocketType.__new__(cls)
-        new._io_refs, new._closed = 0, False  # noqa: SLF001 - as `socket.socket.__init__` does
-        vars(new).update(_endpoint=endpoint, _timeout_s=socket.getdefaulttimeout(), _options={})
-        return new  # type: ignore[no-any-return]
+        new_socket_object: Any = socket.SocketType.__new__(cls)
+        new_socket_object._io_refs, new_socket_object._closed = 0, False  # noqa: SLF001 - as `socket.socket.__init__` does
+        vars(new_socket_object).update(
+            _endpoint=endpoint, _timeout_s=socket.getdefaulttimeout(), _options={}
+        )
+        return new_socket_object  # type: ignore[no-any-return]
 
     def __init__(self, *_arguments: object, **_options: object) -> None:
         """Do nothing, because `wrap` has set the socket up."""
@@ -99,6 +101,7 @@ class SimulatedSocket(_Socket):
         self._options[level, option] = value
 
     def getsockopt(self, level: int, option: int, size: int = 0) -> object:
+        """Return a socket option: the pending error, the socket's type, or a stored value."""
         if (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR):
             return self._endpoint.take_error()
         if (level, option) == (socket.SOL_SOCKET, socket.SO_TYPE):
@@ -123,6 +126,7 @@ class SimulatedSocket(_Socket):
         self._require_open_stream().listen()
 
     def accept(self) -> "tuple[SimulatedSocket, Address | None]":
+        """Wait for an incoming connection, and return its socket and the peer's address."""
         listener = self._require_open_stream()
         if listener.backlog is None:
             raise os_error(errno.EINVAL)
@@ -133,6 +137,7 @@ class SimulatedSocket(_Socket):
         return self.wrap(accepted), accepted.remote
 
     def connect(self, address: Address) -> None:
+        """Connect and wait for the outcome. A non-blocking socket raises `EINPROGRESS` instead."""
         endpoint = self._require_open_endpoint()
         endpoint.connect(*address[:2])
         if self._timeout_s == 0 and not endpoint.is_writable():
@@ -142,6 +147,7 @@ class SimulatedSocket(_Socket):
             raise os_error(endpoint.take_error())
 
     def connect_ex(self, address: Address) -> int:
+        """Connect like `connect`, but return an `errno` value or 0 instead of raising."""
         try:
             self.connect(address)
         except OSError as error:
@@ -149,13 +155,14 @@ class SimulatedSocket(_Socket):
         return 0
 
     def shutdown(self, how: int) -> None:
-        stream = self._require_open_stream()
-        if stream.remote is None and stream.backlog is None:
+        """Shut down reading, writing or both, as `socket.shutdown` does."""
+        endpoint = self._require_open_stream()
+        if endpoint.remote is None and endpoint.backlog is None:
             raise os_error(errno.ENOTCONN)
         if how != socket.SHUT_WR:
-            stream.shut_down_reading()
+            endpoint.shut_down_reading()
         if how != socket.SHUT_RD:
-            stream.shut_down_writing()
+            endpoint.shut_down_writing()
 
     def dup(self) -> NoReturn:
         self._endpoint.table.process.reject("a duplicate of a socket; share the socket itself")
@@ -180,6 +187,7 @@ class SimulatedSocket(_Socket):
             pass
 
     def sendto(self, data: bytes, *flags_and_address: Any) -> int:  # noqa: ANN401
+        """Send a datagram to the address in the last argument. A TCP socket ignores the address."""
         endpoint = self._require_open_endpoint()
         if not isinstance(endpoint, DatagramEndpoint):
             return self.send(data)
@@ -192,6 +200,7 @@ class SimulatedSocket(_Socket):
         flags: int = 0,
         address: Address | None = None,
     ) -> int:
+        """Join the buffers and send them. Ancillary data is ignored."""
         data = b"".join(buffers)
         return self.send(data, flags) if address is None else self.sendto(data, address)
 
@@ -202,6 +211,7 @@ class SimulatedSocket(_Socket):
     # --- Receiving ---
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Address | None]:
+        """Wait for data, and return at most `size` bytes with a datagram's sender."""
         endpoint = self._require_open_endpoint()
         if isinstance(endpoint, StreamEndpoint) and endpoint.remote is None:
             raise os_error(errno.ENOTCONN)
@@ -209,11 +219,12 @@ class SimulatedSocket(_Socket):
         return endpoint.receive(size, peek=bool(flags & socket.MSG_PEEK))
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        data = self.recvfrom(size, flags)[0]
+        """Wait for data, and return at most `size` bytes; with `MSG_WAITALL`, wait for them all."""
+        received = self.recvfrom(size, flags)[0]
         waits_for_all = flags & socket.MSG_WAITALL and self.type == socket.SOCK_STREAM
-        while waits_for_all and len(data) < size and (more := self.recv(size - len(data))):
-            data += more
-        return data
+        while waits_for_all and len(received) < size and (more := self.recv(size - len(received))):
+            received += more
+        return received
 
     def recv_into(self, buffer: bytearray, nbytes: int = 0, flags: int = 0) -> int:
         view = memoryview(buffer).cast("B")
@@ -273,12 +284,15 @@ def new_socket(
     """Create a socket with the arguments of `socket.socket`."""
     if family == socket.AF_INET6:
         raise os_error(errno.EAFNOSUPPORT)  # as on a host without IPv6
-    kind = socket.SOCK_STREAM if type == -1 else type & _SOCKET_TYPE_MASK
+    socket_type = socket.SOCK_STREAM if type == -1 else type & _SOCKET_TYPE_MASK
     if fileno is not None:
         process.reject("a socket from a descriptor; pass the socket itself")
-    if family not in {-1, socket.AF_INET} or kind not in {socket.SOCK_STREAM, socket.SOCK_DGRAM}:
+    if family not in {-1, socket.AF_INET} or socket_type not in {
+        socket.SOCK_STREAM,
+        socket.SOCK_DGRAM,
+    }:
         process.reject("a Unix or raw socket; use TCP or UDP on 127.0.0.1")
-    endpoint_class = StreamEndpoint if kind == socket.SOCK_STREAM else DatagramEndpoint
+    endpoint_class = StreamEndpoint if socket_type == socket.SOCK_STREAM else DatagramEndpoint
     return SimulatedSocket.wrap(endpoint_class(process.sockets))
 
 
@@ -298,7 +312,7 @@ def select_sockets(
 ) -> tuple[list[Any], list[Any], list[Any]]:
     """Implement `select.select`. It always yields, so that simulated time passes in a busy loop."""
     thread = current_thread()
-    assert thread is not None, "only the fakes call this"
+    assert thread is not None, "select must be called from a simulated thread"
     if process.is_unwinding:
         raise Killed
     reading = [(file, _endpoint_of(process, file)) for file in readers]
@@ -347,6 +361,7 @@ class Poll:
         del self._masks[file if isinstance(file, int) else file.fileno()]
 
     def poll(self, timeout_ms: float | None = None) -> Sequence[tuple[int, int]]:
+        """Wait until a registered socket is ready, and return (descriptor, event mask) pairs."""
         readable, writable, _ = select_sockets(
             self._process,
             [descriptor for descriptor, mask in self._masks.items() if mask & _POLL_IN],

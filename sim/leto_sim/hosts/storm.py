@@ -86,12 +86,15 @@ class Storms:
         """
         self._storm_count += 1
         self.active_count += 1
-        rng, selected = stream(self._world.seed, self._storm_count), self._world.selection.faults
+        rng, selected_fault_ids = (
+            stream(self._world.seed, self._storm_count),
+            self._world.selection.faults,
+        )
         delay_us = rng.randint(1, every_us)
         while faults and hosts and delay_us < for_us:
             self._planned_count += 1
             inject = partial(self._inject, self._planned_count, rng.choice(faults), hosts)
-            if selected is None or self._planned_count in selected:
+            if selected_fault_ids is None or self._planned_count in selected_fault_ids:
                 self._schedule_after(delay_us, inject)
             delay_us += rng.randint(1, 2 * every_us)
         self._schedule_after(for_us, self._end_storm)
@@ -116,15 +119,16 @@ class Storms:
         if epoch == self._epoch:
             action()
 
-    def _inject(self, number: int, fault: str, hosts: Sequence[Host]) -> None:
-        """Inject the fault named `fault` into random `hosts`, and schedule the recovery from it.
+    def _inject(self, fault_id: int, fault_name: str, hosts: Sequence[Host]) -> None:
+        """Inject the named fault into random `hosts`, and schedule the recovery from it.
 
-        `number` identifies the fault in the run, and seeds its random choices.
+        `fault_id` seeds its random choices. `power_in_sync` cuts the power during the host's next
+        disk sync, and `power_everywhere` cuts it on all `hosts` at once.
         """
-        self.injected[number] = fault
-        rng = stream(self._world.seed, "fault", number)
+        self.injected[fault_id] = fault_name
+        rng = stream(self._world.seed, "fault", fault_id)
         host, duration_us = rng.choice(hosts), rng.randrange(_DURATION_MAX_US)
-        match fault:
+        match fault_name:
             case "kill":
                 host.kill()
                 self._schedule_after(rng.randrange(_DOWNTIME_MAX_US), host._restart)
@@ -144,7 +148,7 @@ class Storms:
                 self._lose_packets(host, rng)
                 self._schedule_after(duration_us, self._stop_losing_packets)
             case _:
-                host.fill_disk() if fault == "full_disk" else host.break_disk()
+                host.fill_disk() if fault_name == "full_disk" else host.break_disk()
                 self._schedule_after(duration_us, host.repair_disk)
 
     def _cut_power(self, hosts: Collection[Host], rng: Random) -> None:
@@ -165,10 +169,10 @@ class Storms:
     def _lose_packets(self, host: Host, rng: Random) -> None:
         """Make the whole network lossy, and reset the connections of `host` to a random host."""
         self._world.lose_packets(rng.uniform(0, _LOSS_MAX), rng.uniform(0, _DUPLICATION_MAX))
-        other = rng.choice(self._world.hosts)
-        if other is not host:
-            self._network.streams.reset(host.address, other.address)
-            self._world.journal.record(host.name, f"loses its connections to {other.name}")
+        peer = rng.choice(self._world.hosts)
+        if peer is not host:
+            self._network.streams.reset(host.address, peer.address)
+            self._world.journal.record(host.name, f"loses its connections to {peer.name}")
 
     def _stop_losing_packets(self) -> None:
         """Make the network reliable again, unless it already is."""

@@ -118,17 +118,17 @@ class HostWorld:
         Raises:
             ValueError: A fault's name is unknown, or `every_s` is not positive.
         """
-        names = [faults] if isinstance(faults, str) else sorted(faults)
-        if unknown := [name for name in names if name not in FAULTS]:
+        fault_names = [faults] if isinstance(faults, str) else sorted(faults)
+        if unknown := [fault_name for fault_name in fault_names if fault_name not in FAULTS]:
             raise ValueError(f"unknown fault {unknown[0]!r}; the faults are {', '.join(FAULTS)}")
         if round(every_s * SECOND) <= 0:
             raise ValueError(f"every_s must be positive, not {every_s}")
         targets = self.hosts if hosts is None else list(hosts)
-        self.storms.begin(round(for_s * SECOND), names, targets, round(every_s * SECOND))
+        self.storms.begin(round(for_s * SECOND), fault_names, targets, round(every_s * SECOND))
 
     def isolate(self, host: Host) -> Callable[[], None]:
         """Partition a host from all other hosts; return a function that reconnects it."""
-        return self.partition([host], [other for other in self.hosts if other is not host])
+        return self.partition([host], [peer for peer in self.hosts if peer is not host])
 
     def partition(
         self, side: Sequence[Host], other_side: Sequence[Host], *, one_way: bool = False
@@ -229,6 +229,7 @@ class HostWorld:
         return [(address, port) for host, address in addresses.items() if name in {host, address}]
 
     def _time_out(self) -> None:
+        """Fail the run, because the test has exceeded its limit of simulated time."""
         raise TookTooLong(
             f"the test has not ended after {self._time_limit_s:g} s of simulated time: it waits for"
             " something that does not happen, or needs a larger time_limit_s"

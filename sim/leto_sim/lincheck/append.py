@@ -30,6 +30,7 @@ class Transaction:
     client: str = ""
 
     def __str__(self) -> str:
+        """Return the client's name, and the transaction's reads and appends."""
         texts = [
             f"read {key} {list(operand)}"
             if isinstance(operand, tuple)
@@ -96,13 +97,15 @@ def _version_orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anom
     """
     longest: dict[str, tuple[List, Transaction]] = {}
     for index, key, read, _ in _iter_reads(history):
-        known, other = longest.get(key, ((), history[index]))
-        shorter, longer = sorted((known, read), key=len)
+        longest_read, longest_reader = longest.get(key, ((), history[index]))
+        shorter, longer = sorted((longest_read, read), key=len)
         if longer[: len(shorter)] != shorter:
-            return Anomaly(f"two reads of {key} have different orders", (other, history[index]))
+            return Anomaly(
+                f"two reads of {key} have different orders", (longest_reader, history[index])
+            )
         if len(set(read)) < len(read):
             return Anomaly(f"{key} has a value twice", (history[index],))
-        if len(read) >= len(known):
+        if len(read) >= len(longest_read):
             longest[key] = read, history[index]
     return {key: order for key, (order, _) in longest.items()}
 
@@ -148,7 +151,7 @@ def _build_dependency_graph(
     """
     edges: _Edges = defaultdict(dict)
 
-    def add(before: int, after: int, reason: str) -> None:
+    def add_edge(before: int, after: int, reason: str) -> None:
         if before != after:
             edges[before].setdefault(after, reason)
 
@@ -162,20 +165,20 @@ def _build_dependency_graph(
         if (key, value) not in positions and history[writer].returned is not None:
             unread[key].append(writer)
     for key, order in orders.items():
-        for value, following in pairwise(order):
-            reason = f"appended {value} to {key}, behind which {following} stands"
-            add(writers[key, value], writers[key, following], reason)
+        for value, next_value in pairwise(order):
+            reason = f"appended {value} to {key}, followed by {next_value}"
+            add_edge(writers[key, value], writers[key, next_value], reason)
         for writer in unread[key] if order else ():
-            reason = f"appended {order[-1]} to {key}, behind which the next one appended"
-            add(writers[key, order[-1]], writer, reason)
+            reason = f"appended {order[-1]} to {key}, after which the next one appended"
+            add_edge(writers[key, order[-1]], writer, reason)
     for reader, key, full_read, own_appends in _iter_reads(history):
         order, read = orders[key], full_read[: len(full_read) - len(own_appends)]
         if read:
             reason = f"appended {read[-1]} to {key}, which the next one has read"
-            add(writers[key, read[-1]], reader, reason)
-        later = [writers[key, order[len(read)]]] if len(read) < len(order) else unread[key]
-        for writer in later:
-            add(reader, writer, f"has not read in {key} what the next one appended")
+            add_edge(writers[key, read[-1]], reader, reason)
+        later_writers = [writers[key, order[len(read)]]] if len(read) < len(order) else unread[key]
+        for writer in later_writers:
+            add_edge(reader, writer, f"has not read in {key} what the next one appended")
     _add_real_time_edges(history, edges)
     return edges
 
@@ -221,14 +224,16 @@ def _find_cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None
     shortest = min(
         (_shortest_cycle_from(vertex, edges) for vertex in cycle if vertex < len(history)), key=len
     )
-    steps = zip(shortest, [*shortest[1:], shortest[0]], strict=True)
-    transaction_steps = [
-        (vertex, edges[vertex][following]) for vertex, following in steps if vertex < len(history)
+    cycle_edges = zip(shortest, [*shortest[1:], shortest[0]], strict=True)
+    transactions_and_reasons = [
+        (vertex, edges[vertex][following])
+        for vertex, following in cycle_edges
+        if vertex < len(history)
     ]
     return Anomaly(
         "these depend on each other in a circle",
-        tuple(history[vertex] for vertex, _ in transaction_steps),
-        tuple(reason for _, reason in transaction_steps),
+        tuple(history[vertex] for vertex, _ in transactions_and_reasons),
+        tuple(reason for _, reason in transactions_and_reasons),
     )
 
 

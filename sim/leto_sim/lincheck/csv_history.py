@@ -34,7 +34,7 @@ _REQUIRED_COLUMNS: Final = ("op", "invoked", "returned")
 _DELIMITERS: Final = ",;\t|"
 _PREAMBLE_LINES_MAX: Final = 10  # how far down to look for the header row
 _REGISTER_OPS: Final = frozenset({"read", "write", "cas"})
-_WITH_VALUE: Final = frozenset({"write", "set", "put", "append", "enqueue"})
+_OPERATIONS_WITH_VALUE: Final = frozenset({"write", "set", "put", "append", "enqueue"})
 _READS: Final = frozenset({"read", "get"})
 _BOOLEANS: Final = {"true": True, "ok": True, "1": True, "false": False, "fail": False, "0": False}
 _INTEGER: Final = re.compile(r"0|-?[1-9]\d{0,4000}")  # `int()` accepts at most 4,300 digits
@@ -46,8 +46,8 @@ def records_in_table(text: str) -> Iterator[tuple[int, Record]] | None:
     lines = text.splitlines()
     for line_number, line in enumerate(lines[:_PREAMBLE_LINES_MAX], start=1):
         for delimiter in _DELIMITERS:
-            names = next(csv.reader([line], delimiter=delimiter), [])
-            columns = [_COLUMN_BY_ALIAS.get(name.strip().lower(), "") for name in names]
+            header_cells = next(csv.reader([line], delimiter=delimiter), [])
+            columns = [_COLUMN_BY_ALIAS.get(cell.strip().lower(), "") for cell in header_cells]
             if all(column in columns for column in _REQUIRED_COLUMNS):
                 for column in _COLUMNS:
                     if columns.count(column) > 1:
@@ -82,38 +82,40 @@ def _parse_rows(
 
 def _parse_row(cells: Mapping[str, str]) -> Record:
     """Convert a row to a record. Column `value` is a read's result, or else an argument."""
-    name = cells["op"]
-    if not name:
+    operation_name = cells["op"]
+    if not operation_name:
         raise FieldError("op", "is missing")
-    if name.lower() in _REGISTER_OPS:  # a spreadsheet may have changed the case
-        name = name.lower()
-    is_read = name.lower() in _READS
+    if operation_name.lower() in _REGISTER_OPS:  # a spreadsheet may have changed the case
+        operation_name = operation_name.lower()
+    is_read = operation_name.lower() in _READS
     value = cells.get("value", "")
     args_text = cells.get("args") or ("" if is_read else value)
-    if name.lower() in _WITH_VALUE and not {"value", "args"} & cells.keys():
-        raise FieldError("value", f"is missing: {name} needs a column of that name")
+    if operation_name.lower() in _OPERATIONS_WITH_VALUE and not {"value", "args"} & cells.keys():
+        raise FieldError("value", f"is missing: {operation_name} needs a column of that name")
     record: Record = {
         "client": cells.get("client", ""),
-        "op": name,
+        "op": operation_name,
         "key": cells.get("key", ""),
-        "args": _parse_arguments(name, args_text),
+        "args": _parse_arguments(operation_name, args_text),
         "invoked": _parse_time("invoked", cells["invoked"]),
     }
     if cells.get("returned"):
         record["returned"] = _parse_time("returned", cells["returned"])
-        record["result"] = _parse_result(name, cells.get("result") or (value if is_read else ""))
+        record["result"] = _parse_result(
+            operation_name, cells.get("result") or (value if is_read else "")
+        )
     return record
 
 
 def _parse_arguments(name: str, text: str) -> Sequence[Json]:
-    """Parse the arguments cell of the operation `name`: two values for `cas`, else at most one."""
+    """Parse an operation's arguments cell: two values for `cas`, or else at most one."""
     if name == "cas":
         return [_parse_value(token) for token in re.findall(r"[^\s,;\[\]()]+", text)]
     return [_parse_value(text)] if text else ()
 
 
 def _parse_result(name: str, text: str) -> Json:
-    """Parse the result cell of the operation `name`. Except for a read, blank means unknown."""
+    """Parse an operation's result cell. Except for a read, a blank cell means unknown."""
     if name == "cas":
         if text.lower() not in _BOOLEANS:
             raise FieldError("result", f"must be true or false, not {format_value(text)}")

@@ -99,14 +99,14 @@ class _Reader:
 
     def read_value(self) -> Edn:
         """Consume and return one value, including any nested values."""
-        if (following := self.peek()) and following["open"]:
-            return self._read_collection(following["open"])
+        if (next_token := self.peek()) and next_token["open"]:
+            return self._read_collection(next_token["open"])
         token = self._next_token()
         if token["text"] is not None:
             return re.sub(r"\\(u[0-9a-fA-F]{4}|.)", _unescape, token["text"][1:-1], flags=re.DOTALL)
         if token["character"]:
-            name = token["character"][1:]
-            return _CHARACTERS.get(name, name)
+            character_name = token["character"][1:]
+            return _CHARACTERS.get(character_name, character_name)
         if token["close"]:
             raise NotEdn(f"{token['close']} closes nothing", self.line)
         atom = token["word"]
@@ -119,20 +119,20 @@ class _Reader:
 
     def read_items(self) -> Iterator[tuple[int, Edn]]:
         """Consume a bracketed collection, and yield (line number, value) for each element."""
-        start_line, opened = self.line, self._next_token()["open"]
-        while (following := self.peek()) is None or not following["close"]:
-            if following is None:
-                raise NotEdn(f"{opened} is never closed", start_line)
+        start_line, opening_bracket = self.line, self._next_token()["open"]
+        while (next_token := self.peek()) is None or not next_token["close"]:
+            if next_token is None:
+                raise NotEdn(f"{opening_bracket} is never closed", start_line)
             yield self.line, self.read_value()
-        closed = self._next_token()["close"]
-        if closed != _CLOSING_BRACKETS[opened]:
-            raise NotEdn(f"{opened} is closed by {closed}", self.line)
+        closing_bracket = self._next_token()["close"]
+        if closing_bracket != _CLOSING_BRACKETS[opening_bracket]:
+            raise NotEdn(f"{opening_bracket} is closed by {closing_bracket}", self.line)
 
-    def _read_collection(self, opened: str) -> Edn:
+    def _read_collection(self, opening_bracket: str) -> Edn:
         """Consume a collection: a map becomes a dict, and everything else a list."""
         start_line = self.line
         items = [value for _, value in self.read_items()]
-        if opened != "{":
+        if opening_bracket != "{":
             return items
         if len(items) % 2:
             raise NotEdn("a map has a key without a value", start_line)

@@ -1,5 +1,7 @@
 """A reader for Jepsen's histories, which have separate invocation and completion events.
 
+A step is one read or write within a transaction, such as `[:append 3 1]`.
+
 Events come as EDN, JSON or log lines. Each pair becomes a record of the native format
 (`leto_sim.lincheck.history`). The order of the events defines the history, so their positions serve
 as times, and timestamps are ignored.
@@ -153,7 +155,11 @@ def _pair_events(events: Iterable[tuple[int, Event]]) -> Iterator[_Operation]:
 def with_default_function(event: Event) -> Event:
     """Add `:f :txn` to a transaction event that lacks it, as Elle's examples do."""
     steps = event.get("value")
-    if "f" in event or not isinstance(steps, list) or not all(isinstance(s, list) for s in steps):
+    if (
+        "f" in event
+        or not isinstance(steps, list)
+        or not all(isinstance(step, list) for step in steps)
+    ):
         return event
     return event | {"f": "txn"}
 
@@ -199,18 +205,24 @@ def _to_record(operation: _Operation, *, is_keyed: bool) -> Record:
         str(_required_field(operation.invocation, "f")),
         operation.invocation.get("value"),
     )
-    name = _REGISTER_OPS.get(function) or _KEY_OPS.get(function)
+    native_name = _REGISTER_OPS.get(function) or _KEY_OPS.get(function)
     result = None if operation.completion is None else operation.completion.get("value")
     record: Record = {"client": operation.process, "invoked": operation.invoked}
-    if name is None or isinstance(result, dict):  # another model, such as a bank: see `objects`
+    if native_name is None or isinstance(
+        result, dict
+    ):  # another model, such as a bank: see `objects`
         record |= {"op": function, "key": "", "args": () if value is None else (value,)}
     else:
         key, argument = (
             _parse_pair(value) if is_keyed else (operation.invocation.get("key", ""), value)
         )
-        record |= {"op": name, "key": _to_scalar(key), "args": _parse_arguments(name, argument)}
-        if name not in {"read", "GET"}:
-            result = {"cas": True, "write": None, "SET": "OK"}.get(name, UNKNOWN)
+        record |= {
+            "op": native_name,
+            "key": _to_scalar(key),
+            "args": _parse_arguments(native_name, argument),
+        }
+        if native_name not in {"read", "GET"}:
+            result = {"cas": True, "write": None, "SET": "OK"}.get(native_name, UNKNOWN)
         elif operation.completion is not None:
             result = _to_scalar(_parse_pair(result)[1] if is_keyed else result)
     return (
@@ -221,7 +233,7 @@ def _to_record(operation: _Operation, *, is_keyed: bool) -> Record:
 
 
 def _parse_arguments(name: str, argument: object) -> Sequence[Json]:
-    """Convert the value of a Jepsen invocation to the argument list of the operation `name`."""
+    """Convert the value of a Jepsen invocation to the argument list of the named operation."""
     if name in {"read", "GET"}:
         return ()
     return [

@@ -1,5 +1,8 @@
 """Detection of a history file's format and model.
 
+A dialect is the JSON encoding of one model's commands and results, and a record is the JSON object
+of one operation.
+
 A file holds JSON lines (`leto_sim.lincheck.history`), Jepsen events (`events`) or CSV
 (`csv_history`). All formats are converted to native records, which are then validated in one place.
 """
@@ -39,7 +42,7 @@ from leto_sim.lincheck.register import Register, RegisterDialect
 from leto_sim.lincheck.strings import KeyDialect, StringKey, Verb
 
 MODELS: Final = ("kv", "register", *OBJECT_MODELS)
-_WORKBOOK: Final = b"PK\x03\x04"  # the signature of a zip file, such as .xlsx
+_ZIP_SIGNATURE: Final = b"PK\x03\x04"  # the signature of a zip file, such as .xlsx
 _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark is a prefix of this one
@@ -47,9 +50,9 @@ _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_REGISTER_NAMES: Final = frozenset({"read", "write", "cas"})
-_KEY_NAMES: Final = {"PUT": "SET"} | {verb: verb for verb in Verb.__members__}
-_RETURNS_VALUE: Final = frozenset({"GET", "GETSET", "GETDEL"})
+_REGISTER_OPERATION_NAMES: Final = frozenset({"read", "write", "cas"})
+_KV_COMMAND_NAMES: Final = {"PUT": "SET"} | {verb: verb for verb in Verb.__members__}
+_COMMANDS_RETURNING_VALUE: Final = frozenset({"GET", "GETSET", "GETDEL"})
 _EMPTY_MESSAGE: Final = "has no operations"
 
 Records: TypeAlias = Sequence[tuple[int, Record]]
@@ -98,18 +101,21 @@ def read_file(data: bytes, model: str | None = None, initial: str | None = None)
     operations = records[1:] if header else records
     if not records:
         raise HistoryError(_EMPTY_MESSAGE)
-    name = model or str(header.get("model") or _guess_model(operations))
-    if ":" in name or name in OBJECT_MODELS:
+    model_name = model or str(header.get("model") or _guess_model(operations))
+    if ":" in model_name or model_name in OBJECT_MODELS:
         dialect = CallDialect(
-            name, OBJECT_MODELS[name]() if name in OBJECT_MODELS else _load_custom_model(name)
+            model_name,
+            OBJECT_MODELS[model_name]()
+            if model_name in OBJECT_MODELS
+            else _load_custom_model(model_name),
         )
         return HistoryFile(dialect, dialect.model, as_operations(records, dialect))
-    if name not in MODELS:
+    if model_name not in MODELS:
         raise HistoryError(
-            f"line 1: there is no model {format_value(name)}, only {', '.join(MODELS)}, or your own: module:Model"
+            f"line 1: there is no model {format_value(model_name)}, only {', '.join(MODELS)}, or your own: module:Model"
         )
     initial_value: Json = header.get("initial") if initial is None else _parse_value(initial)
-    if name == "register":
+    if model_name == "register":
         if isinstance(initial_value, bool) or not isinstance(initial_value, int | str | None):
             raise HistoryError(
                 f"a register begins with a number or a text, not {format_value(initial_value)}"
@@ -123,8 +129,8 @@ def read_file(data: bytes, model: str | None = None, initial: str | None = None)
         records = [(line, _stringify_record(record)) for line, record in records]
         if initial_value is None and _keys_start_empty(records):
             initial_value = ""
-    content = None if initial_value is None else str(initial_value).encode()
-    return HistoryFile(key_dialect, StringKey(content), as_operations(records, key_dialect))
+    initial_bytes = None if initial_value is None else str(initial_value).encode()
+    return HistoryFile(key_dialect, StringKey(initial_bytes), as_operations(records, key_dialect))
 
 
 def _load_custom_model(name: str) -> Model[Any, Any]:
@@ -149,16 +155,18 @@ def read_transactions(data: bytes) -> Sequence[Transaction]:
     return list(transactions_of(events)) if file_format is _FileFormat.EVENTS else ()
 
 
-def _decode_text(data: bytes) -> str:
+def _decode_text(content: bytes) -> str:
     """Decode a file by its byte-order mark, or else as UTF-8; reject binary files."""
-    if data.startswith(_WORKBOOK):
+    if content.startswith(_ZIP_SIGNATURE):
         raise HistoryError("is a workbook or an archive: save the table as CSV")
-    marked = (encoding for mark, encoding in _BYTE_ORDER_MARKS if data.startswith(mark))
-    encoding = next(marked, "utf-8")
+    marked_encodings = (
+        encoding for mark, encoding in _BYTE_ORDER_MARKS if content.startswith(mark)
+    )
+    encoding = next(marked_encodings, "utf-8")
     try:
-        text = data.decode(encoding)
+        text = content.decode(encoding)
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
+        line = content.count(b"\n", 0, error.start) + 1
         raise HistoryError(
             f"line {line}: is not {encoding[:5].upper()}: save it as UTF-8"
         ) from None
@@ -169,13 +177,13 @@ def _decode_text(data: bytes) -> str:
 
 def _parse(text: str) -> tuple[_FileFormat, Records]:
     """Detect the format of the text; return it, and the records or events with their lines."""
-    start = text.lstrip()
-    if not start:
+    stripped_text = text.lstrip()
+    if not stripped_text:
         raise HistoryError(_EMPTY_MESSAGE)
     try:
         if is_log(text):
             return _FileFormat.EVENTS, list(events_in_log(text))
-        if start[0] in "{[" and _is_json(start):
+        if stripped_text[0] in "{[" and _is_json(stripped_text):
             records = list(_parse_json_objects(text))
             if any("type" in record and "process" in record for _, record in records):
                 return _FileFormat.EVENTS, [
@@ -184,7 +192,7 @@ def _parse(text: str) -> tuple[_FileFormat, Records]:
             return _FileFormat.NATIVE, records
         if (table := records_in_table(text)) is not None:
             return _FileFormat.TABLE, list(table)
-        if start[0] in "{[(#;":
+        if stripped_text[0] in "{[(#;":
             return _FileFormat.EVENTS, [
                 (line, with_default_function(event)) for line, event in events_in_edn(text)
             ]
@@ -227,31 +235,41 @@ def _guess_model(records: Records) -> str:
     balances. A history of only reads is taken for a register, and an empty one for `kv`.
     """
     for line, record in records:
-        name = str(record.get("op"))
-        if name == "read" and isinstance(record.get("result"), Mapping):
+        operation_name = str(record.get("op"))
+        if operation_name == "read" and isinstance(record.get("result"), Mapping):
             return "bank"
-        if name in _REGISTER_NAMES and name != "read":
+        if operation_name in _REGISTER_OPERATION_NAMES and operation_name != "read":
             return "register"
         for model_name, model in OBJECT_MODELS.items():
-            if name in model.names and name != "read":
+            if operation_name in model.names and operation_name != "read":
                 return model_name
-        if name.upper() in _KEY_NAMES:
+        if operation_name.upper() in _KV_COMMAND_NAMES:
             return "kv"
-        if "op" in record and name != "read":
-            others = [other for model in OBJECT_MODELS.values() for other in model.names]
-            known = ", ".join(dict.fromkeys([*sorted(_REGISTER_NAMES), *_KEY_NAMES, *others]))
-            message = f"field 'op' must be one of {known}, not {format_value(record['op'])}"
+        if "op" in record and operation_name != "read":
+            object_operation_names = [
+                known_name for model in OBJECT_MODELS.values() for known_name in model.names
+            ]
+            known_names = ", ".join(
+                dict.fromkeys(
+                    [
+                        *sorted(_REGISTER_OPERATION_NAMES),
+                        *_KV_COMMAND_NAMES,
+                        *object_operation_names,
+                    ]
+                )
+            )
+            message = f"field 'op' must be one of {known_names}, not {format_value(record['op'])}"
             raise HistoryError(f"line {line}: {message}")
     return "register" if any(record.get("op") == "read" for _, record in records) else MODELS[0]
 
 
 def _stringify_record(record: Record) -> Record:
     """Adapt a record to the `kv` model: use its command names, and turn integers into strings."""
-    name = _KEY_NAMES.get(str(record["op"]).upper(), record["op"])
+    command_name = _KV_COMMAND_NAMES.get(str(record["op"]).upper(), record["op"])
     arguments, result = record["args"], record.get("result")
     if isinstance(arguments, Sequence):
-        record = record | {"op": name, "args": [_stringify(value) for value in arguments]}
-    has_value_result = name in _RETURNS_VALUE and "returned" in record
+        record = record | {"op": command_name, "args": [_stringify(value) for value in arguments]}
+    has_value_result = command_name in _COMMANDS_RETURNING_VALUE and "returned" in record
     return record | {"result": _stringify(result)} if has_value_result else record
 
 

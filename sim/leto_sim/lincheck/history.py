@@ -1,6 +1,7 @@
 """The native history format, JSON lines: see `docs/reference/history-format.md`.
 
-A `Dialect` translates a model's commands and results to and from JSON.
+A `Dialect` is the codec that translates one model's commands and results to and from JSON. A record
+is the JSON object of one operation.
 """
 
 import json
@@ -100,12 +101,12 @@ def write_history(
     """
     yield json.dumps({"format": FORMAT, "version": VERSION, "model": dialect.name})
     for operation in sorted(history, key=lambda item: item.invoked):
-        (name, arguments), key = dialect.encode(operation.command), operation.key
+        (command_name, arguments), key = dialect.encode(operation.command), operation.key
         if isinstance(key, bytes):
             key = key.decode(errors="backslashreplace")
         record: dict[str, Json] = {
             "client": operation.client,
-            "op": name,
+            "op": command_name,
             "key": key if isinstance(key, int | str) else repr(key),
             "args": arguments,
             "invoked": operation.invoked,
@@ -166,11 +167,11 @@ def _with_ranked_times(
     history: list[Operation[CommandT, ResultT]],
 ) -> list[Operation[CommandT, ResultT]]:
     """Replace all times by their ranks in sorted order, unless they are all integers already."""
-    moments = {operation.invoked for operation in history}
-    moments |= {operation.returned for operation in history if operation.returned is not None}
-    if all(isinstance(moment, int) for moment in moments):
+    times = {operation.invoked for operation in history}
+    times |= {operation.returned for operation in history if operation.returned is not None}
+    if all(isinstance(time, int) for time in times):
         return history
-    ranks = {moment: rank for rank, moment in enumerate(sorted(moments))}
+    ranks = {time: rank for rank, time in enumerate(sorted(times))}
     return [
         attrs.evolve(
             operation,
@@ -213,18 +214,18 @@ def _as_operation(
     for field in record:
         if field not in _FIELDS:
             raise FieldError(field, f"is unknown; there are {', '.join(sorted(_FIELDS))}")
-    name, key, arguments = (
+    command_name, key, arguments = (
         _required_field(record, "op"),
         _required_field(record, "key"),
         record.get("args", ()),
     )
-    if not isinstance(name, str):
-        raise FieldError("op", f"must be a string, not {format_value(name)}")
+    if not isinstance(command_name, str):
+        raise FieldError("op", f"must be a string, not {format_value(command_name)}")
     if isinstance(key, bool) or not isinstance(key, int | str):
         raise FieldError("key", f"must be a string or an integer, not {format_value(key)}")
     if isinstance(arguments, str) or not isinstance(arguments, Sequence):
         raise FieldError("args", f"must be an array, not {format_value(arguments)}")
-    command = dialect.decode(name, arguments)
+    command = dialect.decode(command_name, arguments)
     invoked, returned = _parse_time(record, "invoked"), None
     if record.get("returned") is not None:
         returned = _parse_time(record, "returned")
@@ -247,13 +248,13 @@ def _as_operation(
 
 def _parse_time(record: Mapping[str, Json], field: str) -> int:
     """Read a time field, which is a number or an ISO 8601 string."""
-    moment = _required_field(record, field)
-    if isinstance(moment, str):
+    time = _required_field(record, field)
+    if isinstance(time, str):
         with suppress(ValueError):
-            moment = parse_iso_seconds(moment)
-    if isinstance(moment, bool) or not isinstance(moment, int | float) or not isfinite(moment):
-        raise FieldError(field, f"must be a number or an ISO 8601 time, not {format_value(moment)}")
-    return cast("int", moment)  # may be a float; `_with_ranked_times` replaces it
+            time = parse_iso_seconds(time)
+    if isinstance(time, bool) or not isinstance(time, int | float) or not isfinite(time):
+        raise FieldError(field, f"must be a number or an ISO 8601 time, not {format_value(time)}")
+    return cast("int", time)  # may be a float; `_with_ranked_times` replaces it
 
 
 def parse_iso_seconds(text: str) -> float:

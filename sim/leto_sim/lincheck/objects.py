@@ -15,7 +15,7 @@ from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation
 HashableValue: TypeAlias = "int | float | str | bool | tuple[HashableValue, ...] | None"
 """A JSON value made hashable: lists become tuples, and maps tuples of sorted pairs."""
 
-_PAIR: Final = 2
+_ITEMS_PER_ACCESS: Final = 3  # type, key and value
 
 
 @attrs.frozen
@@ -85,17 +85,17 @@ class Bank(Model[Call, HashableValue]):
 
         The state is (whether the balances are known, balances). The first read makes them known.
         """
-        is_known, pairs = cast("tuple[bool, tuple[tuple[HashableValue, int], ...]]", state)
+        is_known, balance_pairs = cast("tuple[bool, tuple[tuple[HashableValue, int], ...]]", state)
         if operation.command.name == "read":
-            if operation.returned is None or (is_known and operation.result == pairs):
+            if operation.returned is None or (is_known and operation.result == balance_pairs):
                 return state
             return IMPOSSIBLE if is_known else (True, operation.result)
-        balances = dict(pairs)
+        balances = dict(balance_pairs)
         (argument,) = operation.command.arguments
         transfer = dict(cast("tuple[tuple[str, int], ...]", argument))
-        for account, change in (("from", -1), ("to", 1)):
-            balance = balances.get(transfer[account], 0)
-            balances[transfer[account]] = balance + change * transfer["amount"]
+        for side, sign in (("from", -1), ("to", 1)):
+            balance = balances.get(transfer[side], 0)
+            balances[transfer[side]] = balance + sign * transfer["amount"]
         return is_known, _sorted_pairs(balances)
 
 
@@ -110,14 +110,14 @@ class Transactions(Model[Call, HashableValue]):
     def step(self, state: Hashable, operation: CallOperation) -> Hashable | Impossible:
         """Return the registers after a transaction, or `IMPOSSIBLE` if it read a wrong value."""
         registers = dict(cast("tuple[tuple[HashableValue, HashableValue], ...]", state))
-        (requested_steps,) = operation.command.arguments
+        (requested_accesses,) = operation.command.arguments
         is_unanswered = operation.returned is None
-        steps = cast(
+        accesses = cast(
             "tuple[tuple[str, HashableValue, HashableValue], ...]",
-            requested_steps if is_unanswered else operation.result,
+            requested_accesses if is_unanswered else operation.result,
         )
-        for step_type, key, value in steps:
-            if step_type == "w":
+        for access_type, key, value in accesses:
+            if access_type == "w":
                 registers[key] = value
             elif not is_unanswered and registers.get(key) != value:
                 return IMPOSSIBLE
@@ -133,7 +133,9 @@ OBJECT_MODELS: Final[Mapping[str, type[Lock | Queue | Bank | Transactions]]] = {
 
 
 class CallDialect(Dialect[Call, HashableValue]):
-    """A dialect that reads any name and arguments as a `Call`, and any JSON value as a result."""
+    """The JSON codec (dialect) of generic operations: any name and arguments are read as a `Call`,
+    and any JSON value as a result.
+    """
 
     def __init__(self, name: str, model: Model[Call, HashableValue]) -> None:
         self.name = name
@@ -158,6 +160,7 @@ class CallDialect(Dialect[Call, HashableValue]):
         return call
 
     def decode_result(self, command: Call, result: Json) -> HashableValue:
+        """Return a JSON result as a hashable value; validate it if it is a transaction's."""
         decoded = to_hashable(result)
         if command.name == "txn" and self.name == "transactions":
             _check_steps("result", decoded)
@@ -167,6 +170,7 @@ class CallDialect(Dialect[Call, HashableValue]):
         return command.name in {"dequeue", "read", "txn"}
 
     def encode(self, command: Call) -> tuple[str, Sequence[Json]]:
+        """Return a call's name, and its arguments as JSON values."""
         return command.name, [
             list(argument) if isinstance(argument, tuple) else argument
             for argument in command.arguments
@@ -203,7 +207,7 @@ def _check_transfer(call: Call) -> None:
 def _check_steps(field: str, steps: HashableValue) -> None:
     """Raise `FieldError` unless `steps` is a tuple of ("r" or "w", key, value)."""
     is_valid = isinstance(steps, tuple) and all(
-        isinstance(step, tuple) and len(step) == _PAIR + 1 and step[0] in {"r", "w"}
+        isinstance(step, tuple) and len(step) == _ITEMS_PER_ACCESS and step[0] in {"r", "w"}
         for step in steps
     )
     if not is_valid:

@@ -100,7 +100,11 @@ class Register(Model[RegisterCommand, RegisterResult]):
         return () if operation.returned is None else (operation.result,)
 
     def relevant(self, operations: Sequence[RegisterOperation]) -> Sequence[RegisterOperation]:
-        """Drop the unanswered operations whose value no other operation has observed."""
+        """Return the operations that can affect the verdict.
+
+        An unanswered operation is dropped if no other operation has observed the value that it
+        writes. `found` gives the value that an operation observed, and `left` the one it wrote.
+        """
         if any(map(_is_failed_comparison, operations)):  # a failed CAS may have observed any value
             return super().relevant(operations)
         observed = {state for operation in operations for state in self.found(operation)}
@@ -118,13 +122,16 @@ def _is_failed_comparison(operation: RegisterOperation) -> bool:
 
 
 class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
-    """The dialect of registers: `read`, `write` (value) and `cas` (expected value, new value)."""
+    """The JSON codec (dialect) of a register's operations: `read`, `write` (value) and `cas`
+    (expected value, new value).
+    """
 
     name = "register"
     silent = frozenset({"write"})
     model = Register()
 
     def decode(self, name: str, arguments: Sequence[Json]) -> RegisterCommand:
+        """Return the command with this name and these JSON arguments, or raise `FieldError`."""
         match name, [_decode_value(value) for value in arguments]:
             case "read", []:
                 return Read()
@@ -139,6 +146,9 @@ class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
         )
 
     def decode_result(self, command: RegisterCommand, result: Json) -> RegisterResult | None:
+        """Return a command's result from JSON: None for a write, a bool for `cas`, or the value
+        read.
+        """
         if isinstance(command, WriteValue):
             return None
         if isinstance(command, CompareAndSet):
@@ -148,6 +158,7 @@ class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
         return _decode_value(result, "result")
 
     def encode(self, command: RegisterCommand) -> tuple[str, Sequence[Json]]:
+        """Return a command's name and its arguments for JSON."""
         if isinstance(command, Read):
             return "read", ()
         if isinstance(command, WriteValue):

@@ -71,10 +71,10 @@ def check_history(
         A finding whose verdict is `ILLEGAL` as soon as one key is, `UNKNOWN` if the budget runs
         out, and `LINEARIZABLE` otherwise.
     """
-    partitions: dict[Hashable, list[Operation[CommandT, ResultT]]] = {}
+    operations_by_key: dict[Hashable, list[Operation[CommandT, ResultT]]] = {}
     for operation in history:
-        partitions.setdefault(operation.key, []).append(operation)
-    searches = {key: Search(model, operations) for key, operations in partitions.items()}
+        operations_by_key.setdefault(operation.key, []).append(operation)
+    searches = {key: Search(model, operations) for key, operations in operations_by_key.items()}
     steps = 0
     while searches:
         for key, search in tuple(searches.items()):
@@ -84,10 +84,10 @@ def check_history(
             if verdict is Verdict.LINEARIZABLE:
                 del searches[key]
             elif verdict is Verdict.ILLEGAL:
-                return Finding(verdict, key, tuple(partitions[key]), steps)
+                return Finding(verdict, key, tuple(operations_by_key[key]), steps)
         if searches and steps >= step_budget:
             key = next(iter(searches))
-            return Finding(Verdict.UNKNOWN, key, tuple(partitions[key]), steps)
+            return Finding(Verdict.UNKNOWN, key, tuple(operations_by_key[key]), steps)
     return Finding(Verdict.LINEARIZABLE, steps=steps)
 
 
@@ -254,31 +254,36 @@ def find_required_successors(
     illegal.
     """
     successors = [0] * (len(operations) + 1)
-    returns = [inf if other.returned is None else other.returned for other in operations]
-    # The state left by operation n must persist at least from `since[n]` to `until[n]`.
-    since = [*returns, -inf]
+    returns = [
+        inf if candidate.returned is None else candidate.returned for candidate in operations
+    ]
+    # The state that operation n produces must persist at least from `persists_from[n]` to
+    # `persists_until[n]`.
+    persists_from = [*returns, -inf]
     # Times stay integers: as floats, nanosecond timestamps would be rounded and seem to overlap.
-    until: list[float] = [*(other.invoked for other in operations), -inf]
+    persists_until: list[float] = [*(candidate.invoked for candidate in operations), -inf]
     writers_of = _find_writers(model, operations)
     for index, operation in enumerate(operations):
         reader, observed = index, () if operation.returned is None else model.found(operation)
         while observed:
             writers = [
-                other
-                for other in writers_of(observed)
-                if other == INITIAL_STATE_INDEX
-                or (other != reader and operations[other].invoked <= returns[reader])
+                candidate
+                for candidate in writers_of(observed)
+                if candidate == INITIAL_STATE_INDEX
+                or (candidate != reader and operations[candidate].invoked <= returns[reader])
             ]
             if len(writers) != 1 or successors[writers[0]] >> reader & 1:
                 break
             (writer,) = writers
             successors[writer] |= 1 << reader
-            since[writer] = min(since[writer], returns[reader])
-            until[writer] = max(until[writer], operations[reader].invoked)
+            persists_from[writer] = min(persists_from[writer], returns[reader])
+            persists_until[writer] = max(persists_until[writer], operations[reader].invoked)
             if writer == INITIAL_STATE_INDEX:
                 break
             reader, observed = writer, model.found_before(operations[writer], observed)
-    spans = sorted(span for span in zip(since, until, strict=True) if span[0] < span[1])
+    spans = sorted(
+        span for span in zip(persists_from, persists_until, strict=True) if span[0] < span[1]
+    )
     return successors if _can_states_persist(spans, model, operations) else None
 
 
@@ -344,14 +349,14 @@ class Timeline(Generic[CommandT, ResultT]):
 
     def __init__(self, operations: Sequence[Operation[CommandT, ResultT]]) -> None:
         """Sort the invocations and returns by time, and link them. Position 0 is the head."""
-        moments: list[tuple[int, bool, int]] = []  # at equal times, invocations sort first
+        events: list[tuple[int, bool, int]] = []  # at equal times, invocations sort first
         for index, operation in enumerate(operations):
-            moments.append((operation.invoked, False, index))
+            events.append((operation.invoked, False, index))
             if operation.returned is not None:
-                moments.append((operation.returned, True, index))
-        moments.sort()
-        self.operation_at = [-1] + [index for _, _, index in moments]
-        self.is_return = [False] + [is_return for _, is_return, _ in moments]
+                events.append((operation.returned, True, index))
+        events.sort()
+        self.operation_at = [-1] + [index for _, _, index in events]
+        self.is_return = [False] + [is_return for _, is_return, _ in events]
         self.return_of = [0] * len(operations)
         for position in range(1, len(self.operation_at)):
             if self.is_return[position]:

@@ -106,10 +106,10 @@ class StringKey(Model[KeyCommand, KeyReply]):
 
     def step(self, state: Hashable, operation: KeyOperation) -> Hashable | Impossible:
         """Return the value after the command, or `IMPOSSIBLE` if its reply contradicts `state`."""
-        assert state is None or isinstance(state, bytes), state
-        after, reply = apply_command(state, operation.command)
+        assert state is None or isinstance(state, bytes), f"not a string value: {state!r}"
+        value_after, reply = apply_command(state, operation.command)
         if operation.returned is None or _is_same_reply(reply, operation.result):
-            return after
+            return value_after
         return IMPOSSIBLE
 
     def may_change(self, operation: KeyOperation) -> bool:
@@ -189,8 +189,8 @@ def apply_command(value: bytes | None, command: KeyCommand) -> tuple[bytes | Non
         case Verb.SET:
             is_set = (SetOption.XX if value is None else SetOption.NX) not in command.options
             reply = SET_REPLY if is_set else None
-            after = argument if is_set else value
-            return after, value if SetOption.GET in command.options else reply
+            value_after = argument if is_set else value
+            return value_after, value if SetOption.GET in command.options else reply
         case Verb.SETNX:
             return (argument, 1) if value is None else (value, 0)
         case Verb.GETSET:
@@ -204,8 +204,8 @@ def apply_command(value: bytes | None, command: KeyCommand) -> tuple[bytes | Non
         case Verb.STRLEN:
             return value, len(value or b"")
         case Verb.APPEND:
-            longer = (value or b"") + argument
-            return longer, len(longer)
+            appended = (value or b"") + argument
+            return appended, len(appended)
         case Verb.INCR | Verb.DECR | Verb.INCRBY | Verb.DECRBY:
             return _add(value, increment_of(command))
 
@@ -275,12 +275,15 @@ def _states_for_number(number: int) -> States:
 
 
 class KeyDialect(Dialect[KeyCommand, KeyReply]):
-    """The dialect of Redis string commands: the name, and the arguments that follow the key."""
+    """The JSON codec (dialect) of Redis string commands: the command's name, and the arguments that
+    follow the key.
+    """
 
     name = "kv"
     model = StringKey()
 
     def decode(self, name: str, arguments: Sequence[Json]) -> KeyCommand:
+        """Return the command with this name and these JSON arguments, or raise `FieldError`."""
         verb = Verb.__members__.get(name.upper())
         if verb is None:
             raise FieldError(
@@ -301,6 +304,7 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
         return KeyCommand(verb, _decode_bytes("args", arguments[0]), options)
 
     def decode_result(self, command: KeyCommand, result: Json) -> KeyReply:
+        """Return a reply from its JSON form: null, an integer, bytes, an error, or unknown."""
         del command
         if isinstance(result, bool | float):
             raise FieldError("result", f"is not a reply: {format_value(result)}")
@@ -313,12 +317,14 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
         return _decode_bytes("result", result)
 
     def encode(self, command: KeyCommand) -> tuple[str, Sequence[Json]]:
+        """Return a command's name, and its value and options as JSON arguments."""
         if command.verb not in WITH_ARGUMENT:
             return command.verb.value, ()
         options = sorted(option.value for option in command.options)
         return command.verb.value, (_encode_bytes(command.argument), *options)
 
     def encode_result(self, result: KeyReply) -> Json:
+        """Return a reply in its JSON form."""
         if isinstance(result, bytes):
             return _encode_bytes(result)
         if isinstance(result, UnknownReply):
@@ -327,6 +333,7 @@ class KeyDialect(Dialect[KeyCommand, KeyReply]):
 
 
 def _parse_set_option(arg: Json) -> SetOption:
+    """Parse an option of SET (NX, XX or GET), or raise `FieldError`."""
     try:
         return SetOption(str(arg).upper())
     except ValueError:

@@ -45,15 +45,18 @@ class Witness(Generic[CommandT, ResultT]):
 _FunctionT = TypeVar("_FunctionT", bound=Callable[..., object])
 
 
-def _keyword_aliases(**names: str) -> Callable[[_FunctionT], _FunctionT]:
+def _keyword_aliases(**new_names: str) -> Callable[[_FunctionT], _FunctionT]:
     """Return a decorator that accepts old keyword names, given as `old="new"`."""
 
     def decorate(function: _FunctionT) -> _FunctionT:
         @wraps(function)
-        def call(*arguments: object, **named: object) -> object:
-            return function(*arguments, **{names.get(name, name): named[name] for name in named})
+        def call(*arguments: object, **keywords: object) -> object:
+            return function(
+                *arguments,
+                **{new_names.get(keyword, keyword): keywords[keyword] for keyword in keywords},
+            )
 
-        vars(call)["also_named"] = names
+        vars(call)["also_named"] = new_names
         return cast("_FunctionT", call)
 
     return decorate
@@ -112,8 +115,10 @@ def _possible_writers(
     observed = () if reader.returned is None else model.found(reader)
     return [
         index
-        for index, other in enumerate(operations if observed else ())
-        if other is not reader and model.may_change(other) and model.may_leave(other, observed)
+        for index, candidate in enumerate(operations if observed else ())
+        if candidate is not reader
+        and model.may_change(candidate)
+        and model.may_leave(candidate, observed)
     ]
 
 
@@ -154,16 +159,16 @@ def timeline(
     texts = [
         text if len(text) <= text_width_max else text[: text_width_max - 1] + "…" for text in texts
     ]
-    width = max(map(len, texts))
+    text_width = max(map(len, texts))
     client_width = max(len(operation.client) for operation in rows)
-    moments = {row.invoked for row in rows}
-    moments |= {row.returned for row in rows if row.returned is not None}
-    step = max(1, min(3, _BARS_COLUMNS_MAX // len(moments)))  # columns per point in time
-    columns = {moment: rank * step for rank, moment in enumerate(sorted(moments))}
+    times = {row.invoked for row in rows}
+    times |= {row.returned for row in rows if row.returned is not None}
+    columns_per_time = max(1, min(3, _BARS_COLUMNS_MAX // len(times)))  # columns per point in time
+    columns = {time: rank * columns_per_time for rank, time in enumerate(sorted(times))}
     ranks = {id(row): rank for rank, row in enumerate(witness.explained, start=1)}
     for operation, text in zip(rows, texts, strict=True):
         rank, bar = ranks.get(id(operation), "-"), _format_bar(operation, columns)
-        yield f"{rank:>4}  {operation.client:<{client_width}}  {text:<{width}}  {bar}".rstrip()
+        yield f"{rank:>4}  {operation.client:<{client_width}}  {text:<{text_width}}  {bar}".rstrip()
     if len(witness.operations) > len(rows):
         yield f"      … and {len(witness.operations) - len(rows)} more"
 
@@ -175,8 +180,8 @@ def describe_operation(
     has_key: bool = True,
 ) -> tuple[str, str]:
     """Return an operation's command and result as text. The result is `?` if it never returned."""
-    key, (name, arguments) = operation.key, encoder.encode(operation.command)
-    parts = [name, *map(_format_argument, arguments)]
+    key, (command_name, arguments) = operation.key, encoder.encode(operation.command)
+    parts = [command_name, *map(_format_argument, arguments)]
     if has_key and key is not None:
         key_text = key.decode(errors="backslashreplace") if isinstance(key, bytes) else str(key)
         parts.insert(1, key_text)

@@ -105,7 +105,9 @@ class NodeView:
         """
         _ = self._status  # raises `NodeDown` if the node is not running
         machine = self._get_state().machine
-        assert machine is not None, "without a machine of yours there are only keys and values"
+        assert machine is not None, (
+            "this cluster runs the built-in key-value store, not your machine"
+        )
         return machine
 
     def machine_as(self, kind: type[MachineT]) -> MachineT:
@@ -301,9 +303,16 @@ class ClusterView:
             *groups: The node names on each side. A node that is in no group can reach all nodes.
         """
         sides = [list(group) for group in groups]
-        side_pairs = [(side, other) for side in sides for other in sides if side is not other]
+        side_pairs = [
+            (side, other_side) for side in sides for other_side in sides if side is not other_side
+        ]
         self._cut(
-            [(source, target) for side, other in side_pairs for source in side for target in other]
+            [
+                (source, target)
+                for side, other_side in side_pairs
+                for source in side
+                for target in other_side
+            ]
         )
 
     def heal_links(self) -> None:

@@ -159,7 +159,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             self.after(_RETRY_INTERVAL_US, self._with_victim, victim, inject)
 
     def _inject_on_node(self, fault: f.NodeFault, name: str) -> None:
-        """Inject a fault into the node `name`, and schedule its end if it is temporary.
+        """Inject a fault into the named node, and schedule its end if it is temporary.
 
         The caller has already resolved the fault's first field, its victim, to `name`.
         """
@@ -197,8 +197,8 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.AttemptNeedlessRecovery():
                 self.attempt_needless_recovery(name)
             case f.Isolate(_, direction, for_us):
-                others = [other for other in self._node_names if other != name]
-                self._cut_links_for(_links_of(name, others, direction), for_us)
+                peers = [peer for peer in self._node_names if peer != name]
+                self._cut_links_for(_links_of(name, peers, direction), for_us)
             case _:
                 assert_never(fault)
 
@@ -241,11 +241,11 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     ) -> None:
         """Call `callback` after `after_us`, unless the fault phase has ended by then."""
 
-        def unless_over() -> None:
+        def call_unless_healed() -> None:
             if not self._has_fault_phase_ended:
                 callback(*arguments)
 
-        self.cluster.scheduler.after(after_us, unless_over)
+        self.cluster.scheduler.after(after_us, call_unless_healed)
 
     def _schedule_on_node(
         self, after_us: Micros, callback: Callable[[str], None], name: str
@@ -307,19 +307,23 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.stop_faults()
         for name in quorum:
             self.heal_node(name)
-        leader, others = (
+        leader, unhealed = (
             self.resolve_victim(f.LEADER),
             [name for name in self._node_names if name not in quorum],
         )
-        if leader in others and not self.is_changing and rng.random() < _STARVED_LEADER_PROBABILITY:
+        if (
+            leader in unhealed
+            and not self.is_changing
+            and rng.random() < _STARVED_LEADER_PROBABILITY
+        ):
             # The leader reaches only followers with full disks and one healed node. It cannot
             # commit, so it must transfer its leadership.
-            for name in others:
+            for name in unhealed:
                 self.heal_node(name)
                 self.fill_disk(name, is_full=name != leader)
             self.sever(_links_of(leader, list(quorum)[1:], f.Direction.BOTH))
         else:
-            for name in others:
+            for name in unhealed:
                 self._leave_broken(name, list(quorum), rng)
         self.cluster.checker_set.coverage.record(CoveragePoint.CORE_ALONE_HEALED)
         self.cluster.log_event(f"only {', '.join(quorum)} are healed")
@@ -405,9 +409,9 @@ def _with_reverse_links(links: Iterable[Link]) -> Sequence[Link]:
     return [link for source, target in links for link in ((source, target), (target, source))]
 
 
-def _links_of(name: str, others: Iterable[str], direction: f.Direction) -> Sequence[Link]:
-    """Return the links between node `name` and `others` that run in `direction`."""
-    incoming = [(other, name) for other in others]
+def _links_of(name: str, peers: Iterable[str], direction: f.Direction) -> Sequence[Link]:
+    """Return the links between the named node and `peers` that run in `direction`."""
+    incoming = [(peer, name) for peer in peers]
     outgoing = [(target, source) for source, target in incoming]
     one_way = {f.Direction.TO_IT: incoming, f.Direction.FROM_IT: outgoing}
     return one_way.get(direction, incoming + outgoing)

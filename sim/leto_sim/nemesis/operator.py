@@ -97,7 +97,10 @@ class Survivor:
 
 
 class Operator(ABC, Generic[MachineT]):
-    """The base class of both levels' operators. Unsafe requests are ignored."""
+    """The base class of the simulated administrator (operator), which ignores unsafe requests.
+
+    A machine here is the simulated computer on which a node runs, not a state machine.
+    """
 
     def __init__(self, world: World, *, round_us: Micros) -> None:
         """Create an operator that advances a quorum loss or recovery once every `round_us`.
@@ -272,7 +275,7 @@ class Operator(ABC, Generic[MachineT]):
     # --- Recovering from a lost quorum ---
 
     def _schedule_recovery_round(self) -> None:
-        """Schedule the next periodic attempt to lose or recover a quorum, unless one is due."""
+        """Schedule the next periodic attempt to lose or recover a quorum, if none is pending."""
         if not self._is_round_scheduled:
             self._is_round_scheduled = True
             self._world.scheduler.after(self._round_us, self._run_recovery_round)
@@ -353,9 +356,9 @@ def lost_members(survivor: Survivor, survivors: Sequence[Survivor]) -> list[str]
     `survivor` lacks.
     """
     kept_names = [
-        other.name
-        for other in survivors
-        if other is survivor or other.commit_index <= survivor.last_entry.index
+        responder.name
+        for responder in survivors
+        if responder is survivor or responder.commit_index <= survivor.last_entry.index
     ]
     return [name for name in survivor.members if name not in kept_names]
 
@@ -393,8 +396,8 @@ def can_lead(configuration: Configuration, survives: Callable[[NodeId], bool]) -
     members = configuration.members
     non_leading_ids = {member.node_id for member in members if member.priority == 0}
     joining = [member for member in members if member.role is MemberRole.JOINING]
-    for count in range(len(joining) + 1):
-        for promoted in combinations(joining, count):
+    for promoted_count in range(len(joining) + 1):
+        for promoted in combinations(joining, promoted_count):
             new_members = tuple(
                 attrs.evolve(member, role=MemberRole.VOTER) if member in promoted else member
                 for member in members

@@ -37,8 +37,8 @@ Planned: TypeAlias = tuple[Micros, FaultT]
 
 _HALF: Final = 0.5
 _LEADER_VICTIM_PROBABILITY: Final = 0.4
-_SHARE_OF_QUORUM_LOSSES: Final = 0.2
-_SHARE_OF_SLOW_MACHINES: Final = 0.3
+_QUORUM_LOSS_PROBABILITY: Final = 0.2
+_LAGGING_MACHINE_PROBABILITY: Final = 0.3
 _BURST_GAP_FRACTION: Final = 0.02  # mean gap in a burst, as a fraction of the election timeout
 _FAULTS_MAX: Final = 1_000  # far more than fit into a run of ten thousand events
 
@@ -71,7 +71,7 @@ def draw_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedFault, ...]:
     plan = [*_draw_random_faults(rng, bounds, fault_types), *_draw_quorum_loss(rng, bounds)]
     read_times_us = [at_us for at_us, fault in plan if isinstance(fault, StaleLeaderFault)]
     plan += [(at_us, draw_fault(rng, bounds, f.ReadFromLeaders)) for at_us in read_times_us]
-    if rng.random() < _SHARE_OF_SLOW_MACHINES:
+    if rng.random() < _LAGGING_MACHINE_PROBABILITY:
         plan += _draw_lagging_machine(rng, bounds)
     return tuple(f.PlannedFault(*planned) for planned in sorted(plan, key=_time_of))
 
@@ -129,7 +129,7 @@ def _draw_quorum_loss(rng: Random, bounds: PlanBounds) -> Iterator[Planned[f.Los
     Its victims are `LEADER` (-1) and all node indexes, in random order. With `best_first`, the
     nodes with the longest logs are destroyed first instead.
     """
-    if rng.random() < _SHARE_OF_QUORUM_LOSSES:
+    if rng.random() < _QUORUM_LOSS_PROBABILITY:
         victims = tuple(rng.sample(range(f.LEADER, bounds.nodes), bounds.nodes + 1))
         at_us = rng.randrange(min(bounds.duration_us * 3 // 4, 20 * bounds.election_timeout_us))
         yield at_us, f.LoseQuorum(victims, best_first=rng.random() < _HALF)
@@ -198,15 +198,17 @@ def draw_fault(rng: Random, bounds: PlanBounds, fault_type: type[FaultT]) -> Fau
     drawn so far. Enums and booleans need no generator.
     """
     fields: dict[str, object] = {}
-    for name, field_type in get_type_hints(fault_type).items():
-        draw = _FIELD_GENERATORS.get(f"{fault_type.__name__}.{name}") or _FIELD_GENERATORS.get(name)
-        if draw is not None:
-            fields[name] = draw(rng, bounds, fields)
+    for field_name, field_type in get_type_hints(fault_type).items():
+        generator = _FIELD_GENERATORS.get(
+            f"{fault_type.__name__}.{field_name}"
+        ) or _FIELD_GENERATORS.get(field_name)
+        if generator is not None:
+            fields[field_name] = generator(rng, bounds, fields)
         elif isinstance(field_type, type) and issubclass(field_type, Enum):
-            fields[name] = rng.choice(tuple(field_type))
+            fields[field_name] = rng.choice(tuple(field_type))
         else:
-            assert field_type is bool, f"no way to draw {name} of {fault_type}"
-            fields[name] = rng.random() < _HALF
+            assert field_type is bool, f"no way to draw {field_name} of {fault_type}"
+            fields[field_name] = rng.random() < _HALF
     return fault_type(**fields)
 
 

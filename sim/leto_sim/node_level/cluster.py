@@ -251,6 +251,7 @@ class Cluster:
     def _new_host(
         self, name: str, durable_state: DurableState, node_id: NodeId | None = None
     ) -> Host:
+        """Create and register a host without starting it. Without `node_id`, draw a random one."""
         host = Host(name, node_id or self._new_node_id(), durable_state)
         self.hosts.append(host)
         self._hosts_by_id[host.node_id] = host

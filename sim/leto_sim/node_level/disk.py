@@ -109,12 +109,13 @@ class Disk:
         self._has_crashed = True
         random_bits, kept_write_count = self._draw_random_integers()[1], len(self._outstanding)
         if self.speed.completes_separately:  # each incomplete write has a 50% chance
-            is_lost = (
+            lost_flags = (
                 write.seq not in self._completed_seqs and random_bits >> write.seq % DRAW_BITS & 1
                 for write in self._outstanding
             )
             kept_write_count = next(
-                (count for count, lost in enumerate(is_lost) if lost), kept_write_count
+                (position for position, is_write_lost in enumerate(lost_flags) if is_write_lost),
+                kept_write_count,
             )
         else:
             kept_write_count = random_bits % (kept_write_count + 1)

@@ -22,7 +22,7 @@ from leto_sim.node_level.process import Process, ignore_outcome
 from leto_sim.world.time import MS, TRUE_RATE
 
 _POLL_INTERVAL_US: Final = 500  # short: a joining node learns its role within two messages
-_MUTED_HEARTBEATS: Final = 3
+_EXTRA_OUTGOING_CUT_HEARTBEATS: Final = 3
 _SYNC_TAILS_PER_TIMEOUT: Final = (
     20  # after healing, this many mean sync tails fit into an election timeout
 )
@@ -112,7 +112,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         name = process.name
         match fault:
             case f.CrashWhileWriting(_, down_us):
-                self._set_trap(process, "writes", partial(self._crash_writer, name, down_us))
+                self._set_trap(process, "writes", partial(self._crash_during_write, name, down_us))
             case f.CrashWhenSending(_, message, down_us):
                 self._set_trap(process, message, partial(self._crash_and_restart, name, down_us))
             case f.CutOffWhenSending(_, message, for_us):
@@ -132,22 +132,22 @@ class Nemesis(nemesis.Nemesis[Host]):
             case _:
                 assert_never(fault)
 
-    def _set_trap(self, process: Process, event: str, callback: Callable[[], None]) -> None:
-        """Call `callback` when `event` next happens in the process, unless that has ended.
+    def _set_trap(self, process: Process, trigger_name: str, callback: Callable[[], None]) -> None:
+        """Call `callback` when the named trigger next occurs in the process, unless that has ended.
 
-        `event` is the name of a message type that it sends, "writes" for a disk write, or "works"
-        for a job of its state machine.
+        `trigger_name` is a message type that the process sends, "writes" for a disk write, or
+        "works" for a job of its state machine.
         """
 
         def trigger() -> None:
             self.after(0, lambda: None if process.has_ended else callback())
 
-        if event == "writes":
+        if trigger_name == "writes":
             process.disk.set_trap(trigger)
-        elif event == "works":
+        elif trigger_name == "works":
             process.machine_runner.trap = trigger
         else:
-            self.cluster.traps[process.node_id] = event, trigger
+            self.cluster.traps[process.node_id] = trigger_name, trigger
 
     def _on_elected(self, elected: Process) -> None:
         """Inject the next fault that is waiting for an election, if any, at the new leader."""
@@ -162,7 +162,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             fault.delay_us, partial(self._crash_and_restart, down_us=fault.down_us), leader.name
         )
 
-    def _crash_writer(self, name: str, down_us: Micros) -> None:
+    def _crash_during_write(self, name: str, down_us: Micros) -> None:
         self.cluster.checker_set.coverage.record(CoveragePoint.CRASHED_WHILE_WRITING)
         self._crash_and_restart(name, down_us)
 
@@ -199,7 +199,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         # Its outgoing links stay cut for longer. It thus receives a message from the new leader
         # before any node can respond to it with the new term.
         heartbeat_us = self.cluster.scenario.config.heartbeat_interval_us
-        outgoing_cut_us = for_us + _MUTED_HEARTBEATS * heartbeat_us
+        outgoing_cut_us = for_us + _EXTRA_OUTGOING_CUT_HEARTBEATS * heartbeat_us
         self._partition_for([leader.name], for_us)
         self._inject_on_node(f.Isolate(0, f.Direction.FROM_IT, outgoing_cut_us), leader.name)
         if not self._trusts_clocks:
@@ -290,11 +290,13 @@ class Nemesis(nemesis.Nemesis[Host]):
         self.cluster.crash(self.machine(name))
 
     def run_clock(self, name: str, rate: int) -> None:
+        """Make the named node's clock run at `rate` millionths of true time, if it is running."""
         if process := self.process(name):
             process.clock.set_rate(rate, self.now_us)
             process.on_clock_changed()
 
     def take_snapshot(self, name: str) -> None:
+        """Request a snapshot from the named node if it is running, and ignore the outcome."""
         if process := self.process(name):
             request_id = self.cluster.new_request_id()
             process.request(ev.SnapshotRequested(request_id), {request_id: ignore_outcome})
@@ -311,6 +313,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             process.disk.stall_until(self.now_us + for_us)
 
     def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
+        """Tell the named node, if it is running, whether its disk is full."""
         del including_reserve  # a Raft core only knows whether its disk is full or not
         if process := self.process(name):
             process.deliver(ev.DiskSpaceChanged(has_room=not is_full))
@@ -339,6 +342,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         self.cluster.start(host)
 
     def transfer_leadership(self, to: str | None = None) -> None:
+        """Request that the leader, if any, transfers leadership to node `to`, or to any voter."""
         leader = self.cluster.leader
         if leader is not None:
             request_id = self.cluster.new_request_id()

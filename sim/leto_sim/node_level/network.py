@@ -154,6 +154,7 @@ class DatagramNetwork(Links[NodeId]):
         self._scheduler.after(delay_us, self._deliver_unless_dropped, link, traffic, flight_id)
 
     def _deliver_unless_dropped(self, link: Link, traffic: _Traffic, flight_id: int) -> None:
+        """Deliver a message that is in flight, unless a full link has dropped it meanwhile."""
         message = traffic.in_flight.pop(flight_id, None)
         if message is not None:
             self._deliver(*link, message)

@@ -46,7 +46,10 @@ VictimResolver: TypeAlias = Callable[[Victim], Host | None]
 
 
 class NodeOperator(Operator[Host]):
-    """An operator that keeps a queue of membership changes and makes them one at a time."""
+    """An operator that keeps a queue of membership changes and makes them one at a time.
+
+    A `machine` here is a simulated host, not a state machine.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         """Create the operator, and start its periodic attempts to make the queued changes."""
@@ -78,6 +81,7 @@ class NodeOperator(Operator[Host]):
 
     @property
     def stable_configuration(self) -> Configuration | None:
+        """The leader's committed configuration; None without a ready leader or during a change."""
         leader = self._cluster.leader
         if leader is None or not leader.status.is_ready:
             return None
@@ -173,12 +177,13 @@ class NodeOperator(Operator[Host]):
 
     def attempt_needless_recovery(self, host: Host) -> None:
         """Request a forced recovery from a node that still has a leader, and so must refuse it."""
-        process, name = host.live_process, str(host.node_id)
+        process, node_id_text = host.live_process, str(host.node_id)
         if process is None or process.processor.is_deferring or host.is_corrupt:
             return  # it might lose its leader before handling the request, and be the only survivor
         if process.status.leader is not None:
             self._request_recovery(
-                name, [member for member in _survivor_of(host).members if member != name]
+                node_id_text,
+                [member for member in _survivor_of(host).members if member != node_id_text],
             )
 
     # --- Membership changes ---
@@ -223,21 +228,21 @@ class NodeOperator(Operator[Host]):
         `moving` get a new address.
         """
 
-        def members(victims: Iterable[Victim]) -> Iterator[Member]:
+        def members_of(victims: Iterable[Victim]) -> Iterator[Member]:
             hosts = [host for victim in victims if (host := resolve_victim(victim)) is not None]
             return filter(None, (configuration.member(host.node_id) for host in hosts))
 
-        for member in members(fault.leaving):
+        for member in members_of(fault.leaving):
             yield member.node_id, RemoveMember(member.node_id)
-        for member in members(fault.demoted):
+        for member in members_of(fault.demoted):
             if member.role is MemberRole.JOINING:
                 continue  # it may only become a voter by catching up
             role = MemberRole.LEARNER if member.is_voter else MemberRole.VOTER
             yield member.node_id, ChangeRole(member.node_id, role)
         for victim, priority in fault.priorities:
-            for member in members([victim]):
+            for member in members_of([victim]):
                 yield member.node_id, ChangePriority(member.node_id, priority)
-        for member in members(fault.moving):
+        for member in members_of(fault.moving):
             self._address_change_count += 1
             address = f"elsewhere:{member.node_id}:{self._address_change_count}"
             yield member.node_id, ChangeAddress(member.node_id, address)
@@ -325,7 +330,10 @@ class NodeOperator(Operator[Host]):
         if process is None:
             return
         # Choose the survivors in the same way as `RAFT RECOVER`.
-        known_ids = {process.node_id, *(m.node_id for m in process.status.configuration.everyone)}
+        known_ids = {
+            process.node_id,
+            *(member.node_id for member in process.status.configuration.everyone),
+        }
         possible_member_ids = process.status.possible_members
         survivors = tuple(
             node_id
@@ -351,10 +359,12 @@ class NodeOperator(Operator[Host]):
         """
         leader = self._cluster.leader
         members = () if leader is None else leader.status.configuration.members
-        gone = [member.node_id for member in members if member.node_id not in self._intact_node_ids]
-        for node_id in gone:
+        destroyed_ids = [
+            member.node_id for member in members if member.node_id not in self._intact_node_ids
+        ]
+        for node_id in destroyed_ids:
             self._queue.append((RemoveMember(node_id),))
-        for _ in range(len(members) - len(gone), VOTERS_MIN):
+        for _ in range(len(members) - len(destroyed_ids), VOTERS_MIN):
             self._add_blank_node()
 
 
@@ -386,7 +396,7 @@ def _invalid_changes(
 def _expect_refusal(outcome: Outcome | None) -> None:
     """Fail the run if an invalid membership change was not refused."""
     if outcome is not None and not isinstance(outcome, Refused):
-        raise PropertyViolated(IMPOSSIBLE_REFUSED, f"what cannot be is answered by {outcome}")
+        raise PropertyViolated(IMPOSSIBLE_REFUSED, f"an invalid change was not refused: {outcome}")
 
 
 def _survivor_of(host: Host) -> Survivor:

@@ -169,15 +169,16 @@ class Process:
             self._handle_now(event)
             return
         waiting = self.processor.waiting
-        is_full = type(event) is MessageReceived and len(waiting) >= BACKLOG_MAX
-        is_duplicate = type(event) is TimerFired and event in waiting  # one is enough
-        if not (is_full or is_duplicate):
+        is_backlog_full = type(event) is MessageReceived and len(waiting) >= BACKLOG_MAX
+        is_duplicate_timer = type(event) is TimerFired and event in waiting  # one is enough
+        if not (is_backlog_full or is_duplicate_timer):
             self.processor.defer(event)
 
     def pause(self) -> None:
         self.processor.pause()
 
     def resume(self) -> None:
+        """End a pause: handle the queued events, and re-arm the node's timer."""
         self.processor.resume()
         if not self.has_ended:
             self._arm_timer()
@@ -251,8 +252,8 @@ class Process:
 
     def _trace(self, text: str) -> None:
         """Add the current event to the trace, with the decisions that the node made in it."""
-        steps, self._decision_lines = tuple(self._decision_lines), []
-        self._journal.trace(text, steps)
+        decisions, self._decision_lines = tuple(self._decision_lines), []
+        self._journal.trace(text, decisions)
 
     def _record_decision(self, trace: act.Trace) -> None:
         """Keep the description of one of the node's decisions for the current event's trace."""
@@ -409,7 +410,7 @@ class MachineRunner:
     def _check_idle(self, description: str) -> None:
         """Raise a violation if the node requests new work while the machine is busy."""
         if self._is_busy:
-            description = f"orders {description} before what it ordered last is done"
+            description = f"requests {description} while its previous request is in progress"
             raise node_violation(ONE_AT_A_TIME, self._process, description)
 
     def _apply(self, entries: Sequence[Entry]) -> None:
@@ -455,6 +456,7 @@ class MachineRunner:
         return call_checked(self._process.name, "snapshot", self.machine.snapshot)
 
     def _store_snapshot(self, last_included: EntryId, content: bytes) -> None:
+        """Store a snapshot on the simulated disk, and report `SnapshotTaken` to the node."""
         self._process.durable_state.store_snapshot(last_included, content)
         checksum = zlib.crc32(content)
         taken = SnapshotTaken(
@@ -465,13 +467,13 @@ class MachineRunner:
     def _read_chunk(self, action: act.ReadSnapshotChunk) -> None:
         """Deliver a snapshot chunk to the node, with one bit flipped if a fault requests that."""
         durable_state = self._process.durable_state
-        data = durable_state.read_snapshot_chunk(
+        chunk_bytes = durable_state.read_snapshot_chunk(
             action.last_included, action.offset, action.size_bytes
         )
-        if self.chunks_to_corrupt and data:
+        if self.chunks_to_corrupt and chunk_bytes:
             self.chunks_to_corrupt -= 1
-            data = bytes((data[0] ^ 1,)) + data[1:]
-        chunk = SnapshotChunkRead(transfer=action.transfer, offset=action.offset, data=data)
+            chunk_bytes = bytes((chunk_bytes[0] ^ 1,)) + chunk_bytes[1:]
+        chunk = SnapshotChunkRead(transfer=action.transfer, offset=action.offset, data=chunk_bytes)
         self._process.deliver(chunk)
 
     def _read_entries(self, action: act.ReadEntries) -> None:
@@ -481,8 +483,8 @@ class MachineRunner:
         """
         entries = self._process.durable_state.read_entries(action.first, action.last_index)
         self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
-        count = 1 + action.read % len(entries)  # a driver may return only a prefix
-        self._process.deliver(EntriesRead(action.read, entries[:count]))
+        prefix_length = 1 + action.read % len(entries)  # a driver may return only a prefix
+        self._process.deliver(EntriesRead(action.read, entries[:prefix_length]))
 
     def _enqueue(self, job: Callable[[], None]) -> None:
         """Schedule a job to run after all earlier ones, or keep it until a stall ends."""

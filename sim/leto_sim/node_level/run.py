@@ -61,8 +61,8 @@ class NodeClient(Client[Process, NodeId]):
 
         Writes always prefer the leader, and reads do so with the probability `loyalty`.
         """
-        alive = self._cluster.live_processes
-        if not alive:
+        live_processes = self._cluster.live_processes
+        if not live_processes:
             return None
         # Reads may go to any node, which tests that a deposed leader does not serve them.
         wants_leader = not requests[0].is_read or self._rng.random() < self._profile.loyalty
@@ -70,7 +70,7 @@ class NodeClient(Client[Process, NodeId]):
             leader = self._cluster.process_of(self._leader)
             if leader is not None:
                 return leader
-        return self._rng.choice(alive)
+        return self._rng.choice(live_processes)
 
     def _send(self, node: Process, requests: Sequence[OpenRequest]) -> None:
         """Propose all writes as one batch, then submit each read."""
@@ -91,10 +91,10 @@ class NodeClient(Client[Process, NodeId]):
 
     def _draw_policy(self) -> ReadPolicy:
         """Choose a lease, stale or read-index read, with the profile's probabilities."""
-        roll = self._rng.random()
-        if roll < self._profile.lease_reads:
+        random_fraction = self._rng.random()
+        if random_fraction < self._profile.lease_reads:
             return ReadPolicy.LEASE
-        is_stale = roll >= 1 - self._profile.stale_reads
+        is_stale = random_fraction >= 1 - self._profile.stale_reads
         return ReadPolicy.STALE if is_stale else ReadPolicy.INDEX
 
     def _on_outcome(
@@ -172,10 +172,12 @@ class NodeLevelRun(WorkloadRun):
                     leader_name = None if leader is None else self.cluster.name_of(leader)
                     on_result(NotApplied(refusal.value, leader_name))
                 case _:
-                    on_result(MaybeApplied(f"{name} ended, or led no more"))
+                    on_result(MaybeApplied(f"{name} stopped or lost its leadership"))
 
-        data = self.system.workload.encode(Propose(command), request_id)
-        process.request(CommandsProposed((Proposal(request_id, data),)), {request_id: on_outcome})
+        entry_data = self.system.workload.encode(Propose(command), request_id)
+        process.request(
+            CommandsProposed((Proposal(request_id, entry_data),)), {request_id: on_outcome}
+        )
 
     def read(self, name: str, on_result: Callable[[StateMachine | NotApplied], None]) -> None:
         """Read at the named node; pass its state machine, or the failure, to `on_result`."""
@@ -184,7 +186,7 @@ class NodeLevelRun(WorkloadRun):
 
         def on_outcome(outcome: Outcome | None) -> None:
             is_readable = isinstance(outcome, Readable)
-            refused = NotApplied(f"{name} cannot tell: {outcome}", None)
+            refused = NotApplied(f"{name} cannot serve the read: {outcome}", None)
             on_result(process.machine if is_readable else refused)
 
         process.request(ReadRequested(request_id), {request_id: on_outcome})
@@ -208,8 +210,8 @@ class NodeLevelRun(WorkloadRun):
         Each removal is combined with an address change (`moving`) of the member at `index`.
         """
         faults, operator = [item.fault for item in self.cluster.scenario.plan], self.operator
-        has_changed = any(isinstance(item, ChangeMembers) for item in faults)
-        for index in range(len(self.cluster.live_processes) * has_changed):
+        has_membership_faults = any(isinstance(item, ChangeMembers) for item in faults)
+        for index in range(len(self.cluster.live_processes) * has_membership_faults):
             self.run_until(
                 lambda: operator.is_idle and bool(operator.stable_configuration),
                 "members do not settle",
@@ -260,11 +262,13 @@ class NodeLevelRun(WorkloadRun):
         return make_idle_check(lambda: self.cluster.live_processes)
 
     def _are_clients_answered(self) -> bool:
+        """Return whether no node has an unanswered request, and all clients are idle."""
         return (
             not self.cluster.checker_set.requests.open_requests and super()._are_clients_answered()
         )
 
     def _await_agreement(self) -> None:
+        """Run until all members have the leader's term, log and configuration, fully applied."""
         super()._await_agreement()
         self.run_until(
             lambda: has_converged(self.cluster.leader, self.cluster.live_processes),

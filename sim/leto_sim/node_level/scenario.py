@@ -93,8 +93,8 @@ def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_0
     peer's crash, and with `heals_core_only` only a quorum is healed at first.
     """
     rng = stream(seed, "scenario")
-    size = rng.choice(_CLUSTER_SIZES)
-    size = nodes if nodes is not None else size
+    node_count = rng.choice(_CLUSTER_SIZES)
+    node_count = nodes if nodes is not None else node_count
     config, profile = draw_config(rng), draw_fields(rng, ClientProfile, _PROFILE_CHOICES)
     # Only a lease longer than the election timeout can be the sole reason that a vote is denied.
     lease_us = config.election_timeout_min_us * rng.choice((1, 2, 4)) if profile.lease_reads else 0
@@ -108,9 +108,9 @@ def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_0
     if relies_on_clocks:
         has_slack = clock_drift <= DRIFT_WITH_CLOCK_FAULTS
         clock_fault_max_us = int(lease_us * CLOCK_FAULT_MAX) if has_slack else 0
-    duration_us = _estimate_duration_us(events_max, size, config, profile)
+    duration_us = _estimate_duration_us(events_max, node_count, config, profile)
     bounds = PlanBounds(
-        nodes=size,
+        nodes=node_count,
         election_timeout_us=config.election_timeout_max_us,
         duration_us=duration_us,
         clock_fault_max_us=clock_fault_max_us,
@@ -119,9 +119,9 @@ def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_0
     )
     return Scenario(
         seed=seed,
-        nodes=size,
-        learners=rng.choice((0, 0, 0, min(1, size - 1), (size - 1) // 2)),
-        priorities=_draw_priorities(rng, size),
+        nodes=node_count,
+        learners=rng.choice((0, 0, 0, min(1, node_count - 1), (node_count - 1) // 2)),
+        priorities=_draw_priorities(rng, node_count),
         events_max=events_max,
         duration_us=duration_us,
         config=config,

@@ -91,7 +91,7 @@ class ConnectionState:
 
 @attrs.define(eq=False)
 class CallTracker:
-    """The record of all calls in a run, which also decides when a planned fault is due.
+    """The record of all calls in a run, which also decides when a planned fault is injected.
 
     `now` returns the current time. `log` is called with a source and a text for each event.
     """
@@ -176,16 +176,22 @@ class CallTracker:
 
         Only the first call with a given name counts as activity, so a polling program is idle.
         """
-        name = ", ".join(
+        call_name = ", ".join(
             _format_request(request[:2], _UNIQUE_ID) for request in requests[:_COMMANDS_MAX]
         )
         text = ", ".join(_format_request(request) for request in requests[:_COMMANDS_MAX])
         if len(requests) > _COMMANDS_MAX:
             text += f" and {len(requests) - _COMMANDS_MAX} more"
-        self._counts[connection.program, name] += 1
-        nth, now = self._counts[connection.program, name], self._now()
+        self._counts[connection.program, call_name] += 1
+        nth, now = self._counts[connection.program, call_name], self._now()
         call = Call(
-            connection.program, name, nth, text, connection.node, now, missing_replies=len(requests)
+            connection.program,
+            call_name,
+            nth,
+            text,
+            connection.node,
+            now,
+            missing_replies=len(requests),
         )
         self.all.append(call)
         if nth == 1:

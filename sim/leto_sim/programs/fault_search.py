@@ -65,20 +65,20 @@ class SearchPassed:
 
 
 def search_for_failure(
-    run_trial: TrialRunner, victims: Collection[Victim], numbers: range | None
+    run_trial: TrialRunner, victims: Collection[Victim], trial_numbers: range | None
 ) -> Failure | SearchPassed:
     """Run trials until one fails, and return the shrunk failure or the number that passed.
 
-    `victims` are the kinds of process to kill. `numbers` selects the trials to run; if it is None,
-    run all trials of the first seed. A seed's trial without faults runs even before that range,
-    because the others are derived from its calls.
+    `victims` are the kinds of process to kill. `trial_numbers` selects the trials to run; if it is
+    None, run all trials of the first seed. A seed's trial without faults runs even before that
+    range, because the others are derived from its calls.
     """
     passed_count = skipped_count = 0
-    first_number = 0 if numbers is None else numbers.start
+    first_number = 0 if trial_numbers is None else trial_numbers.start
     for trial, record_calls in _generate_trials(victims):
-        if numbers is None and trial.seed > 0:
+        if trial_numbers is None and trial.seed > 0:
             break
-        if numbers is not None and trial.number >= numbers.stop:
+        if trial_numbers is not None and trial.number >= trial_numbers.stop:
             if trial.seed > 0 or not trial.faults:
                 break
             skipped_count += 1
@@ -102,10 +102,10 @@ def _generate_trials(
     `victims` at one phase of one of that trial's calls. After the first seed, a trial may get a
     random second fault.
     """
-    numbers = count()
+    trial_numbers = count()
     for seed in count():
         calls: list[Call] = []
-        yield Trial(next(numbers), seed), calls.extend
+        yield Trial(next(trial_numbers), seed), calls.extend
         if victims and not calls:
             raise NoRequestsMade(
                 "no program has asked a server for anything, so there is nothing to strike at;"
@@ -126,7 +126,7 @@ def _generate_trials(
                 seed > 0 and rng.random() < _SECOND_FAULT_PROBABILITY and second_fault != fault
             )
             faults = (fault, second_fault) if has_second_fault else (fault,)
-            yield Trial(next(numbers), seed, faults), lambda _calls: None
+            yield Trial(next(trial_numbers), seed, faults), lambda _calls: None
 
 
 def _shrink_failure(trial: Trial, failed_attempt: Attempt, run_trial: TrialRunner) -> Failure:

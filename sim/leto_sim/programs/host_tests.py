@@ -95,16 +95,16 @@ class HostTest:
         assert best.error is not None, "shrinking keeps the failure"
         headline = f"seed {seed}"
         if fault_count:
-            needed = len(best.world.storms.injected)
-            headline += f": fails with {needed} of the storm's {pluralize(fault_count, 'fault')}"
+            needed_fault_count = len(best.world.storms.injected)
+            headline += f": fails with {needed_fault_count} of the storm's {pluralize(fault_count, 'fault')}"
             headline += "" if shrinker.is_complete else "; shrinking reached its limit"
-        command = self._replay_command(best.world)
-        lines = [headline, "", *describe_run(best.world), f"again       {command}"]
+        replay_command = self._replay_command(best.world)
+        lines = [headline, "", *describe_run(best.world), f"again       {replay_command}"]
         if (rerun.signature, rerun.world.now_us) != (best.signature, best.world.now_us):
             lines.append(NOT_REPEATABLE)
         elif self.request is not None and isinstance(rerun.world.journal, RecordingJournal):
             path = self.request.config.rootpath / FOLDER / file_name(self.request.node.nodeid)
-            page = rerun.world.journal.render(best.error, command)
+            page = rerun.world.journal.render(best.error, replay_command)
             lines.append(f"view        {write_artifact(path.with_name(f'{path.name}.html'), page)}")
         best.error.add_note("\n".join(lines))
         return best.error

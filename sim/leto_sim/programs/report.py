@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from leto_sim.programs.simulated_world import World
 
 _ROWS_MAX: Final = 18
-_ROWS_BEFORE: Final = 5  # rows shown before the first fault
+_ROWS_BEFORE_FAULT: Final = 5  # rows shown before the first fault
 _COLUMNS: Final = 110
 _REQUEST_COLUMNS: Final = 50
 _IMMEDIATE_US: Final = 10_000
@@ -68,9 +68,9 @@ def _needs_separate_rows(call: Call, calls: CallTracker) -> bool:
     It does if it was slow, or if something happened to a server or to its program in between.
     """
     assert call.ended_us is not None, "the call must have ended"
-    others = {other.program for other in calls.all} - {call.program}
+    other_programs = {any_call.program for any_call in calls.all} - {call.program}
     return call.ended_us - call.sent_us > _IMMEDIATE_US or any(
-        call.sent_us <= time_us < call.ended_us and source not in others
+        call.sent_us <= time_us < call.ended_us and source not in other_programs
         for time_us, source, _ in calls.events
     )
 
@@ -103,7 +103,7 @@ def format_call_table(calls: CallTracker) -> Iterator[str]:
     first_fault_row = sum(
         calls.first_fault_us is None or row[0] < calls.first_fault_us for row in rows
     )
-    first_visible_row = max(0, min(first_fault_row - _ROWS_BEFORE, len(rows) - _ROWS_MAX))
+    first_visible_row = max(0, min(first_fault_row - _ROWS_BEFORE_FAULT, len(rows) - _ROWS_MAX))
     visible_rows = rows[first_visible_row : first_visible_row + _ROWS_MAX]
     width = max((len(source) for _, _, source, _ in visible_rows), default=0)
     if first_visible_row:
@@ -112,4 +112,4 @@ def format_call_table(calls: CallTracker) -> Iterator[str]:
         line = f"{time_us / 1e6:>10.4f}  {source:<{width}}  {description}"
         yield line if len(line) <= _COLUMNS else f"{line[: _COLUMNS - 1]}…"
     if remaining := len(rows) - first_visible_row - len(visible_rows):
-        yield f"{'…':>10}  ({remaining} lines behind)"
+        yield f"{'…':>10}  ({remaining} lines after)"

@@ -105,8 +105,8 @@ class Servers(ClusterView):
         """Run the next scheduled event; raise `SimulationFailed` if Leto violates a property."""
         try:
             self.scheduler.step()
-        except PropertyViolated as fault:
-            raise SimulationFailed(self._run.result(fault)) from fault
+        except PropertyViolated as violation:
+            raise SimulationFailed(self._run.result(violation)) from violation
 
     def addresses_of(self, name: str, port: int) -> Sequence[Address]:
         """Resolve a host name to client addresses. Cluster names give all nodes, leader first."""

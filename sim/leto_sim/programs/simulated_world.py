@@ -152,8 +152,8 @@ class Program:
 def _is_network_error(error: BaseException | None) -> bool:
     if isinstance(error, BaseExceptionGroup):  # raised by a task group
         return all(map(_is_network_error, error.exceptions))
-    names = {cls.__name__ for cls in type(error).__mro__}  # each library has its own classes
-    return not names.isdisjoint(_NETWORK_ERROR_NAMES)
+    class_names = {cls.__name__ for cls in type(error).__mro__}  # each library has its own classes
+    return not class_names.isdisjoint(_NETWORK_ERROR_NAMES)
 
 
 class _FaultInjector(TrafficObserver):
@@ -317,14 +317,14 @@ class World:
         Returns:
             The running program.
         """
-        count = len(self.programs) + 1
+        program_number = len(self.programs) + 1
         if name is None:
             base_name = str(getattr(main, "__name__", "program"))
             namesake_count = sum(
                 program.name.rpartition("-")[0] == base_name for program in self.programs
             )
             name = f"{base_name}-{namesake_count + 1}"
-        program = Program(name, f"10.0.2.{count}", self, main, arguments)
+        program = Program(name, f"10.0.2.{program_number}", self, main, arguments)
         program.restarts = restarts
         self.programs.append(program)
         program.start()
@@ -350,7 +350,7 @@ class World:
             )
             is_healthy = len(self.servers.running) == len(self.servers.nodes)
             is_healthy &= not any(
-                other.process and other.process.is_paused for other in self.programs
+                program.process and program.process.is_paused for program in self.programs
             )
             if is_healthy and (remaining_us <= 0 or not is_any_running):
                 return
@@ -379,7 +379,9 @@ class World:
         timeout.
         """
         threads = [thread for thread in self.kernel.test.threads if not thread.is_done]
-        idle_since = max(self.now_us if t.has_timer else t.last_ran_at for t in threads)
+        idle_since = max(
+            self.now_us if thread.has_timer else thread.last_ran_at for thread in threads
+        )
         if self.now_us >= idle_since + _HOUR_US:
             raise TookTooLong("the test has waited for an hour, and nothing will wake it")
         self.servers.scheduler.at(idle_since + _HOUR_US, self._check_test_can_wake)

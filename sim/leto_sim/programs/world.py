@@ -84,9 +84,10 @@ def test(
             check_raft=check_raft,
             raft_group=raft_group,
         )
-        count = SEEDS if seeds is None else seeds
+        seed_count = SEEDS if seeds is None else seeds
         return partial(
-            _as_pytest_test, lambda main, request: HostTest(main, new_world, request).run(count)
+            _as_pytest_test,
+            lambda main, request: HostTest(main, new_world, request).run(seed_count),
         )
     if (time_limit_s, check_raft, raft_group) != (TIME_LIMIT_S, True, None):
         raise ValueError("time_limit_s, check_raft and raft_group need hosts")
@@ -101,8 +102,8 @@ def _as_pytest_test(runner: _Runner, main: Callable[..., object]) -> Callable[..
 
     The test's signature has pytest's `request` and the fixtures of `main`, but no `world`.
     """
-    names = list(inspect.signature(main).parameters)
-    self_count = 1 if names[:1] == ["self"] else 0
+    parameter_names = list(inspect.signature(main).parameters)
+    self_count = 1 if parameter_names[:1] == ["self"] else 0
 
     def run(*instance: object, request: _Request = None, **fixtures: object) -> None:
         runner(lambda world: main(*instance, world, **fixtures), request)
@@ -111,7 +112,7 @@ def _as_pytest_test(runner: _Runner, main: Callable[..., object]) -> Callable[..
     vars(run).update(vars(main))  # copy pytest's marks
     keyword = inspect.Parameter.KEYWORD_ONLY
     fixture_parameters = [
-        inspect.Parameter(name, keyword) for name in ("request", *names[self_count + 1 :])
+        inspect.Parameter(name, keyword) for name in ("request", *parameter_names[self_count + 1 :])
     ]
     self_parameters = [
         inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
@@ -134,13 +135,13 @@ def _client_test(
             raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
     if server is not None:
         if {"program", "pause"} & set(victims):
-            raise ValueError("of a real program only the connections are broken")
+            raise ValueError("with a real server, programs cannot be killed or paused")
         victims = ("node",)
 
     def decorate(main: Callable[..., object]) -> Callable[..., None]:
         if inspect.iscoroutinefunction(main) != (server is None):
-            kind = "an async function" if server is None else "an ordinary function"
-            raise TypeError(f"{main.__name__} is to be {kind}")
+            function_kind = "an async function" if server is None else "an ordinary function"
+            raise TypeError(f"{main.__name__} must be {function_kind}")
         return _as_pytest_test(_ClientTest(nodes, seeds, victims, keeps, server).run, main)
 
     return decorate
@@ -158,25 +159,27 @@ class _ClientTest:
 
     def run(self, main: Callable[[Any], Any], request: _Request) -> None:
         """Search for a fault that makes the test fail, and raise its error with a report."""
-        requested = None if request is None else request.config.getoption("--leto-seeds")
-        default = None if self.seeds is None else range(self.seeds)
+        requested_trials = None if request is None else request.config.getoption("--leto-seeds")
+        default_trials = None if self.seeds is None else range(self.seeds)
 
         def attempt(trial: Trial, *, recorded: bool = False) -> _Attempt:
             world = self._new_world(trial, recorded=recorded)
             try:
-                with nullcontext() if recorded or requested is not None else suppress_output():
+                with (
+                    nullcontext() if recorded or requested_trials is not None else suppress_output()
+                ):
                     world.run(main)
             except Exception as error:  # noqa: BLE001 - any exception is a test failure
                 return _Attempt(world, error)
             return _Attempt(world, None)
 
         with install_fakes() if self.server is None else nullcontext():
-            numbers = default if requested is None else requested
-            result = search_for_failure(attempt, self.victims, numbers)
+            trial_numbers = default_trials if requested_trials is None else requested_trials
+            result = search_for_failure(attempt, self.victims, trial_numbers)
             if isinstance(result, Failure):
                 rerun = attempt(result.trial, recorded=True) if self.server is None else None
                 raise _annotate_error(result, rerun, request)
-        if result.skipped and requested is None:
+        if result.skipped and requested_trials is None:
             warnings.warn(
                 f"{result.runs} runs are too few to kill something at each call, so this test may"
                 f" miss a fault: use seeds={result.runs + result.skipped}, or leave out seeds",

@@ -83,6 +83,7 @@ def render_replay(result: RunResult, *, lines: int, columns: int = COLUMNS) -> s
 
 
 def _format_summary(result: RunResult) -> Iterable[str]:
+    """Return the lines with a run's verdict, its statistics, and the hash of its events."""
     outcome = "VIOLATED" if result.violation is not None else "every property holds"
     return (
         f"seed {result.seed}, {result.level} level: {outcome}",
@@ -104,30 +105,50 @@ def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
     return (title, *(_truncate(f"  {line}", columns) for line in lines))
 
 
-def _format_trace(result: RunResult, count: int, columns: int) -> Iterable[str]:
-    """Yield a table of the violation's related events, then the trace's last `count` rows.
+def _format_trace(result: RunResult, row_count: int, columns: int) -> Iterable[str]:
+    """Yield a table of the violation's related events, then the trace's last `row_count` rows.
 
     Each row has the event's number and time, each node's role and term, and a description. The
     protocol decisions of an event (`line.steps`) follow as extra rows. `columns` is the width.
     """
-    last = result.last_events[-count:]
+    recent_lines = result.last_events[-row_count:]
     related = () if result.violation is None else result.violation.evidence.events
-    names = [name for name, _ in last[-1].state_labels][:_NODE_COLUMNS_MAX] if last else []
-    width = (
-        max([4, *(len(state) for line in (*related, *last) for _, state in line.state_labels)]) + 1
+    node_names = (
+        [name for name, _ in recent_lines[-1].state_labels][:_NODE_COLUMNS_MAX]
+        if recent_lines
+        else []
+    )
+    cell_width = (
+        max(
+            [
+                4,
+                *(
+                    len(state)
+                    for line in (*related, *recent_lines)
+                    for _, state in line.state_labels
+                ),
+            ]
+        )
+        + 1
     )
 
     def format_row(line: TraceLine) -> str:
         states = dict(line.state_labels)
-        cells = "".join(f"{states.get(name, ''):<{width}}" for name in names)
+        cells = "".join(f"{states.get(name, ''):<{cell_width}}" for name in node_names)
         return f"{line.event:>6} {line.time_us / 1e3:>9.3f}  {cells}{line.text}"
 
     rows: list[str] = []
-    for line in last:
+    for line in recent_lines:
         rows.append(format_row(line))
-        rows += [f"{'':18}{'':{width * len(names)}}. {step}" for step in line.steps]
-    rows = rows[-count:]
-    yield f"{'event':>6}{'ms':>10}  " + "".join(f"{name:<{width}}" for name in names) + "what"
+        rows += [
+            f"{'':18}{'':{cell_width * len(node_names)}}. {decision}" for decision in line.steps
+        ]
+    rows = rows[-row_count:]
+    yield (
+        f"{'event':>6}{'ms':>10}  "
+        + "".join(f"{name:<{cell_width}}" for name in node_names)
+        + "what"
+    )
     yield from (_truncate(text, columns) for text in [*map(format_row, related), *rows])
 
 
@@ -135,18 +156,18 @@ def _truncate(row: str, columns: int) -> str:
     return row if len(row) <= columns else row[: columns - 1] + "…"
 
 
-def describe_node(machine: MachineState, name_of: NameOf) -> Sequence[str]:
+def describe_node(host: MachineState, name_of: NameOf) -> Sequence[str]:
     """Describe a node in lines of text: its Raft state if it is running, and its durable state."""
-    hard_state, log = machine.durable_state.hard_state, machine.durable_state.log
+    hard_state, log = host.durable_state.hard_state, host.durable_state.log
     log_range = f"{log.entries[0].id} to {log.last}" if log.entries else f"nothing after {log.last}"
-    on_disk = [
+    disk_lines = [
         f"on its disk    term {hard_state.current_term}, voted for {_format_node_name(hard_state.voted_for, name_of)}",
         f"               log {log_range}",
-        f"               snapshot {_format_snapshot(machine.durable_state.snapshot)}",
+        f"               snapshot {_format_snapshot(host.durable_state.snapshot)}",
     ]
-    if machine.node is None:
-        return ["starting" if machine.is_up else "down", *on_disk]
-    status, memory = machine.node.status, machine.node.memory_log
+    if host.node is None:
+        return ["starting" if host.is_up else "down", *disk_lines]
+    status, memory_log = host.node.status, host.node.memory_log
     voted_for, leader = (
         _format_node_name(status.voted_for, name_of),
         _format_node_name(status.leader, name_of),
@@ -160,18 +181,18 @@ def describe_node(machine: MachineState, name_of: NameOf) -> Sequence[str]:
         f"snapshot       {_format_snapshot(status.snapshot)}",
         f"configuration  from {status.configuration_index}: {_format_configuration(status.configuration)}",
         *(f"  {_format_follower(follower, name_of)}" for follower in status.followers),
-        f"log            after {memory.before_log}, {len(memory.entries)} entries",
+        f"log            after {memory_log.before_log}, {len(memory_log.entries)} entries",
         *(
             f"  {entry.id!s:<12} {_entry_status(entry, status):<11} {_format_payload(entry.payload)}"
-            for entry in memory.entries[-LISTED_ENTRIES_MAX:]
+            for entry in memory_log.entries[-LISTED_ENTRIES_MAX:]
         ),
-        *on_disk,
+        *disk_lines,
     ]
 
 
-def describe_stall(machines: Iterable[MachineState], name_of: NameOf) -> str:
+def describe_stall(hosts: Iterable[MachineState], name_of: NameOf) -> str:
     """Explain a lack of progress: each leader's replication state, or else all nodes' roles."""
-    nodes = [(machine.name, machine.status) for machine in machines]
+    nodes = [(host.name, host.status) for host in hosts]
     leaders = [
         (name, node_status)
         for name, node_status in nodes
@@ -190,16 +211,16 @@ def describe_stall(machines: Iterable[MachineState], name_of: NameOf) -> str:
 
 def _describe_leader_progress(status: Status, name_of: NameOf) -> str:
     """Describe a leader's indexes and members, and the followers that lag behind."""
-    last = status.last_log.index
+    last_index = status.last_log.index
     indexes = f"stored {status.durable_index}, committed {status.commit_index}"
     parts = [
-        f"leads term {status.current_term}, and has {indexes} and applied {status.last_applied} of {last}",
+        f"leads term {status.current_term}, and has {indexes} and applied {status.last_applied} of {last_index}",
         f"members: {_format_configuration(status.configuration)}",
     ]
     if lagging := [
         _format_follower(follower, name_of)
         for follower in status.followers
-        if follower.match_index < last
+        if follower.match_index < last_index
     ]:
         parts += (*lagging, f"the leader's snapshot: {_format_snapshot(status.snapshot)}")
     return "; ".join(parts)
@@ -222,6 +243,7 @@ def _format_snapshot(snapshot: SnapshotMark | None) -> str:
 
 
 def _format_configuration(configuration: Configuration) -> str:
+    """List the members with their roles, and the outgoing ones of a joint configuration."""
     members, outgoing = (
         ", ".join(f"{member.name} {member.role.value}" for member in half)
         for half in (configuration.members, configuration.outgoing)
@@ -240,6 +262,7 @@ def _entry_status(entry: Entry, status: Status) -> str:
 
 
 def _format_payload(payload: Payload) -> str:
+    """Describe a log entry's payload: a command's first bytes, a configuration, or a no-op."""
     if isinstance(payload, Command):
         return f"{len(payload.data)} bytes: {payload.data[:_PAYLOAD_BYTES_MAX]!r}"
     if isinstance(payload, Configuration):
@@ -262,24 +285,24 @@ class NodeSummary(NamedTuple):
     on_disk: tuple[Index, TermRuns] = (0, ())  # the same for the durable log
 
 
-def summarize_node(machine: MachineState, name_of: NameOf) -> NodeSummary:
+def summarize_node(host: MachineState, name_of: NameOf) -> NodeSummary:
     """Summarize a node for the HTML view. If it is not running, only its disk is shown."""
     summary = NodeSummary(
-        machine.name,
-        machine.is_up,
-        machine.is_paused,
-        on_disk=term_runs(machine.durable_state.log),
+        host.name,
+        host.is_up,
+        host.is_paused,
+        on_disk=term_runs(host.durable_state.log),
     )
-    if machine.node is None:
+    if host.node is None:
         return summary
-    status = machine.node.status
+    status = host.node.status
     return summary._replace(
         role=status.role.value,
         term=status.current_term,
         voted_for="" if status.voted_for is None else name_of(status.voted_for),
         commit_index=status.commit_index,
         last_applied=status.last_applied,
-        log=term_runs(machine.node.memory_log),
+        log=term_runs(host.node.memory_log),
     )
 
 
@@ -312,7 +335,11 @@ class ClientOperation:
 
 
 def to_client_operation(entry: HistoryEntry, workload: Workload) -> ClientOperation:
-    """Convert a history entry to a displayable operation, in the workload's wording."""
+    """Convert a client's request from the history to an operation for display.
+
+    The workload formats the request and its result. `entry.number` is the id of its last attempt,
+    and `entry.given_up` the time at which the client stopped waiting.
+    """
     text, result = workload.describe(entry)
     return ClientOperation(
         client=entry.client,

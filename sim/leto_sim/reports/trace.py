@@ -139,8 +139,11 @@ class Journal:
         lines = [
             self._lines[position] for position in sorted(positions) if position < len(self._lines)
         ]
-        names = [*tokens, *keys]
-        return tuple(attrs.evolve(line, text=_relevant_part(names, line.text)) for line in lines)
+        search_terms = [*tokens, *keys]
+        return tuple(
+            attrs.evolve(line, text=_keep_parts_mentioning(search_terms, line.text))
+            for line in lines
+        )
 
     def describe_node_history(self, node: str) -> Iterator[str]:
         """Yield lines about a node's last role and term changes, and its last snapshot restore."""
@@ -160,14 +163,20 @@ class Journal:
         """
         encoded_keys = [f"\r\n{key}\r\n".encode() for key in keys]
         for index, term in _ENTRY.findall(explanation):
-            earlier = [
+            earlier_ids = [
                 entry_id for entry_id in self._first_write_of_entry if entry_id.index <= int(index)
             ]
             mentioned_entries = [
-                e for e in earlier if e.index == int(index) and int(term or e.term) == e.term
+                entry_id
+                for entry_id in earlier_ids
+                if entry_id.index == int(index) and int(term or entry_id.term) == entry_id.term
             ]
             writes_by_key = [
-                [e for e in earlier if encoded_key in _data_of(self._first_write_of_entry[e][1])]
+                [
+                    entry_id
+                    for entry_id in earlier_ids
+                    if encoded_key in _data_of(self._first_write_of_entry[entry_id][1])
+                ]
                 for encoded_key in encoded_keys
             ]
             for entry in {
@@ -182,9 +191,11 @@ class Journal:
         That is the first line since its invocation that mentions its request id, or if there is
         none, simply the first line since then.
         """
-        begin = bisect_left(self._lines, operation.invoked_us, key=lambda line: line.time_us)
-        by_id = self._find_line(rf"#{operation.request_id}\b", begin)
-        return by_id if by_id < len(self._lines) else begin
+        first_position = bisect_left(
+            self._lines, operation.invoked_us, key=lambda line: line.time_us
+        )
+        matching_position = self._find_line(rf"#{operation.request_id}\b", first_position)
+        return matching_position if matching_position < len(self._lines) else first_position
 
     def _find_line(self, pattern: str, begin: int = 0) -> int:
         """Return the position of the first matching line from `begin`, or the trace's length."""
@@ -205,7 +216,7 @@ def _data_of(entry: Entry) -> bytes:
     return entry.payload.data if isinstance(entry.payload, Command) else b""
 
 
-def _relevant_part(tokens: Iterable[str], text: str) -> str:
+def _keep_parts_mentioning(tokens: Iterable[str], text: str) -> str:
     """Reduce a trace line to the `; `-separated parts that mention one of `tokens`, if any."""
     node_name, parts = text.partition(" ")[0], text.split("; ")
     relevant = [
@@ -228,14 +239,22 @@ def _build_canonicalizer(cls: type) -> Callable[..., CanonicalValue]:
         _CANONICALIZERS[cls] = lambda value: value.name
         return _CANONICALIZERS[cls]
     assert attrs.has(cls), f"{cls} has no canonical form"
-    name, fields = cls.__name__, [field.name for field in attrs.fields(cls) if field.eq]
-    parts_of = attrgetter(*fields, "__class__", "__class__")  # padded, so it always returns a tuple
-    count = len(fields)
+    class_name, fields = cls.__name__, [field.name for field in attrs.fields(cls) if field.eq]
+    get_field_values = attrgetter(
+        *fields, "__class__", "__class__"
+    )  # padded, so it always returns a tuple
+    field_count = len(fields)
 
     def canonicalize(value: object) -> CanonicalValue:
         """Return the class name, followed by the canonical form of each compared field."""
-        parts = parts_of(value)[:count]
-        return (name, *[part if type(part) in _SCALAR_TYPES else canonical(part) for part in parts])
+        field_values = get_field_values(value)[:field_count]
+        return (
+            class_name,
+            *[
+                field_value if type(field_value) in _SCALAR_TYPES else canonical(field_value)
+                for field_value in field_values
+            ],
+        )
 
     _CANONICALIZERS[cls] = canonicalize
     return canonicalize
@@ -298,6 +317,7 @@ def describe_message(message: Message) -> str:
 
 
 def _describe_entries(entries: tuple[Entry, ...]) -> str:
+    """Return the id of a single entry, the range of ids of several, or nothing for none."""
     if len(entries) <= 1:
         return "".join(str(entry.id) for entry in entries)
     return f"{entries[0].id}..{entries[-1].id}"
@@ -309,7 +329,7 @@ def _describe_append_response(message: AppendEntriesResponse, term: str) -> str:
     if conflict is None:
         return f"appended {term} up to {message.match_index}"
     if conflict == messages.NO_SPACE:
-        return f"no room {term} behind {message.match_index}"
+        return f"no disk space {term} after {message.match_index}"
     return f"not appended {term} after {conflict.rejected}, try {conflict.hint}"
 
 
@@ -360,7 +380,7 @@ _MESSAGE_FORMATTERS: Final[dict[type[Message], Callable[..., str]]] = {
     ),
     AppendEntriesResponse: _describe_append_response,
     messages.PreVote: lambda m, term: (
-        f"PreVote {term} last {m.last}{' (for room)' if m.needs_space else ''}"
+        f"PreVote {term} last {m.last}{' (for disk space)' if m.needs_space else ''}"
     ),
     messages.PreVoteResponse: lambda m, term: f"pre-vote {_format_vote(m)} {term}",
     messages.RequestVote: lambda m, term: (
@@ -368,7 +388,7 @@ _MESSAGE_FORMATTERS: Final[dict[type[Message], Callable[..., str]]] = {
     ),
     messages.RequestVoteResponse: lambda m, term: f"vote {_format_vote(m)} {term}",
     messages.TimeoutNow: lambda m, term: (
-        f"TimeoutNow {term}{' (if there is room)' if m.needs_space else ''}"
+        f"TimeoutNow {term}{' (if it has disk space)' if m.needs_space else ''}"
     ),
     messages.InstallSnapshot: lambda m, term: (
         f"InstallSnapshot {term} {m.snapshot.last_included} {m.offset}+{len(m.data)}"

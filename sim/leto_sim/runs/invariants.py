@@ -45,10 +45,10 @@ class InvariantChecker:
 
     def check_due(self) -> None:
         """Check the invariants whose interval has elapsed."""
-        events = self._cluster.events
+        event_count = self._cluster.events
         for invariant, next_check in self._next_check_event.items():
-            if events >= next_check:
-                self._next_check_event[invariant] = events + invariant.every
+            if event_count >= next_check:
+                self._next_check_event[invariant] = event_count + invariant.every
                 check_invariant(invariant, self._cluster)
 
     def check_all(self) -> None:

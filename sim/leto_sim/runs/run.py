@@ -112,7 +112,11 @@ class Run(ABC):
         return self.result()
 
     def result(self, error: PropertyViolated | None = None) -> RunResult:
-        """Return the result of the run so far, with `error` as its violation if given."""
+        """Return the result of the run so far, with `error` as its violation if given.
+
+        `sometimes` counts the rare situations that were reached, and `commands` the Redis commands
+        that were executed. Evidence for a violation exists only in a traced run.
+        """
         journal, checkers, now = self.journal, self._world.checker_set, self.scheduler.now
         violation = None
         if error is not None:
@@ -170,8 +174,8 @@ class Run(ABC):
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
         """Return a multi-line description of each node, by name."""
-        name_of, machines = self._world.name_of, self.operator.machine_states()
-        return {machine.name: describe_node(machine, name_of) for machine in machines}
+        name_of, hosts = self._world.name_of, self.operator.machine_states()
+        return {host.name: describe_node(host, name_of) for host in hosts}
 
     def describe_machines(self) -> Iterator[str]:
         """Yield each running state machine's content, and when it was last restored."""
@@ -184,7 +188,7 @@ class Run(ABC):
 
     def node_summaries(self) -> Sequence[NodeSummary]:
         name_of = self._world.name_of
-        return [summarize_node(machine, name_of) for machine in self.operator.machine_states()]
+        return [summarize_node(host, name_of) for host in self.operator.machine_states()]
 
     def record(self) -> Recording:
         """Start recording for the HTML view. The run must be traced, and not yet started."""
@@ -197,7 +201,10 @@ class Run(ABC):
     def has_ready_leader(self) -> bool:
         """True if the latest leader has committed an entry of its term."""
         term = 0 if self.view.leader is None else self.view.leader.current_term
-        return any(s is not None and s.is_ready and s.current_term == term for s in self._statuses)
+        return any(
+            status is not None and status.is_ready and status.current_term == term
+            for status in self._statuses
+        )
 
     @property
     def is_converged(self) -> bool:
@@ -217,14 +224,16 @@ class Run(ABC):
     @property
     def _statuses(self) -> Sequence[Status | None]:
         """The Raft status of each host that is up; None for a node that is still starting."""
-        return [machine.status for machine in self.operator.machine_states() if machine.is_up]
+        return [host.status for host in self.operator.machine_states() if host.is_up]
 
     # --- Manual requests (`leto_sim.api.simulated_cluster`); they may never be answered --------
 
     def propose(self, name: str, command: bytes, on_result: Callable[[Answer], None]) -> None:
         """Propose a command on the node `name`. Only runs with a state machine support this."""
         del name, command, on_result
-        raise ValueError("keys and values are asked by command(...); propose to your machine")
+        raise ValueError(
+            "propose needs your own state machine; for the key-value store, use command(...)"
+        )
 
     def read(self, name: str, on_result: Callable[[StateMachine | NotApplied], None]) -> None:
         """Pass the node's state machine to `on_result` once a linearizable read is allowed.
@@ -232,7 +241,9 @@ class Run(ABC):
         Only runs with a state machine support this.
         """
         del name, on_result
-        raise ValueError("keys and values are asked by command(...); query your machine")
+        raise ValueError(
+            "query needs your own state machine; for the key-value store, use command(...)"
+        )
 
     def command(
         self, words: Sequence[bytes], name: str | None, on_reply: Callable[[Reply], None]
@@ -242,7 +253,7 @@ class Run(ABC):
         Return a function that disconnects the client. Only the server level supports this.
         """
         del words, name, on_reply
-        raise ValueError('whole servers speak the Redis protocol: level="server"')
+        raise ValueError('Redis commands need level="server"')
 
     # --- Fault phase and recovery phase -------------------------------------------------
 
@@ -258,7 +269,7 @@ class Run(ABC):
     def _run_recovery_phase(self) -> None:
         """Heal the cluster in stages, require progress after each, and stop the clients.
 
-        The stages are: finishing a forced recovery, if a quorum is lost for ever; in some runs,
+        The stages are: finishing a forced recovery, if a quorum is permanently lost; in some runs,
         healing only a quorum; and healing everything.
 
         `lose_quorum(())` names no victims, and so cancels any loss of quorum that is still pending.
@@ -268,7 +279,9 @@ class Run(ABC):
         self.operator.lose_quorum(())
         if self.operator.is_recovering:
             self.nemesis.heal_all()
-            self.run_until(lambda: not self.operator.is_recovering, "the survivors do not go on")
+            self.run_until(
+                lambda: not self.operator.is_recovering, "the forced recovery does not finish"
+            )
         rng = stream(self.scenario.seed, "core")
         if quorum := self._choose_quorum(rng):
             self._healed_quorum = quorum
@@ -296,27 +309,29 @@ class Run(ABC):
         """
         if rng.random() > self._quorum_only_probability or not self.operator.has_no_pending_change:
             return ()
-        machines, checkers = list(self.operator.machine_states()), self._world.checker_set
-        logs = [machine.durable_state.log for machine in machines]
-        logs += [machine.memory_log for machine in machines if machine.memory_log is not None]
+        hosts, checkers = list(self.operator.machine_states()), self._world.checker_set
+        logs = [host.durable_state.log for host in hosts]
+        logs += [host.memory_log for host in hosts if host.memory_log is not None]
         configurations = checkers.configurations.committed_and_pending(logs)
         has_transitional = any(map(_is_transitional, configurations))
-        undamaged = [machine for machine in machines if not machine.is_damaged]
+        undamaged = [host for host in hosts if not host.is_damaged]
         rng.shuffle(undamaged)
 
         def is_quorum(subset: Collection[MachineState]) -> bool:
             """Return whether these hosts could elect a leader in every relevant configuration."""
-            ids = {machine.node_id for machine in subset}
-            return all(can_lead(config, ids.__contains__) for config in configurations)
+            ids = {host.node_id for host in subset}
+            return all(
+                can_lead(configuration, ids.__contains__) for configuration in configurations
+            )
 
         if not configurations or has_transitional or not is_quorum(undamaged):
             return ()
         chosen = undamaged
-        for machine in undamaged:
-            others = [other for other in chosen if other is not machine]
-            if is_quorum(others) and rng.random() > _EXTRA_NODE_PROBABILITY:
-                chosen = others
-        return [machine.name for machine in chosen]
+        for host in undamaged:
+            without_host = [chosen_host for chosen_host in chosen if chosen_host is not host]
+            if is_quorum(without_host) and rng.random() > _EXTRA_NODE_PROBABILITY:
+                chosen = without_host
+        return [host.name for host in chosen]
 
     @abstractmethod
     def _await_progress(self) -> None:
@@ -366,7 +381,7 @@ class Run(ABC):
         """Wait until every node is running and has applied the whole log."""
         self.run_until(
             lambda: self.is_converged and all(node.is_running for node in self.view.nodes),
-            "the nodes do not come to agree",
+            "the nodes do not converge",
         )
 
     @abstractmethod
@@ -390,14 +405,13 @@ class Run(ABC):
     def compare_contents(self) -> None:
         """Raise `PropertyViolated` unless all running state machines have equal contents."""
         contents = [(node.name, content_of(node.machine)) for node in self.view.running]
-        for (name, ours), (other_name, theirs) in pairwise(contents):
-            if ours != theirs:
-                contrast = (
-                    f"{format_bytes(ours, theirs)}, {other_name} {format_bytes(theirs, ours)}"
-                )
+        for (name, content), (other_name, other_content) in pairwise(contents):
+            if content != other_content:
+                contrast = f"{format_bytes(content, other_content)}, {other_name} {format_bytes(other_content, content)}"
                 raise PropertyViolated(SAME_CONTENT, f"{name} holds {contrast}")
 
     def _run_for(self, duration_us: Micros) -> None:
+        """Process events until `duration_us` of virtual time has passed."""
         end = self.scheduler.now + duration_us
         while self.scheduler.now < end:
             self.scheduler.step()
@@ -436,7 +450,7 @@ class Run(ABC):
         )
 
     def _check_memory_periodically(self, check_count: int) -> None:
-        """Check one machine's memory bounds, and schedule the check of the next machine."""
+        """Check one host's memory bounds, and schedule the check of the next host."""
         self._check_memory(check_count)
         self.scheduler.after(
             _MEMORY_CHECK_INTERVAL_US, self._check_memory_periodically, check_count + 1
@@ -444,7 +458,7 @@ class Run(ABC):
 
     @abstractmethod
     def _check_memory(self, number: int) -> None:
-        """Check the memory bounds of one machine, chosen in rotation by `number`."""
+        """Check the memory bounds of one host, chosen in rotation by the counter `number`."""
 
     def _replace_ids_with_names(self, explanation: str) -> str:
         """Replace the numeric node ids in a checker's explanation with the nodes' names."""
@@ -513,9 +527,11 @@ class WorkloadRun(Run):
         workload = self.system.workload
         if not isinstance(workload, CommandWorkload) or workload.model is None:
             return history
-        entries = self._world.checker_set.safety.commands(until)
-        log = (command for data in entries for command in self._commands_in(data))
-        return workload.with_positions(history, log)
+        entries_data = self._world.checker_set.safety.commands(until)
+        committed_commands = (
+            command for entry_data in entries_data for command in self._commands_in(entry_data)
+        )
+        return workload.with_positions(history, committed_commands)
 
     def _commands_in(self, data: bytes) -> Sequence[bytes]:
         """Return the workload's commands in the data of a log entry."""

@@ -33,12 +33,12 @@ class SystemUnderTest:
 
 def keys_and_values() -> StateMachine:
     """Stand in for the server's built-in key-value store. This marker must not be called."""
-    raise NotImplementedError("only whole servers have keys and values")
+    raise NotImplementedError("the key-value store needs the server level")
 
 
 def replicated_object() -> StateMachine:
     """Stand in for a replicated object that programs call. This marker must not be called."""
-    raise NotImplementedError("only whole servers replicate objects")
+    raise NotImplementedError("replicated objects need the server level")
 
 
 REGISTERS = SystemUnderTest()

@@ -58,9 +58,12 @@ class SeedFailure:
     traceback: str = ""  # set if the run ended with an exception
 
     def command_line(self, name: str) -> str:
-        """Return the command line that runs subcommand `name`, such as `replay`, on this seed."""
-        nodes = "" if self.nodes is None else f" --nodes {self.nodes}"
-        flags = f"--level {self.level}{nodes} --events {self.events_max}"
+        """Return the command line that runs subcommand `name`, such as `replay`, on this seed.
+
+        `divides` means that the run splits a shard.
+        """
+        nodes_flag = "" if self.nodes is None else f" --nodes {self.nodes}"
+        flags = f"--level {self.level}{nodes_flag} --events {self.events_max}"
         return f"leto-sim {name} {self.seed} {flags}{' --split' if self.divides else ''}"
 
 
@@ -90,7 +93,11 @@ class CampaignTotals:
     commands: Counter[str] = attrs.field(factory=Counter[str])  # see `RunResult.commands`
 
     def add(self, outcome: SeedOutcome) -> None:
-        """Mark a seed as done, and add its counts and its failure to the totals."""
+        """Mark a seed as done, and add its counts and its failure to the totals.
+
+        `sometimes` counts the rare situations that were reached, and `commands` the Redis commands
+        that were executed.
+        """
         self.done.add(outcome.seed)
         self.cpu_seconds += outcome.cpu_seconds
         if result := outcome.result:
@@ -126,7 +133,10 @@ def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
 
 
 def _run_seed_catching_errors(campaign: Campaign, seed: int) -> SeedOutcome:
-    """Run one seed, and turn a violation or an exception into the outcome's failure."""
+    """Run one seed, and turn a violation or an exception into the outcome's failure.
+
+    `campaign.divides` means that the run splits a shard.
+    """
     result, traceback_text = None, ""
     try:
         result = run_seed(
@@ -161,7 +171,10 @@ def _node_count_for(campaign: Campaign, seed: int) -> int | None:
 def _make_failure(
     campaign: Campaign, seed: int, property_name: str, explanation: str, *, traceback: str
 ) -> SeedFailure:
-    """Build a seed's failure record, with the campaign's parameters that reproduce it."""
+    """Build a seed's failure record, with the campaign's parameters that reproduce it.
+
+    `divides` means that the run splits a shard.
+    """
     return SeedFailure(
         property_name=property_name,
         explanation=explanation,
@@ -261,7 +274,10 @@ class _State:
 
 
 def load_state(path: Path, campaign: Campaign) -> CampaignTotals:
-    """Load the totals of an interrupted campaign; return empty totals if there is no file."""
+    """Load the totals of an interrupted campaign; return empty totals if there is no file.
+
+    The file has the totals under `tally`, and the finished seeds as inclusive ranges under `done`.
+    """
     if not path.exists():
         return CampaignTotals()
     converter = make_converter(forbid_extra_keys=True)

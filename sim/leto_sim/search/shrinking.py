@@ -154,11 +154,11 @@ def _shorter_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[An
 
 def _with_fewer_faults(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
     """Yield variants without the whole plan, each half, each quarter, ..., each single fault."""
-    plan, size = tuple(scenario.plan), len(scenario.plan)
-    while size:
-        for start in range(0, len(plan), size):
-            yield _try_evolve(scenario, plan=plan[:start] + plan[start + size :])
-        size //= 2
+    plan, chunk_size = tuple(scenario.plan), len(scenario.plan)
+    while chunk_size:
+        for start in range(0, len(plan), chunk_size):
+            yield _try_evolve(scenario, plan=plan[:start] + plan[start + chunk_size :])
+        chunk_size //= 2
 
 
 def _with_fewer_limits(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
@@ -173,9 +173,9 @@ def _with_fewer_limits(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
 
 def _with_fewer_clients(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
     """Yield variants with fewer clients, for each group of settings that has a `clients` field."""
-    for name, settings, _ in _fields_with_defaults(scenario):
+    for field_name, settings, _ in _fields_with_defaults(scenario):
         for client_count in range(1, getattr(settings, "clients", 1)):
-            yield _try_evolve(scenario, **{name: _try_evolve(settings, clients=client_count)})
+            yield _try_evolve(scenario, **{field_name: _try_evolve(settings, clients=client_count)})
 
 
 def _with_default_settings(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
@@ -184,23 +184,23 @@ def _with_default_settings(scenario: AnyScenario) -> Iterator[AnyScenario | None
     The number of clients is kept.
     """
     resets: dict[str, object] = {}
-    for name, value, default in _fields_with_defaults(scenario):
+    for field_name, value, default in _fields_with_defaults(scenario):
         clients = getattr(value, "clients", None)
         reset_value = default if clients is None else _try_evolve(default, clients=clients)
-        if name not in _SIZE_FIELDS and value != reset_value:
-            resets[name] = reset_value
+        if field_name not in _SIZE_FIELDS and value != reset_value:
+            resets[field_name] = reset_value
     if resets:
         yield _try_evolve(scenario, **resets)
-    for name, reset_value in resets.items():
-        yield _try_evolve(scenario, **{name: reset_value})
-        settings = getattr(scenario, name)
+    for field_name, reset_value in resets.items():
+        yield _try_evolve(scenario, **{field_name: reset_value})
+        settings = getattr(scenario, field_name)
         for setting, value, default in _fields_with_defaults(settings):
             if setting != "clients" and value != default:
                 reset_settings = _try_evolve(settings, **{setting: default})
                 yield (
                     None
                     if reset_settings is None
-                    else _try_evolve(scenario, **{name: reset_settings})
+                    else _try_evolve(scenario, **{field_name: reset_settings})
                 )
 
 

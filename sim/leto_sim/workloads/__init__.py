@@ -31,7 +31,7 @@ EXACTLY_ONCE: Final = "a command of a session is performed exactly once"  # chec
 NUMBER_BYTES = 8
 _DISPLAY_CHARS_MAX = 48
 _ROWS_MAX: Final = 9  # of evidence, so that the whole report fits on one screen
-_OTHER_ORDER_STEPS: Final = 100_000  # search budget if the log's order fails
+_FALLBACK_SEARCH_STEPS: Final = 100_000  # search budget if the log's order fails
 _WRITE_BYTES = 8
 _VALUE_RANGE = 1 << 48  # a register's values are below this
 _FINGERPRINT_BYTES = 4
@@ -187,6 +187,7 @@ class Registers(StateMachine):
         self._fingerprint = 0
 
     def apply(self, command: bytes) -> bytes:
+        """Set the register that the command names, and add the command to the running checksum."""
         key, value = decode_write(command)
         self._values[key] = value
         self._fingerprint = zlib.crc32(command, self._fingerprint)
@@ -196,15 +197,19 @@ class Registers(StateMachine):
         return self._values.get(key)
 
     def snapshot(self) -> bytes:
+        """Return the running checksum, followed by each register's key and value."""
         if not self._values:
             return b""
         items = [encode_write(key, value) for key, value in sorted(self._values.items())]
         return self._fingerprint.to_bytes(_FINGERPRINT_BYTES, "big") + b"".join(items)
 
     def restore(self, content: bytes) -> None:
+        """Replace the checksum and all registers with those of a snapshot."""
         self._fingerprint = int.from_bytes(content[:_FINGERPRINT_BYTES], "big")
-        items = range(_FINGERPRINT_BYTES, len(content), _WRITE_BYTES)
-        self._values = dict(decode_write(content[at : at + _WRITE_BYTES]) for at in items)
+        offsets = range(_FINGERPRINT_BYTES, len(content), _WRITE_BYTES)
+        self._values = dict(
+            decode_write(content[offset : offset + _WRITE_BYTES]) for offset in offsets
+        )
 
 
 def encode_write(key: int, value: int) -> bytes:
@@ -234,7 +239,7 @@ class RegisterWorkload(Workload):
         return tuple(_read_query(key) for key in range(habits.keys))
 
     def encode(self, request: Propose, number: int) -> bytes:
-        assert isinstance(request.key, int), request
+        assert isinstance(request.key, int), f"a register key must be an integer: {request}"
         return encode_write(request.key, number)
 
     def check(self, history: Sequence[HistoryEntry]) -> None:
@@ -244,6 +249,7 @@ class RegisterWorkload(Workload):
         return write_history(_as_operations(history), RegisterDialect())
 
     def describe(self, seen: HistoryEntry) -> tuple[str, str]:
+        """Return a request and its result as text. A write's value is its attempt `number`."""
         if isinstance(seen.request, Propose):
             return f"write {seen.request.key} {seen.number}", "ok"
         return f"read {seen.request.key}", "nil" if seen.result is None else str(seen.result)
@@ -254,7 +260,10 @@ def _read_query(key: int) -> Query:
 
 
 def _as_operations(history: Sequence[HistoryEntry]) -> Sequence[RegisterOperation]:
-    """Convert a history to the register model's operations, omitting unsent requests."""
+    """Convert a history to the register model's operations, omitting unsent requests.
+
+    The value of a write is the `number` of its attempt, which is unique.
+    """
     return [
         attrs.evolve(
             cast("RegisterOperation", _as_operation(entry)),
@@ -322,8 +331,8 @@ class CommandWorkload(Workload):
         The position is an index into `log`. It is None for a command that was not committed.
         """
         positions: dict[bytes, int] = {}
-        for position, data in enumerate(log):
-            positions.setdefault(data, position)
+        for position, entry_data in enumerate(log):
+            positions.setdefault(entry_data, position)
         return [
             attrs.evolve(entry, position=positions.get(self.encode(entry.request, entry.number)))
             if isinstance(entry.request, Propose) and entry.number is not None
@@ -347,6 +356,7 @@ def check_commands(commands: Iterable[object]) -> None:
 
 
 def _as_operation(entry: HistoryEntry) -> Operation[Request, object]:
+    """Convert a client's history entry to an operation for the linearizability checker."""
     return Operation(
         key=entry.request.key,
         command=entry.request,
@@ -376,7 +386,7 @@ def _check_commands_and_queries(
         check_linearizable(operations, model, RequestEncoder())  # log positions are unknown
         return
     positions = [
-        (entry.position, n) for n, entry in enumerate(history) if entry.position is not None
+        (entry.position, index) for index, entry in enumerate(history) if entry.position is not None
     ]
     commands = [operations[index] for _, index in sorted(positions)]
     reads = [
@@ -390,11 +400,11 @@ def _check_commands_and_queries(
         verdict = next(search.turns)
     if verdict is Verdict.LINEARIZABLE:
         return
-    if _search_for_linearization(operations, model, RequestEncoder(), _OTHER_ORDER_STEPS):
+    if _search_for_linearization(operations, model, RequestEncoder(), _FALLBACK_SEARCH_STEPS):
         return
     explanation = (
         f"the {len(operations)} operations on key {operations[0].key!r} contradict the model in"
-        f" the order of the log, and {_OTHER_ORDER_STEPS} steps of search found no other order"
+        f" the order of the log, and {_FALLBACK_SEARCH_STEPS} steps of search found no other order"
     )
     raise PropertyViolated(
         LINEARIZABILITY,
@@ -440,7 +450,7 @@ def check_linearizable(
     if not _search_for_linearization(operations, model, encoder, DEFAULT_STEP_BUDGET):
         explanation = (
             f"the search gave up after {DEFAULT_STEP_BUDGET} steps, so {len(operations)} operations"
-            " are not judged; use fewer clients or events, or more keys"
+            " are not checked; use fewer clients or events, or more keys"
         )
         raise PropertyViolated(VERDICT, explanation)
 
@@ -487,6 +497,7 @@ class RequestEncoder:
     """An `OperationEncoder` that displays the requests and results of any state machine."""
 
     def encode(self, command: Request) -> tuple[str, Sequence[Json]]:
+        """Return a request as display text, with no separate arguments."""
         if isinstance(command, Propose):
             return _format_value(command.command), ()
         return "query" if command.question is None else _format_value(command.question), ()

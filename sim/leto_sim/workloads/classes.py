@@ -60,22 +60,26 @@ class CommandProxy:
         """Return a function that calls the named command, or a proxy for a nested machine."""
         if attribute.startswith(("__", "_CommandProxy__")):
             raise AttributeError(attribute)  # `copy` and `pickle` ask before `__init__` has run
-        table, name = self.__table, self.__prefix + attribute
-        names = table.names()
-        if any(other.startswith(f"{name}.") for other in names):
-            return CommandProxy(table, self.__handle, f"{name}.")
-        if name not in names:
-            raise AttributeError(f"there is no command {name!r}; there are {', '.join(names)}")
+        table, dotted_name = self.__table, self.__prefix + attribute
+        command_names = table.names()
+        if any(command_name.startswith(f"{dotted_name}.") for command_name in command_names):
+            return CommandProxy(table, self.__handle, f"{dotted_name}.")
+        if dotted_name not in command_names:
+            raise AttributeError(
+                f"there is no command {dotted_name!r}; there are {', '.join(command_names)}"
+            )
 
         def call(*arguments: object, **keywords: object) -> object:
-            return self.__handle(name, table.build_call(name, arguments, keywords).body)
+            return self.__handle(
+                dotted_name, table.build_call(dotted_name, arguments, keywords).body
+            )
 
-        call.__name__ = call.__qualname__ = name  # Hypothesis prints it
+        call.__name__ = call.__qualname__ = dotted_name  # Hypothesis prints it
         return call
 
 
 def command_table_of(factory: AnyFactory) -> CommandTable | None:
-    """Return the commands of the machines that a factory makes; None for a machine of bytes."""
+    """Return the commands of the machines that a factory makes; None if they have no `@command`."""
     machine = factory()
     if isinstance(machine, Machine):
         return CommandTable(machine)

@@ -59,7 +59,7 @@ class Client(ABC, Generic[NodeT, LeaderT]):
         self._scheduler.after(self._draw_think_time_us(), self._submit_next)
 
     def submit(self, requests: Sequence[Request]) -> None:
-        """Start a batch of requests: arm their timeout, and send the first attempt."""
+        """Start a batch of requests: arm their timeout (`patience_us`), and send them."""
         now, timeout_us = self._scheduler.now, self._profile.patience_us
         self._open = [OpenRequest(request, now, isinstance(request, Query)) for request in requests]
         self._scheduler.after(timeout_us, self._on_timeout, self._open, timeout_us)
@@ -110,7 +110,7 @@ class Client(ABC, Generic[NodeT, LeaderT]):
 
         `request.first` is that id, and `begun` returns a copy of the request in which it is set.
         """
-        assert isinstance(pending.request, Propose), "only commands are sent"
+        assert isinstance(pending.request, Propose), "only a proposal can be encoded as a log entry"
         if pending.request.first is None:
             pending.request = pending.request.begun(attempt_id)
         return self._workload.encode(pending.request, attempt_id)
@@ -153,7 +153,7 @@ class Client(ABC, Generic[NodeT, LeaderT]):
             self.schedule_next()
 
     def _history_entry(self, pending: OpenRequest) -> HistoryEntry:
-        """Return the history entry of a request, without an outcome."""
+        """Return a request's history entry, without an outcome. `number` is its attempt's id."""
         return HistoryEntry(
             request=pending.request,
             number=pending.attempt_id,

@@ -55,24 +55,24 @@ def draw_calls(table: CommandTable, rng: Random) -> Sequence[bytes]:
 
 
 def _draw_calls_of(table: CommandTable, name: str, rng: Random) -> Sequence[bytes]:
-    """Return several encoded calls of the command `name`, with random arguments.
+    """Return several encoded calls of the named command, with random arguments.
 
     Duplicates are kept, so that a command with few possible arguments is as likely as any other.
     Arguments that cannot be drawn or are rejected are skipped; raise `ValueError` if all are.
     """
     calls: list[bytes] = []
-    problem: Exception | None = None
+    last_error: Exception | None = None
     for _ in range(_CALLS_PER_COMMAND):
         try:
             arguments = _draw_fields(table.parameters(name), rng, 0)
             calls.append(table.build_call(name, (), arguments).body)
         except Exception as error:  # noqa: BLE001 - a user's validator may raise anything
-            problem = error
+            last_error = error
     if not calls:
         raise ValueError(
-            f"cannot generate arguments for {name} ({problem}); write the calls yourself:"
+            f"cannot generate arguments for {name} ({last_error}); write the calls yourself:"
             " workload=CommandWorkload(commands=[encoded_calls(YourClass).your_command(...)])"
-        ) from problem
+        ) from last_error
     return calls
 
 
@@ -83,30 +83,32 @@ def _draw_fields(annotations: Mapping[str, Any], rng: Random, depth: int) -> dic
 
 def _draw(annotation: Any, rng: Random, depth: int) -> object:  # noqa: ANN401 - any annotation
     """Return a random value of a type, or raise `TypeError`."""
-    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    origin, type_arguments = get_origin(annotation) or annotation, get_args(annotation)
     if origin is Annotated:
-        return _draw(arguments[0], rng, depth)
+        return _draw(type_arguments[0], rng, depth)
     if origin in _DOMAINS:
         return rng.choice(_DOMAINS[origin])
     if origin is Literal:
-        return rng.choice(arguments)
+        return rng.choice(type_arguments)
     if origin in {Union, UnionType}:
-        is_too_deep = depth >= _DEPTH_MAX and NoneType in arguments
-        return None if is_too_deep else _draw(rng.choice(arguments), rng, depth)
+        is_too_deep = depth >= _DEPTH_MAX and NoneType in type_arguments
+        return None if is_too_deep else _draw(rng.choice(type_arguments), rng, depth)
     if hasattr(origin, "__supertype__"):  # a `NewType`
         return _draw(origin.__supertype__, rng, depth)
     if origin in {list, tuple, dict, abc.Sequence, abc.Mapping}:
-        return _draw_collection(origin, arguments, rng, depth + 1)
+        return _draw_collection(origin, type_arguments, rng, depth + 1)
     if isinstance(origin, type) and issubclass(origin, Enum):
         return rng.choice(list(origin))
     return origin(**_draw_fields(_constructor_parameters(origin), rng, depth + 1))
 
 
-def _draw_collection(origin: type, arguments: Sequence[Any], rng: Random, depth: int) -> object:
+def _draw_collection(
+    origin: type, type_arguments: Sequence[Any], rng: Random, depth: int
+) -> object:
     """Return a random list, tuple or dict, whose type has the given type arguments."""
-    if origin is tuple and arguments and arguments[-1] is not Ellipsis:
-        return tuple(_draw(argument, rng, depth) for argument in arguments)
-    item_type, value_type, *_ = (*arguments, Any, Any)
+    if origin is tuple and type_arguments and type_arguments[-1] is not Ellipsis:
+        return tuple(_draw(element_type, rng, depth) for element_type in type_arguments)
+    item_type, value_type, *_ = (*type_arguments, Any, Any)
     length = rng.randint(0, _ITEMS_MAX) if depth < _DEPTH_MAX else 0
     items = [_draw(item_type, rng, depth) for _ in range(length)]
     if origin in {dict, abc.Mapping}:

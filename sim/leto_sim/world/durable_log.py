@@ -96,6 +96,7 @@ class DurableState:
     """The state that survives a power cut: hard state, log, and snapshot metadata and contents."""
 
     def __init__(self, initial_snapshot: SnapshotMark | None = None, content: bytes = b"") -> None:
+        """Start with an empty log and hard state, and optionally a snapshot with this `content`."""
         self.hard_state = HardState()
         self.snapshot = initial_snapshot
         self.log = LogImage()
@@ -139,6 +140,7 @@ class DurableState:
         return content
 
     def read_snapshot_chunk(self, last_included: EntryId, offset: int, size_bytes: int) -> bytes:
+        """Return a range of a stored snapshot's bytes; raise `ImpossibleWrite` if it is deleted."""
         content = self._contents.get(last_included)
         if content is None:
             raise ImpossibleWrite(f"reads a snapshot that was deleted: {last_included}")
@@ -153,10 +155,12 @@ class DurableState:
     def compact(self, before_log: EntryId, last_included: EntryId) -> None:
         """Drop the log up to `before_log`, and all snapshots except that of `last_included`."""
         self.log.compact(before_log)
-        for entry in [entry for entry in self._contents if entry != last_included]:
-            if self.snapshot is not None and entry == self.snapshot.last_included:
-                raise ImpossibleWrite(f"deletes the named snapshot {entry}")
-            del self._contents[entry]
+        for snapshot_id in [
+            snapshot_id for snapshot_id in self._contents if snapshot_id != last_included
+        ]:
+            if self.snapshot is not None and snapshot_id == self.snapshot.last_included:
+                raise ImpossibleWrite(f"deletes the named snapshot {snapshot_id}")
+            del self._contents[snapshot_id]
 
     def recover(self, node_id: NodeId, incarnation: int) -> Restored:
         """Return the state from which a node starts, and delete all but the current snapshot."""

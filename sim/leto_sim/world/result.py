@@ -34,6 +34,7 @@ class PropertyViolated(Exception):
         node: str | None = None,
         evidence: Callable[[], Evidence] = Evidence,
     ) -> None:
+        """Store the violation. `node` names the responsible node, if there is a single one."""
         super().__init__(f"{property_name}: {explanation}")
         self.property_name = property_name
         self.explanation = explanation
@@ -178,7 +179,7 @@ class SimulationFailed(AssertionError):
 
     def __init__(self, result: RunResult) -> None:
         violation = result.violation
-        assert violation is not None, "a run that failed violated something"
+        assert violation is not None, "a failed run must have a violation"
         super().__init__()
         self.result = result
         self.violation = violation

@@ -60,28 +60,28 @@ def draw_config(rng: Random) -> Config:
     """Draw Raft settings, some at extremes that make otherwise rare situations frequent."""
     share_of_extremes = rng.choice((0.15, 0.5, 0.85))
 
-    def setting(usual: SettingT, *extremes: SettingT) -> SettingT:
+    def usual_or_extreme(usual: SettingT, *extremes: SettingT) -> SettingT:
         return rng.choice(extremes) if rng.random() < share_of_extremes else usual
 
-    heartbeat_us = setting(50, 20, 100) * MS
-    election_us = heartbeat_us * setting(5, 2, 3, 10)
-    chunk_bytes = setting(256 * KIB, 7, 30)
+    heartbeat_us = usual_or_extreme(50, 20, 100) * MS
+    election_us = heartbeat_us * usual_or_extreme(5, 2, 3, 10)
+    chunk_bytes = usual_or_extreme(256 * KIB, 7, 30)
     return Config(
         election_timeout_min_us=election_us,
-        election_timeout_max_us=int(election_us * setting(2.0, 1.3, 3.0)),
+        election_timeout_max_us=int(election_us * usual_or_extreme(2.0, 1.3, 3.0)),
         heartbeat_interval_us=heartbeat_us,
-        append_bytes_max=setting(MIB, 1, 200),
-        appends_in_flight_max=setting(64, 1, 2),
-        bytes_in_flight_max=setting(8 * MIB, 1, 500),
-        uncommitted_bytes_max=setting(64 * MIB, 300, 2_000),
-        apply_bytes_max=setting(64 * KIB, 1, 300),
+        append_bytes_max=usual_or_extreme(MIB, 1, 200),
+        appends_in_flight_max=usual_or_extreme(64, 1, 2),
+        bytes_in_flight_max=usual_or_extreme(8 * MIB, 1, 500),
+        uncommitted_bytes_max=usual_or_extreme(64 * MIB, 300, 2_000),
+        apply_bytes_max=usual_or_extreme(64 * KIB, 1, 300),
         snapshot_chunk_bytes=chunk_bytes,
         # If only one chunk fits, all followers but one must wait.
-        snapshot_bytes_in_flight_max=chunk_bytes * setting(1, 3),
-        snapshot_after_entries=setting(100, 1, 3, 20, 100_000),
-        snapshot_after_bytes=setting(64 * MIB, 300, 1_000),
-        trailing_entries=setting(20, 0, 1, 5, 10_000),
-        trailing_bytes=setting(16 * MIB, 0, 300),
+        snapshot_bytes_in_flight_max=chunk_bytes * usual_or_extreme(1, 3),
+        snapshot_after_entries=usual_or_extreme(100, 1, 3, 20, 100_000),
+        snapshot_after_bytes=usual_or_extreme(64 * MIB, 300, 1_000),
+        trailing_entries=usual_or_extreme(20, 0, 1, 5, 10_000),
+        trailing_bytes=usual_or_extreme(16 * MIB, 0, 300),
         # Derived rather than drawn, so that existing seeds keep their scenarios.
         commit_delay_us=int(heartbeat_us * (share_of_extremes - 0.15)),
         log_memory_bytes=int(400 * (share_of_extremes - 0.15)),  # 0 keeps all; else 1 or 2 entries

@@ -23,9 +23,9 @@ from leto_sim.api.log_stores.store import LogStore, LogStoreBroken
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.world.durable_log import DurableState
 
-_STEPS_SHOWN: Final = 10
+_OPERATIONS_SHOWN_MAX: Final = 10
 _VALUE_CHARS_MAX: Final = 400
-_INCARNATIONS: Final = range(1 << 32)
+_VALID_INCARNATIONS: Final = range(1 << 32)
 
 
 class CheckedStore:
@@ -94,9 +94,11 @@ class CheckedStore:
         """Apply a write to the model and the store, and check what a crash now would recover."""
         self._model.apply_write(action)
         if (chunk := action.chunk) is not None:
-            known = self._received_snapshot_bytes.get(chunk.last_included, b"")
-            prefix = known[: chunk.offset] + chunk.data
-            self._received_snapshot_bytes[chunk.last_included] = max(known, prefix, key=len)
+            received_before = self._received_snapshot_bytes.get(chunk.last_included, b"")
+            received_now = received_before[: chunk.offset] + chunk.data
+            self._received_snapshot_bytes[chunk.last_included] = max(
+                received_before, received_now, key=len
+            )
         with self._record_operation(_describe_write(action)):
             self._opened_store.write(action)
         self._check_recovery_from_copy()
@@ -128,12 +130,14 @@ class CheckedStore:
 
     def read_snapshot_chunk(self, action: ReadSnapshotChunk) -> bytes:
         """Read a snapshot chunk from the store, check it against the model, and return it."""
-        data = self._model.read_snapshot_chunk(
+        expected_chunk = self._model.read_snapshot_chunk(
             action.last_included, action.offset, action.size_bytes
         )
         with self._record_operation(f"read_snapshot_chunk({action})"):
-            self._expect("the result", self._opened_store.read_snapshot_chunk(action), data)
-        return data
+            self._expect(
+                "the result", self._opened_store.read_snapshot_chunk(action), expected_chunk
+            )
+        return expected_chunk
 
     def read_entries(self, action: ReadEntries) -> tuple[Entry, ...]:
         """Return entries from the store; they must be a non-empty prefix of the model's."""
@@ -145,7 +149,7 @@ class CheckedStore:
 
     @property
     def _opened_store(self) -> LogStore:
-        assert self._store is not None, "the node has been started"
+        assert self._store is not None, "the store must be opened before it is used"
         return self._store
 
     def _check_recovery_from_copy(self) -> None:
@@ -168,10 +172,13 @@ class CheckedStore:
         (`restored.part`) is optional, but must be a prefix of the bytes that were written.
         """
         first_restored, model, snapshot = self._first_restored, self._model, self._model.snapshot
-        assert first_restored is not None, "the store has been opened"
+        assert first_restored is not None, "the store must be opened before it is checked"
         assert snapshot is not None, "the model starts with a snapshot"
         self._expect("Restored.node_id", restored.node_id, first_restored.node_id)
-        if restored.incarnation in self._incarnations or restored.incarnation not in _INCARNATIONS:
+        if (
+            restored.incarnation in self._incarnations
+            or restored.incarnation not in _VALID_INCARNATIONS
+        ):
             raise self._make_error(
                 f"Restored.incarnation is {restored.incarnation}, but must have at most 32 bits and"
                 f" differ from those of the earlier starts: {self._incarnations}"
@@ -238,9 +245,11 @@ class CheckedStore:
 
     def _make_error(self, problem: str) -> LogStoreBroken:
         """Build the error for a problem, with a list of the store's latest operations."""
-        steps = "".join(f"\n  {step}" for step in self._operation_log[-_STEPS_SHOWN:])
+        recent_operations = "".join(
+            f"\n  {operation}" for operation in self._operation_log[-_OPERATIONS_SHOWN_MAX:]
+        )
         return LogStoreBroken(
-            f"{problem}\nthe last steps of the store in {self._directory}:{steps}"
+            f"{problem}\nthe last steps of the store in {self._directory}:{recent_operations}"
         )
 
 
@@ -264,8 +273,8 @@ def _describe_entries(entries: Sequence[Entry]) -> str:
     return f"entries {entries[0].id} to {entries[-1].id}" if entries else "no entries"
 
 
-def _format_value(value: object, other: object) -> str:
-    """Format a value for an error message. For bytes, show where it differs from `other`."""
-    if isinstance(value, bytes) and isinstance(other, bytes):
-        return format_bytes(value, other)
+def _format_value(value: object, compared_with: object) -> str:
+    """Format a value for an error message. For bytes, show where the two values differ."""
+    if isinstance(value, bytes) and isinstance(compared_with, bytes):
+        return format_bytes(value, compared_with)
     return repr(value)[:_VALUE_CHARS_MAX]

@@ -56,7 +56,11 @@ class StoreCluster:
 
     def run(self) -> None:
         """Let a follower and a leader miss entries, each with and without a snapshot."""
-        episodes = [(leader, snapshot) for leader in (False, True) for snapshot in (False, True)]
+        episodes = [
+            (isolates_the_leader, with_snapshot)
+            for isolates_the_leader in (False, True)
+            for with_snapshot in (False, True)
+        ]
         self._rng.shuffle(episodes)
         for isolates_leader, takes_snapshot in episodes:
             self._run_episode(isolates_leader=isolates_leader, takes_snapshot=takes_snapshot)
@@ -109,7 +113,9 @@ class StoreCluster:
     def _propose(self, node_id: NodeId, command_count: int) -> None:
         """Propose random commands to a node, and handle all resulting events."""
         sizes = self._rng.choices(_COMMAND_SIZES, k=command_count)
-        proposals = [ev.Proposal(next(self._request_ids), self._rng.randbytes(n)) for n in sizes]
+        proposals = [
+            ev.Proposal(next(self._request_ids), self._rng.randbytes(size)) for size in sizes
+        ]
         self._deliver(node_id, ev.CommandsProposed(tuple(proposals)))
 
     def _deliver(self, node_id: NodeId, event: ev.Event) -> None:
@@ -121,7 +127,7 @@ class StoreCluster:
         """Fire the nodes' timers until the condition holds."""
         timeout_at = self._now + _TIMEOUT_US
         while not condition():
-            assert self._now < timeout_at, "the nodes run on the model, so they make progress"
+            assert self._now < timeout_at, "the cluster made no progress before the timeout"
             deadline, node_id = min(
                 (timeout_at if node.deadline is None else node.deadline, node_id)
                 for node_id, node in self._nodes.items()
@@ -156,11 +162,11 @@ class StoreCluster:
             case act.RestoreSnapshot(snapshot=snapshot):
                 store.load_snapshot(snapshot)
                 return ev.SnapshotRestored(snapshot.last_included)
-            case act.ReadSnapshotChunk(transfer=transfer, offset=offset):
-                data = store.read_snapshot_chunk(action)
-                return ev.SnapshotChunkRead(transfer=transfer, offset=offset, data=data)
-            case act.ReadEntries(read=read):
-                return ev.EntriesRead(read, store.read_entries(action))
+            case act.ReadSnapshotChunk(transfer=transfer_id, offset=offset):
+                chunk_bytes = store.read_snapshot_chunk(action)
+                return ev.SnapshotChunkRead(transfer=transfer_id, offset=offset, data=chunk_bytes)
+            case act.ReadEntries(read=read_id):
+                return ev.EntriesRead(read_id, store.read_entries(action))
             case act.Compact():
                 store.compact(action)
             case _:

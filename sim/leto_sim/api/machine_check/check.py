@@ -121,37 +121,50 @@ def check_machine(
         TypeError: A command is not `bytes`, or the machine is not a `Machine` and either `commands`
             is missing or `earlier` is given.
     """
-    name, factory = getattr(machine, "__name__", repr(machine)), as_class_factory(machine)
-    if factory is None and (commands is None or earlier is not None):
+    machine_name, class_factory = (
+        getattr(machine, "__name__", repr(machine)),
+        as_class_factory(machine),
+    )
+    if class_factory is None and (commands is None or earlier is not None):
         raise TypeError("a machine of bytes names no commands, and has no versions: say commands")
-    if earlier is not None and factory is not None:
-        mixed_name, versions = (
-            f"{name} with its earlier version",
-            partial(alternating_versions, factory, earlier),
+    if earlier is not None and class_factory is not None:
+        mixed_name, new_mixed_factory = (
+            f"{machine_name} with its earlier version",
+            partial(alternating_versions, class_factory, earlier),
         )
         calls = call_strategy(earlier, since=CommandTable(earlier()).version)
-        tried, _ = _check_without_cluster(versions, mixed_name, calls, examples, watches=False)
-        call_text = f"{name}, earlier=..."
-        _check_in_clusters(
-            versions(), mixed_name, call_text, _unique_commands(tried), seeds, events, level
+        tried_lists, _ = _check_without_cluster(
+            new_mixed_factory, mixed_name, calls, examples, watches=False
         )
-    if commands is None and factory is not None:
-        commands = call_strategy(factory)
+        call_text = f"{machine_name}, earlier=..."
+        _check_in_clusters(
+            new_mixed_factory(),
+            mixed_name,
+            call_text,
+            _unique_commands(tried_lists),
+            seeds,
+            events,
+            level,
+        )
+    if commands is None and class_factory is not None:
+        commands = call_strategy(class_factory)
     assert commands is not None, "missing commands were generated or rejected above"
     machine = as_bytes_factory(machine)
     strategy = _as_strategy(commands)
-    tried, skipped = _check_without_cluster(
-        lambda: machine, name, strategy, examples, watches=watches_calls
+    tried_lists, skipped = _check_without_cluster(
+        lambda: machine, machine_name, strategy, examples, watches=watches_calls
     )
     # Each snapshot (one per command, plus the first) is restored into a new and a used machine.
-    simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried)
+    simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried_lists)
     if isinstance(commands, SearchStrategy):  # in clusters, reuse the commands already tried
         simplest = find(commands, lambda _: True, settings=settings(database=None))
-        commands = _unique_commands([[simplest], *tried])
-    call_text = f"{name}, ..."
-    runs = _check_in_clusters(machine, name, call_text, commands, seeds, events, level, invariants)
+        commands = _unique_commands([[simplest], *tried_lists])
+    call_text = f"{machine_name}, ..."
+    runs = _check_in_clusters(
+        machine, machine_name, call_text, commands, seeds, events, level, invariants
+    )
     return MachineReport(
-        lists=len(tried),
+        lists=len(tried_lists),
         runs=len(runs),
         events=sum(run.events for run in runs),
         commits=sum(run.commits for run in runs),
@@ -164,7 +177,7 @@ def _unique_commands(lists: Iterable[Sequence[bytes]]) -> Sequence[bytes]:
 
 
 def _check_in_clusters(
-    machine: Factory,
+    factory: Factory,
     name: str,
     call_text: str,
     commands: Sequence[bytes] | Callable[[Random], bytes],
@@ -181,7 +194,7 @@ def _check_in_clusters(
     runs: list[RunResult] = []
     for seed in seeds:
         run = simulate(
-            machine,
+            factory,
             level=level,
             seed=seed,
             nodes=_NODES[seed % len(_NODES)],
@@ -222,14 +235,14 @@ def _check_without_cluster(
     Raises:
         MachineBroken: A list has revealed a failure. The error has the shortest such list.
     """
-    tried: list[Sequence[bytes]] = []
+    tried_lists: list[Sequence[bytes]] = []
     findings: list[Finding] = []  # keep all of them, because a failure may be flaky
     location = locate_factory(new_factory())
     with HashSeedProcesses(location) as subprocesses:
 
         def reveals_failure(commands: Sequence[bytes]) -> bool:
             """Record a list, test it here and in subprocesses, and return whether it failed."""
-            tried.append(commands)
+            tried_lists.append(commands)
             subprocesses.send(tuple(commands))  # they run in parallel with this process
             try:
                 try:
@@ -250,19 +263,19 @@ def _check_without_cluster(
             deadline=None,
             suppress_health_check=list(HealthCheck),
         )
-        lists = st.lists(strategy, max_size=COMMANDS_MAX)
+        command_lists = st.lists(strategy, max_size=COMMANDS_MAX)
         with suppress(NoSuchExample, Flaky):
-            find(lists, reveals_failure, settings=search_settings)
+            find(command_lists, reveals_failure, settings=search_settings)
     if findings:
         shortest = min(findings, key=lambda finding: finding.size)
         raise MachineBroken(shortest.render(name), finding=shortest)
     if subprocesses.is_ready:
-        return tried, ()
+        return tried_lists, ()
     if location is None:
-        return tried, (f"other hash seeds: {name} has no name in a module",)
+        return tried_lists, (f"other hash seeds: {name} has no name in a module",)
     reason = f"other processes cannot load {name} (the standard error says why)"
     warnings.warn(f"{reason}, so this test cannot see what depends on hash seeds", stacklevel=3)
-    return tried, (f"other hash seeds: {reason}",)
+    return tried_lists, (f"other hash seeds: {reason}",)
 
 
 def _as_strategy(commands: Commands) -> SearchStrategy[bytes]:

@@ -44,18 +44,24 @@ def as_class_factory(factory: AnyFactory) -> ClassFactory | None:
 
 
 def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchStrategy[bytes]:
-    """Return a strategy for encoded calls of the public commands, as of version `since`."""
+    """Return a strategy for encoded calls of the public commands that exist in version `since`.
+
+    If `since` is None, include the commands of all versions of the state machine.
+    """
     table = CommandTable(factory())
-    names = public_commands(table, since)
-    if not names:
+    command_names = public_commands(table, since)
+    if not command_names:
         raise ValueError(f"{type(factory()).__name__} has no @command that could be tried")
-    return st.one_of([_command_call_strategy(table, name) for name in names])
+    return st.one_of(
+        [_command_call_strategy(table, command_name) for command_name in command_names]
+    )
 
 
 def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[bytes]:
     """Return a strategy for encoded calls of one command, with arguments of its declared types."""
     arguments = {
-        key: _value_strategy(annotation) for key, annotation in table.parameters(name).items()
+        parameter: _value_strategy(annotation)
+        for parameter, annotation in table.parameters(name).items()
     }
 
     def encode_call(values: Mapping[str, object]) -> bytes | None:
@@ -94,10 +100,10 @@ class MixedVersionMachine(BytesAdapter):
         A line is `[field path, value]`, with a third item if the field still has its initial value.
         Such a line is ignored unless both versions have the field.
         """
-        return line_items[0] in self._common_fields or len(line_items) == _UNMARKED_LENGTH
+        return line_items[0] in self._common_fields or len(line_items) == _CHANGED_FIELD_LINE_ITEMS
 
 
-_UNMARKED_LENGTH: Final = 2
+_CHANGED_FIELD_LINE_ITEMS: Final = 2
 
 
 def alternating_versions(newer: ClassFactory, earlier: ClassFactory) -> Factory:

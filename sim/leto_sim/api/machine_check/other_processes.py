@@ -55,27 +55,32 @@ class FactoryLocation:
             factory = resolve_name(f"{self.module}:{self.name}")
         except (ImportError, AttributeError):
             spec = spec_from_file_location("leto_sim_checked", self.file)
-            assert spec is not None, self.file
-            assert spec.loader is not None, self.file
+            assert spec is not None, f"cannot import {self.file}"
+            assert spec.loader is not None, f"no loader for {self.file}"
             module = sys.modules[spec.name] = module_from_spec(spec)
             spec.loader.exec_module(module)
             factory = attrgetter(self.name)(module)
         return as_bytes_factory(cast("AnyFactory", factory))
 
 
-def locate_factory(machine: Factory) -> FactoryLocation | None:
+def locate_factory(factory: Factory) -> FactoryLocation | None:
     """Return where a subprocess can import the factory, or None if it cannot.
 
     A `<` in a qualified name, as in `<lambda>` or `<locals>`, marks an object that cannot be
     imported. Also return None inside such a subprocess, so that it starts none of its own.
     """
-    name = getattr(machine, "__qualname__", "<")
-    module = getattr(machine, "__module__", "__main__")
+    qualified_name = getattr(factory, "__qualname__", "<")
+    module = getattr(factory, "__module__", "__main__")
     file = getattr(sys.modules.get(module), "__file__", None)
     # Importing a script (`__main__`) would run it again.
-    if "<" in name or module == "__main__" or file is None or _SUBPROCESS_ENV_VAR in os.environ:
+    if (
+        "<" in qualified_name
+        or module == "__main__"
+        or file is None
+        or _SUBPROCESS_ENV_VAR in os.environ
+    ):
         return None
-    return FactoryLocation(module, str(Path(file).resolve()), name, _is_django_set_up())
+    return FactoryLocation(module, str(Path(file).resolve()), qualified_name, _is_django_set_up())
 
 
 def _is_django_set_up() -> bool:
@@ -125,15 +130,15 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
         `expected` has the result and the machine's content after each of `commands`. `responses`
         has, for each subprocess, the same list, or an error text, or None if it has exited.
         """
-        where = " in a process of another hash seed"
-        for seed, steps in zip(HASH_SEEDS, responses, strict=True):
-            if not isinstance(steps, list):
-                explanation = f"{steps or 'the machine ends'}{where}"
+        location_text = " in a process of another hash seed"
+        for seed, response in zip(HASH_SEEDS, responses, strict=True):
+            if not isinstance(response, list):
+                explanation = f"{response or 'the machine exits'}{location_text}"
                 raise RuleBroken(
                     Finding(rule=WELL_BEHAVED, what=explanation, commands=tuple(commands))
                 )
-            hint = f"{where} (does it iterate over a set?)"
-            compare_steps(commands, expected, steps, f"PYTHONHASHSEED={seed}", where=hint)
+            hint = f"{location_text} (does it iterate over a set?)"
+            compare_steps(commands, expected, response, f"PYTHONHASHSEED={seed}", where=hint)
 
 
 def _start_process(hash_seed: int) -> subprocess.Popen[bytes]:
@@ -153,23 +158,23 @@ def _start_process(hash_seed: int) -> subprocess.Popen[bytes]:
 
 
 def serve(requests: IO[bytes], responses: IO[bytes]) -> None:
-    """Run a subprocess's main loop: load the machine, then try each list of commands.
+    """Run a subprocess's main loop: load the machine's factory, then try each list of commands.
 
-    The first request is a `FactoryLocation`. Each later one is answered with the steps of a new
-    machine, or with an error text.
+    The first request is a `FactoryLocation`. Each later one is a list of commands. The response to
+    it has a new machine's result and state after each command, or is an error text.
     """
-    machine: Factory | None = None
+    factory: Factory | None = None
     while True:
         try:
             request = pickle.load(requests)  # noqa: S301 - sent by our parent process
         except EOFError:
             return
         response: object = True
-        if machine is None:
-            machine = request.load()
+        if factory is None:
+            factory = request.load()
         else:
             try:
-                response = list(Trial(machine, request, watches_calls=False).steps(machine()))
+                response = list(Trial(factory, request, watches_calls=False).steps(factory()))
             except RuleBroken as broken:
                 response = str(broken)
         pickle.dump(response, responses)

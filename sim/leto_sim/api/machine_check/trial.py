@@ -1,7 +1,9 @@
 """A trial: commands applied to a state machine, with a snapshot and restore after each one.
 
-It needs no cluster, so it is fast enough for shrinking. Its time is quadratic in the length of the
-list.
+A `Step` is one command's result with the state after it, and a `Finding` describes a failure.
+
+A trial needs no cluster, so it is fast enough for shrinking. Its time is quadratic in the length of
+the list.
 """
 
 import gc
@@ -29,7 +31,7 @@ _PURE_TIME_FUNCTIONS: Final = frozenset({"asctime", "mktime", "strftime", "struc
 _CLOCK_METHODS: Final = frozenset(
     {"datetime.now", "datetime.utcnow", "date.today", "datetime.today"}
 )
-_SHARED_GENERATOR: object = getattr(random, "_inst")  # noqa: B009 - the generator behind random.random()
+_GLOBAL_RANDOM_GENERATOR: object = getattr(random, "_inst")  # noqa: B009 - the generator behind random.random()
 
 Factory = Callable[[], StateMachine]
 ResultT = TypeVar("ResultT")
@@ -62,7 +64,11 @@ class Finding:
         return len(commands), sum(map(len, commands)), len(self.used_by)
 
     def render(self, name: str) -> str:
-        """Format the finding for display, with `name` as the machine's name."""
+        """Format the failure for display: its description, its commands, and the differing values.
+
+        `name` is the state machine's name. `sides` has a label and a value for each of the two
+        machines that disagree, and `used_by` the commands that one had applied before the restore.
+        """
         lines = [f"{name}: {self.what}", f"  broken: {self.rule}", ""]
         omitted_count = max(0, len(self.commands) - _LISTED_COMMANDS_MAX)
         if omitted_count:
@@ -73,16 +79,18 @@ class Finding:
             if position == self.restored_after:
                 lines.append("       -- snapshot, and restore elsewhere --")
         if self.used_by:
-            before = ", ".join(
+            earlier_commands = ", ".join(
                 format_bytes(command) for command in self.used_by[-_LISTED_COMMANDS_MAX:]
             )
-            lines.append(f"\n  before it was restored, the used machine had applied {before}")
+            lines.append(
+                f"\n  before it was restored, the used machine had applied {earlier_commands}"
+            )
         if self.sides:
             width = max(len(label) for label, _ in self.sides) + 2
             contents = [content for _, content in self.sides]
             lines.append("")
-            for (label, content), other in zip(self.sides, reversed(contents), strict=True):
-                lines.append(f"  {label:<{width}}{format_bytes(content, other)}")
+            for (label, content), other_content in zip(self.sides, reversed(contents), strict=True):
+                lines.append(f"  {label:<{width}}{format_bytes(content, other_content)}")
         return "\n".join(lines)
 
 
@@ -120,18 +128,23 @@ def compare_steps(
     A step is one command's result, with the machine's content afterwards. `restored_after` is the
     number of commands before that restore, or None if there was none.
     """
-    first = restored_after or 0
-    for position, (ours, theirs) in enumerate(zip(expected[first:], steps, strict=True), first):
-        if position > first and theirs.result != ours.result:
-            difference, sides = "returns another result", (ours.result, theirs.result)
-        elif theirs.content != ours.content:
-            difference, sides = "leads to another content", (ours.content, theirs.content)
+    first_position = restored_after or 0
+    for position, (expected_step, actual_step) in enumerate(
+        zip(expected[first_position:], steps, strict=True), first_position
+    ):
+        if position > first_position and actual_step.result != expected_step.result:
+            difference, sides = "returns another result", (expected_step.result, actual_step.result)
+        elif actual_step.content != expected_step.content:
+            difference, sides = (
+                "leads to another content",
+                (expected_step.content, actual_step.content),
+            )
         else:
             continue
         first_action = "making a machine" if restored_after is None else "restore()"
         finding = Finding(
             rule=DETERMINISTIC if restored_after is None else RESTORE_ROUND_TRIPS,
-            what=f"{first_action if position == first else f'command {position}'} {difference}{where}",
+            what=f"{first_action if position == first_position else f'command {position}'} {difference}{where}",
             commands=tuple(commands[:position]),
             restored_after=restored_after,
             sides=(("the machine", sides[0]), (label, sides[1])),
@@ -156,8 +169,8 @@ class Trial:
         expected: list[Step] = []
         for position, step in enumerate(self.steps(machine)):
             expected.append(step)
-            if (again := self._content(machine, position)) != step.content:
-                sides = (("once", step.content), ("again", again))
+            if (second_content := self._content(machine, position)) != step.content:
+                sides = (("once", step.content), ("again", second_content))
                 description = "two snapshots at the same place differ"
                 raise self._make_error(DETERMINISTIC, description, position, sides)
         # Detecting impure calls is the slowest part, and once is enough.
@@ -173,11 +186,11 @@ class Trial:
         compare_steps(self._commands, expected, self.steps(self._machine()), "another machine")
         for position in range(len(expected)):
             self._check_after_restore(expected, self._machine(), position, "a new machine")
-        used = self._machine()
-        deque(self.steps(used), maxlen=0)
+        used_machine = self._machine()
+        deque(self.steps(used_machine), maxlen=0)
         try:
             for position in range(len(expected)):
-                self._check_after_restore(expected, used, position, "a used machine")
+                self._check_after_restore(expected, used_machine, position, "a used machine")
         except RuleBroken as broken:
             raise RuleBroken(attrs.evolve(broken.finding, used_by=self._commands)) from broken
 
@@ -186,7 +199,7 @@ class Trial:
 
         The first item is the state before any of them. Raise `RuleBroken` if `apply` misbehaves.
         """
-        yield self._capture_step(b"", machine, after)
+        yield self._capture_result_and_state(b"", machine, after)
         for position, command in enumerate(self._commands[after:], after + 1):
             apply = partial(
                 self._call_for_bytes, "apply()", position, partial(machine.apply, command)
@@ -196,18 +209,20 @@ class Trial:
             )
             if impure_call is not None:
                 raise self._make_error(PURE, f"apply() calls {impure_call}", position)
-            yield self._capture_step(result, machine, position)
+            yield self._capture_result_and_state(result, machine, position)
 
     def _check_after_restore(
         self, expected: Sequence[Step], machine: StateMachine, after: int, label: str
     ) -> None:
         """Restore the snapshot taken after `after` commands, and compare the remaining steps."""
-        content = expected[after].snapshot
-        self._call_checked(f"restore({content!r})", after, partial(machine.restore, content))
+        snapshot = expected[after].snapshot
+        self._call_checked(f"restore({snapshot!r})", after, partial(machine.restore, snapshot))
         steps = self.steps(machine, after)
         compare_steps(self._commands, expected, steps, f"{label}, restored", restored_after=after)
 
-    def _capture_step(self, result: bytes, machine: StateMachine, position: int) -> Step:
+    def _capture_result_and_state(
+        self, result: bytes, machine: StateMachine, position: int
+    ) -> Step:
         """Return a command's result together with the machine's current content and snapshot.
 
         `position` is the number of commands applied so far, for error reports. The content is what
@@ -287,14 +302,14 @@ def call_detecting_impurity(function: Callable[[], ResultT]) -> tuple[ResultT, s
 
 def _impure_call_name(called: object) -> str | None:
     """Return the name of a C function if it reads a clock or a random source, else None."""
-    name = getattr(called, "__name__", "")
+    function_name = getattr(called, "__name__", "")
     module = getattr(called, "__module__", None)
-    if module == "time" and name not in _PURE_TIME_FUNCTIONS:
-        return f"time.{name}"
-    if module in {"posix", "nt"} and name == "urandom":
+    if module == "time" and function_name not in _PURE_TIME_FUNCTIONS:
+        return f"time.{function_name}"
+    if module in {"posix", "nt"} and function_name == "urandom":
         return "os.urandom"
-    qualified = getattr(called, "__qualname__", "")
-    if qualified in _CLOCK_METHODS:
-        return str(qualified)
-    is_shared = getattr(called, "__self__", None) is _SHARED_GENERATOR
-    return "the module random" if is_shared else None
+    qualified_name = getattr(called, "__qualname__", "")
+    if qualified_name in _CLOCK_METHODS:
+        return str(qualified_name)
+    uses_global_generator = getattr(called, "__self__", None) is _GLOBAL_RANDOM_GENERATOR
+    return "the module random" if uses_global_generator else None

@@ -41,10 +41,10 @@ def install_fakes() -> Generator[None]:
         return
     _Installed.is_active = True
     try:
-        with patch_everywhere(_all_fakes), system.simulated_uuids(), ExitStack() as methods:
+        with patch_everywhere(_all_fakes), system.simulated_uuids(), ExitStack() as method_patches:
             for module in _MODULES:
-                for cls, name, method in module.METHODS:
-                    methods.enter_context(patch_method(cls, name, method))
+                for cls, method_name, method in module.METHODS:
+                    method_patches.enter_context(patch_method(cls, method_name, method))
             yield
     finally:
         _Installed.is_active = False

@@ -17,6 +17,7 @@ _MONOTONIC_CLOCKS: Final = ("monotonic", "perf_counter", "process_time", "thread
 
 
 def _sleep(_process: "Process", seconds: float) -> None:
+    """Implement `time.sleep` in simulated time."""
     if seconds < 0:
         raise ValueError("sleep length must be non-negative")
     if thread := current_thread():
@@ -43,17 +44,18 @@ def _asctime(process: "Process", time_tuple: time.struct_time | None = None) -> 
 def _strftime(
     process: "Process", time_format: str, time_tuple: time.struct_time | None = None
 ) -> Any:
+    """Implement `time.strftime`, which formats the simulated time if no time is given."""
     return call_real(time.strftime, time_format, time_tuple or _localtime(process))
 
 
 def _patch_datetime(name: str) -> MethodPatch:
     """Return a patch for `datetime.now` or `datetime.utcnow` that uses simulated time."""
-    real = vars(dt.datetime)[name]
+    real_method = vars(dt.datetime)[name]
 
     def now(cls: type[dt.datetime], *arguments: Any, **options: Any) -> object:
         process = current_process()
         if process is None:
-            return real.__get__(None, cls)(*arguments, **options)
+            return real_method.__get__(None, cls)(*arguments, **options)
         if name == "utcnow":
             return cls.fromtimestamp(process.unix_us / 1e6, dt.UTC).replace(tzinfo=None)
         return cls.fromtimestamp(process.unix_us / 1e6, *arguments, **options)

@@ -31,6 +31,7 @@ class Fake:
         self._needs_disk = needs_disk
 
     def __call__(self, *arguments: Any, **options: Any) -> Any:
+        """Call the simulated version if a simulated process is calling, and else the real one."""
         process = current_process()
         if process is None or (self._needs_disk and process.disk is None):
             return self.real(*arguments, **options)
@@ -80,22 +81,29 @@ def fakes_of(
     module: object, functions: Mapping[str, Function], *, needs_disk: bool = False
 ) -> Iterator[Fake]:
     """Yield a fake for each of the named functions that `module` has on this platform."""
-    for name, simulated in functions.items():
-        if hasattr(module, name):
-            yield Fake(getattr(module, name), simulated, needs_disk=needs_disk)
+    for function_name, simulated in functions.items():
+        if hasattr(module, function_name):
+            yield Fake(getattr(module, function_name), simulated, needs_disk=needs_disk)
 
 
 def fake_method(cls: type, name: str, simulated: Function) -> MethodPatch:
-    """Return a patch that runs `simulated(process, real, self, ...)` in a simulated program."""
-    real = getattr(cls, name)
+    """Return a patch for a method: in a simulated program it calls `simulated` instead.
+
+    `simulated` gets the calling process, the real method, and the method's own arguments.
+    """
+    real_method = getattr(cls, name)
 
     def method(*arguments: Any, **options: Any) -> Any:
         process = current_process()
         if process is None:
-            return real(*arguments, **options)
-        return simulated(process, real, *arguments, **options)
+            return real_method(*arguments, **options)
+        return simulated(process, real_method, *arguments, **options)
 
-    return cls, name, staticmethod(method) if name == "__new__" else update_wrapper(method, real)
+    return (
+        cls,
+        name,
+        staticmethod(method) if name == "__new__" else update_wrapper(method, real_method),
+    )
 
 
 def call_real(function: Function, *arguments: Any, **options: Any) -> Any:

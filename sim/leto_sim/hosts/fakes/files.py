@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 if sys.platform != "win32":
     import fcntl
 
-_SYNCING_WRITES: Final = getattr(os, "RWF_DSYNC", 0) | getattr(os, "RWF_SYNC", 0)
+_SYNC_WRITE_FLAGS: Final = getattr(os, "RWF_DSYNC", 0) | getattr(os, "RWF_SYNC", 0)
 _BLOCK_BYTES: Final = 4_096
 _BLOCKS: Final = 1 << 24
 _INODES: Final = 1 << 20
@@ -67,6 +67,7 @@ def _write(process: "Process", descriptor: int, data: Any) -> Any:
 
 
 def _pwrite(process: "Process", descriptor: int, data: Any, offset: int) -> int:
+    """Implement `os.pwrite`: raise any injected disk error, or else do the real write."""
     _disk(process).check_write(descriptor, offset + memoryview(data).nbytes)
     written: int = call_real(os.pwrite, descriptor, data, offset)
     return written
@@ -77,7 +78,7 @@ def _pwritev(
 ) -> int:
     """Implement `os.pwritev`, and sync the written range if `flags` request that."""
     written = _pwrite(process, descriptor, b"".join(buffers), offset)
-    if flags & _SYNCING_WRITES:
+    if flags & _SYNC_WRITE_FLAGS:
         _disk(process).sync(descriptor, range(offset, offset + written))
     return written
 

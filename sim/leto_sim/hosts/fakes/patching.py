@@ -57,12 +57,17 @@ class _BindingCache:
 
 
 @contextmanager
-def patch_everywhere(find: Callable[[], Sequence[Replacement]]) -> Generator[None]:
-    """Install the replacements that `find` returns in all loaded code, within the block."""
+def patch_everywhere(find_replacements: Callable[[], Sequence[Replacement]]) -> Generator[None]:
+    """Install the replacements from `find_replacements` in all loaded code, within the block.
+
+    The slow search for references is repeated only if modules were imported since the last one.
+    """
     modules_fingerprint = len(sys.modules), next(reversed(sys.modules.values()))
     if _BindingCache.modules != modules_fingerprint:
         gc.unfreeze()  # objects frozen by a Leto node in this process would be invisible
-        _BindingCache.replacements = {id(replacement.real): replacement for replacement in find()}
+        _BindingCache.replacements = {
+            id(replacement.real): replacement for replacement in find_replacements()
+        }
         _BindingCache.bindings = list(_find_bindings(_BindingCache.replacements))
         _BindingCache.modules = modules_fingerprint
     replacements, bindings, loaded_before = (
@@ -81,8 +86,8 @@ def patch_everywhere(find: Callable[[], Sequence[Replacement]]) -> Generator[Non
             id(replacement): replacement.real for replacement in replacements.values()
         }
         # Modules imported in the block got the replacements.
-        for name in sys.modules.keys() - loaded_before:
-            module_globals = vars(sys.modules[name])
+        for module_name in sys.modules.keys() - loaded_before:
+            module_globals = vars(sys.modules[module_name])
             module_globals.update(
                 {
                     key: real_by_replacement_id[id(value)]
@@ -128,22 +133,22 @@ def _find_bindings(replacements: Mapping[int, Replacement]) -> Iterator[_Binding
 
 def _type_dict(cls: type) -> dict[str, Any]:
     """Return the mutable dict behind the read-only proxy `vars(cls)`."""
-    names: dict[str, Any] = gc.get_referents(vars(cls))[0]
-    return names
+    attributes: dict[str, Any] = gc.get_referents(vars(cls))[0]
+    return attributes
 
 
 @contextmanager
 def patch_method(cls: type, name: str, method: object) -> Generator[None]:
     """Replace a method of a type for the duration of the block, even of a C type."""
-    real = vars(cls).get(name)  # None if it is inherited
+    original_method = vars(cls).get(name)  # None if it is inherited
     try:
         _set_method(cls, name, method)
         yield
     finally:
-        if real is None:
+        if original_method is None:
             delattr(cls, name)
         else:
-            _set_method(cls, name, real)
+            _set_method(cls, name, original_method)
 
 
 def _set_method(cls: type, name: str, method: object) -> None:

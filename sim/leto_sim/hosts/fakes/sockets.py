@@ -44,10 +44,10 @@ def _getaddrinfo(
     flags: int = 0,
 ) -> Sequence[object]:
     """Implement `socket.getaddrinfo` for simulated hosts, which have only IPv4 addresses."""
-    name = _decode_host_name(host, ANY if flags & socket.AI_PASSIVE else LOOPBACK)
+    host_name = _decode_host_name(host, ANY if flags & socket.AI_PASSIVE else LOOPBACK)
     return [
         (socket.AF_INET, kind or socket.SOCK_STREAM, proto, "", address)
-        for address in process.sockets.resolve(name, int(port or 0))
+        for address in process.sockets.resolve(host_name, int(port or 0))
     ]
 
 
@@ -59,8 +59,12 @@ def _gethostbyname(process: "Process", name: str) -> str:
 def _gethostbyaddr(process: "Process", name: str) -> tuple[str, list[str], list[str]]:
     """Implement `socket.gethostbyaddr`: return the host's name, no aliases, and its address."""
     address = _gethostbyname(process, name)
-    names = (other.name for other in process.kernel.processes if other.sockets.host == address)
-    return next(names, "localhost" if address == LOOPBACK else name), [], [address]
+    host_names = (
+        candidate.name
+        for candidate in process.kernel.processes
+        if candidate.sockets.host == address
+    )
+    return next(host_names, "localhost" if address == LOOPBACK else name), [], [address]
 
 
 async def _leave_unresolved(
@@ -70,10 +74,17 @@ async def _leave_unresolved(
     address: tuple[Any, ...],
     **options: Any,
 ) -> Sequence[object]:
-    """Pass a name on to the socket, which resolves it without the thread that asyncio would use."""
-    name, kind = _decode_host_name(address[0], ANY), options.get("type", socket.SOCK_STREAM)
-    target = LOCAL_NAMES.get(name, name), int(address[1] or 0)
-    return [(socket.AF_INET, kind, options.get("proto", 0), "", target)]
+    """Replace asyncio's name lookup with one that passes the host name on to the socket.
+
+    The simulated socket resolves the name itself, which avoids the thread that asyncio would use.
+    The result has the format of `getaddrinfo`.
+    """
+    host_name, socket_type = (
+        _decode_host_name(address[0], ANY),
+        options.get("type", socket.SOCK_STREAM),
+    )
+    target = LOCAL_NAMES.get(host_name, host_name), int(address[1] or 0)
+    return [(socket.AF_INET, socket_type, options.get("proto", 0), "", target)]
 
 
 def _new_selector(_process: "Process", _real: Function, _cls: type) -> selectors.BaseSelector:

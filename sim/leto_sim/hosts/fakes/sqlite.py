@@ -142,15 +142,15 @@ class _SimulatedVfs:
             methods_pointer.value = ctypes.addressof(self._io_methods[methods_pointer.value])
         return code
 
-    def _write(self, address: int, data: int, size: int, offset: int) -> int:
+    def _write(self, file_address: int, buffer_address: int, size: int, offset: int) -> int:
         """Implement `xWrite`: return the code of an injected disk error, or do the real write."""
-        file = self._files[address]
+        file = self._files[file_address]
         code = _run_disk_operation(lambda disk: disk.check_write(file.path, offset + size))
-        return code or int(file.real_write(address, data, size, offset))
+        return code or int(file.real_write(file_address, buffer_address, size, offset))
 
-    def _sync(self, address: int, _flags: int) -> int:
+    def _sync(self, file_address: int, _flags: int) -> int:
         """Implement `xSync` on the simulated disk. For a new journal, also sync its directory."""
-        file = self._files[address]
+        file = self._files[file_address]
         code = _run_disk_operation(lambda disk: disk.sync(file.path))
         if code == _OK and file.needs_directory_sync:
             file.needs_directory_sync = False

@@ -73,7 +73,9 @@ def _register_at_exit(
 
 
 def _unregister_at_exit(process: "Process", function: Function) -> None:
-    process.exit_handlers[:] = [each for each in process.exit_handlers if each.func != function]
+    process.exit_handlers[:] = [
+        handler for handler in process.exit_handlers if handler.func != function
+    ]
     call_real(atexit.unregister, function)
 
 

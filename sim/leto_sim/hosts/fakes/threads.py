@@ -18,17 +18,21 @@ _HASH: Final = "_leto_hash"  # the attribute that holds the hash of a program's 
 
 
 def _init_thread(
-    process: "Process", real: Function, thread: threading.Thread, *arguments: Any, **options: Any
+    process: "Process",
+    real_init: Function,
+    thread: threading.Thread,
+    *arguments: Any,
+    **options: Any,
 ) -> None:
     """Initialize a `Thread` with a deterministic hash: the process's current thread count."""
     vars(thread)[_HASH] = len(process.threads)
-    real(thread, *arguments, **options)
+    real_init(thread, *arguments, **options)
 
 
 def _hash_thread(thread: threading.Thread) -> int:
     """Return the deterministic hash of a simulated thread, or the default hash of a real one."""
-    number: int = vars(thread).get(_HASH, object.__hash__(thread))
-    return number
+    thread_hash: int = vars(thread).get(_HASH, object.__hash__(thread))
+    return thread_hash
 
 
 def _start_thread(process: "Process", _real: Function, thread: threading.Thread) -> None:
@@ -39,15 +43,16 @@ def _start_thread(process: "Process", _real: Function, thread: threading.Thread)
 
 
 def _join_thread(
-    process: "Process", real: Function, thread: threading.Thread, timeout: float | None = None
+    process: "Process", real_join: Function, thread: threading.Thread, timeout: float | None = None
 ) -> None:
-    """Implement `Thread.join` in simulated time, or call `real` for an unsimulated thread."""
+    """Implement `Thread.join` in simulated time; for an unsimulated thread, call `real_join`."""
     target = next(
-        (other for other in reversed(process.threads) if other.real_thread is thread), None
+        (candidate for candidate in reversed(process.threads) if candidate.real_thread is thread),
+        None,
     )
     caller = current_thread()
     if target is None or caller is None or caller is target:
-        real(thread, timeout)
+        real_join(thread, timeout)
     else:
         caller.wait(lambda: target.is_done, [target.joiners], timeout)
 
@@ -67,15 +72,15 @@ class _Task(asyncio.Task[Any]):
         return self._number
 
 
-def _init_loop(process: "Process", real: Function, loop: asyncio.BaseEventLoop) -> None:
+def _init_loop(process: "Process", real_init: Function, loop: asyncio.BaseEventLoop) -> None:
     """Initialize an asyncio event loop, register it with the process, and number its tasks."""
-    real(loop)
-    numbers = count(1)
+    real_init(loop)
+    task_numbers = count(1)
 
     def new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> _Task:
-        number = next(numbers)
-        options["name"] = options.get("name") or f"Task-{number}"
-        return _Task(number, coroutine, loop=loop, **options)
+        task_number = next(task_numbers)
+        options["name"] = options.get("name") or f"Task-{task_number}"
+        return _Task(task_number, coroutine, loop=loop, **options)
 
     loop.set_task_factory(new_task)
     process.loops.append(loop)

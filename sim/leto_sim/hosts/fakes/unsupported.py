@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _SUBPROCESS: Final = "another process; run each process on a host of its own"
 _RAW_THREAD: Final = "a thread from _thread; use threading.Thread"
 _REAL_SOCKET: Final = "a real socket, created before the run; create it in the program"
-_AUDIT_EVENTS: Final = {
+_REJECTION_BY_AUDIT_EVENT: Final = {
     **dict.fromkeys(("_thread.start_joinable_thread", "_thread.start_new_thread"), _RAW_THREAD),
     **dict.fromkeys(("os.exec", "os.fork", "os.forkpty", "os.posix_spawn"), _SUBPROCESS),
     **dict.fromkeys(("os.system", "subprocess.Popen"), _SUBPROCESS),
@@ -64,9 +64,11 @@ _PACKAGES: Final = {
 
 def audit(event: str, arguments: Sequence[Any]) -> None:
     """Fail the run if an audit event shows that a simulated program is leaving the simulation."""
-    if (event in _AUDIT_EVENTS or event in _FILE_EVENTS) and (process := current_process()):
-        if event in _AUDIT_EVENTS:
-            process.reject(_AUDIT_EVENTS[event])
+    if (event in _REJECTION_BY_AUDIT_EVENT or event in _FILE_EVENTS) and (
+        process := current_process()
+    ):
+        if event in _REJECTION_BY_AUDIT_EVENT:
+            process.reject(_REJECTION_BY_AUDIT_EVENT[event])
         if process.disk is not None:
             _audit_file(process, event, arguments)
 
@@ -104,10 +106,10 @@ def _audit_file(process: "Process", event: str, arguments: Sequence[Any]) -> Non
 def _check_path(process: "Process", path: Path, *, is_mkdir: bool) -> None:
     """Fail the run if a program changes `path` outside its disk and the temporary directory."""
     assert process.disk is not None, "only processes with a simulated disk are audited"
-    allowed = (process.disk.path, process.kernel.scratch)
+    allowed_directories = (process.disk.path, process.kernel.scratch)
     is_device = path.parent == Path("/dev")
     is_harmless = is_device or "__pycache__" in path.parts or (is_mkdir and path.is_dir())
-    if not is_harmless and not any(map(path.is_relative_to, allowed)):
+    if not is_harmless and not any(map(path.is_relative_to, allowed_directories)):
         process.reject(f"a change to {path}; keep files in the host's own directory")
 
 
@@ -130,11 +132,11 @@ def _set_timer(process: "Process", timer: int, *_seconds: float) -> tuple[float,
     return 0.0, 0.0
 
 
-def _flush_map(process: "Process", real: Function, *arguments: object) -> object:
+def _flush_map(process: "Process", real_flush: Function, *arguments: object) -> object:
     """Implement `mmap.flush`, which fails the run on a simulated disk."""
     if process.disk is not None:
         process.reject("mmap.flush; call os.fsync on the mapped file")
-    return real(*arguments)
+    return real_flush(*arguments)
 
 
 def extension_fakes() -> Iterator[Fake]:
@@ -163,14 +165,19 @@ class _PackageBlocker(MetaPathFinder):
 @contextmanager
 def block_unsupported_packages() -> Generator[None]:
     """Make programs fail to import the packages that cannot be simulated, within the block."""
-    names = [name for name in sys.modules if name.partition(".")[0] in _PACKAGES]
-    hidden, blocker = {name: sys.modules.pop(name) for name in names}, _PackageBlocker()
+    module_names = [
+        module_name for module_name in sys.modules if module_name.partition(".")[0] in _PACKAGES
+    ]
+    hidden_modules, blocker = (
+        {module_name: sys.modules.pop(module_name) for module_name in module_names},
+        _PackageBlocker(),
+    )
     sys.meta_path.insert(0, blocker)
     try:
         yield
     finally:
         sys.meta_path.remove(blocker)
-        sys.modules.update(hidden)
+        sys.modules.update(hidden_modules)
 
 
 FAKES: Final = [

@@ -39,7 +39,7 @@ _adopted_packages: Final[set[str]] = set()
 
 
 def is_user_module(name: str) -> bool:
-    """Return whether the loaded module `name` is the user's code, not an installed package.
+    """Return whether a loaded module is the user's code, and not an installed package.
 
     A package in `_adopted_packages` is installed, but is treated as the user's code.
     """

@@ -38,12 +38,12 @@ class Settings:
     def restore(self, current: "Settings") -> None:
         """Put these settings into effect, changing only what differs from the `current` ones."""
         if current.environment != self.environment:
-            wanted = {
+            wanted_environment = {
                 os.fsdecode(key): os.fsdecode(value) for key, value in self.environment.items()
             }
-            for name in os.environ.keys() - wanted.keys():
+            for name in os.environ.keys() - wanted_environment.keys():
                 del os.environ[name]
-            os.environ.update(wanted)
+            os.environ.update(wanted_environment)
         sys.path[:], sys.argv[:] = self.path, self.arguments
         logging.root.manager.disable = self.disabled
         if current.loggers != self.loggers:
@@ -60,5 +60,5 @@ _NEW_LOGGER: Final = (logging.NOTSET, True, False, (), ())
 
 def _raw_environment() -> Mapping[Any, Any]:
     """Return the dict behind `os.environ`, to avoid decoding each key and value."""
-    data: Mapping[Any, Any] = vars(os.environ)["_data"]
-    return data
+    encoded_variables: Mapping[Any, Any] = vars(os.environ)["_data"]
+    return encoded_variables

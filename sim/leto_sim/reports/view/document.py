@@ -1,7 +1,6 @@
-"""The conversion of a recorded run to JSON and an HTML page. A moment is one trace line.
+"""The conversion of a recorded run to JSON and an HTML page. A moment is one line of the trace.
 
-A moment is one line of the trace. Moments are stored as parallel arrays, and all other keys refer
-to a moment by its position:
+Moments are stored as parallel arrays, and all other keys refer to a moment by its position:
 
     run        the seed, level, verdict and counts
     names      the nodes, in the order of their columns
@@ -100,14 +99,18 @@ def build_document(
 
 def _column_of(text: str, columns: Mapping[str, int]) -> int:
     """Return the column of a trace line, from the name with which it starts."""
-    first = text.partition(" ")[0]
-    return _WORLD_COLUMN if first == _WORLD_EVENT_PREFIX else columns.get(first, _CLIENT_COLUMN)
+    first_word = text.partition(" ")[0]
+    return (
+        _WORLD_COLUMN
+        if first_word == _WORLD_EVENT_PREFIX
+        else columns.get(first_word, _CLIENT_COLUMN)
+    )
 
 
-def _strip_node_name(text: str, names: Sequence[str]) -> str:
+def _strip_node_name(text: str, node_names: Sequence[str]) -> str:
     """Remove the leading node name or `*` from a trace line, because its column shows that."""
-    first, _, rest = text.partition(" ")
-    return rest if first in names or first == _WORLD_EVENT_PREFIX else text
+    first_word, _, rest = text.partition(" ")
+    return rest if first_word in node_names or first_word == _WORLD_EVENT_PREFIX else text
 
 
 def _encode_messages(recording: Recording, columns: Mapping[str, int]) -> Iterator[Json]:
@@ -141,11 +144,11 @@ def _encode_operations(
     index of a trace line.
     """
     times = [moment.time_us for moment in recording.moments]
-    last = len(times) - 1
+    last_moment = len(times) - 1
     for operation in operations if times else ():
         ended_us = operation.given_up_us if operation.returned_us is None else operation.returned_us
-        started = min(bisect_left(times, operation.invoked_us), last)
-        ended = last if ended_us is None else max(bisect_right(times, ended_us) - 1, started)
+        started = min(bisect_left(times, operation.invoked_us), last_moment)
+        ended = last_moment if ended_us is None else max(bisect_right(times, ended_us) - 1, started)
         yield [
             operation.client,
             operation.text,
@@ -175,14 +178,14 @@ _RESOURCES: Final = files("leto_sim.reports.view")
 
 def render_page(document: Mapping[str, Json]) -> str:
     """Return a self-contained HTML page with the styles, the scripts and the document."""
-    data = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
+    document_json = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
     # Client bytes that are not UTF-8 appear as lone surrogates; write them as JSON escapes.
-    data = data.encode("utf-8", "backslashreplace").decode()
+    document_json = document_json.encode("utf-8", "backslashreplace").decode()
     parts = {
         "@@STYLE@@": _read_resource("common.css") + _read_resource("page.css"),
         "@@PROGRAM@@": "\n".join(_read_resource("program", f"{part}.js") for part in SCRIPT_NAMES),
         # Escape `<`, so that no text in the run can close the script element.
-        "@@RUN@@": data.replace("<", "\\u003c"),
+        "@@RUN@@": document_json.replace("<", "\\u003c"),
     }
     page = _read_resource("page.html")
     for placeholder, part in parts.items():

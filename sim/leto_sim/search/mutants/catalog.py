@@ -99,10 +99,10 @@ class MutantCatalog:
             shutil.copytree(self.root / package, target / package, ignore=_build_artifacts)
         for mismatch in _find_mismatches(target, bug):
             raise MutantError(mismatch)
-        for change in bug.description.replacements:
-            file = target / change.file
+        for replacement in bug.description.replacements:
+            file = target / replacement.file
             text = file.read_text(encoding="utf-8")
-            file.write_text(text.replace(change.old, change.new), encoding="utf-8")
+            file.write_text(text.replace(replacement.old, replacement.new), encoding="utf-8")
             for cached in file.parent.glob(f"__pycache__/{file.stem}.*"):
                 cached.unlink()
 
@@ -115,27 +115,29 @@ def read_catalog(folder: Path) -> MutantCatalog:
     """
     path = folder / SETTINGS
     if not path.is_file():
-        raise MutantError(f"{folder} has no {SETTINGS}: no planted bugs live there")
+        raise MutantError(f"{folder} has no {SETTINGS}: it is not a folder of planted bugs")
     settings = _read_toml(path, Settings)
     levels = {name: attrs.evolve(level, name=name) for name, level in settings.levels.items()}
-    bugs: list[Mutant] = []
+    mutants: list[Mutant] = []
     for file in sorted(file for file in folder.rglob("*.toml") if file.name != SETTINGS):
-        bug = _read_toml(file, MutantSpec)
-        if bug.level not in settings.levels:
-            raise MutantError(f"{file}: there is no level {bug.level!r} in {SETTINGS}")
-        level = levels[bug.level]
+        spec = _read_toml(file, MutantSpec)
+        if spec.level not in settings.levels:
+            raise MutantError(f"{file}: there is no level {spec.level!r} in {SETTINGS}")
+        level = levels[spec.level]
         level = attrs.evolve(
-            level, nodes=bug.nodes or level.nodes, events=bug.events or level.events
+            level, nodes=spec.nodes or level.nodes, events=spec.events or level.events
         )
         covering = tuple(
-            other
-            for other in levels.values()
-            if other.name != bug.level
-            and any(change.file.startswith(other.covers) for change in bug.replacements)
+            other_level
+            for other_level in levels.values()
+            if other_level.name != spec.level
+            and any(change.file.startswith(other_level.covers) for change in spec.replacements)
         )
-        bugs.append(Mutant(name=file.stem, description=bug, level=level, covering_levels=covering))
+        mutants.append(
+            Mutant(name=file.stem, description=spec, level=level, covering_levels=covering)
+        )
     root = (folder / settings.root).resolve()
-    return MutantCatalog(root=root, packages=settings.packages, mutants=tuple(bugs))
+    return MutantCatalog(root=root, packages=settings.packages, mutants=tuple(mutants))
 
 
 def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:
@@ -160,11 +162,11 @@ def _build_artifacts(_folder: str, names: list[str]) -> set[str]:
     return {name for name in compiled if name.partition(".")[0] in sources}
 
 
-def _find_mismatches(root: Path, bug: Mutant) -> Iterator[str]:
+def _find_mismatches(root: Path, mutant: Mutant) -> Iterator[str]:
     """Yield a message for each replacement whose old text does not occur exactly once."""
-    for change in bug.description.replacements:
-        file = root / change.file
+    for replacement in mutant.description.replacements:
+        file = root / replacement.file
         if not file.is_file():
-            yield f"{bug.name}: there is no {change.file}"
-        elif (count := file.read_text(encoding="utf-8").count(change.old)) != 1:
-            yield f"{bug.name}: a text occurs {count} times in {change.file}, not once"
+            yield f"{mutant.name}: there is no {replacement.file}"
+        elif (count := file.read_text(encoding="utf-8").count(replacement.old)) != 1:
+            yield f"{mutant.name}: a text occurs {count} times in {replacement.file}, not once"

@@ -190,7 +190,7 @@ def _run_in_subprocess(
         check=False,
     )
     if process.returncode != 0:
-        raise MutantError(f"the hunt itself failed: {process.stderr.strip()[-2000:]}")
+        raise MutantError(f"the search process failed: {process.stderr.strip()[-2000:]}")
     return cattrs.structure(json.loads(process.stdout), SearchResult)
 
 
@@ -207,12 +207,16 @@ class _LevelSearch:
     seeds: int = 0
 
     def run_next(self, first_seed: int) -> SearchResult | None:
-        """Run one more seed. If it fails, return a result that lacks only the totals."""
+        """Run one more seed. If it fails, return a result that lacks only the totals.
+
+        `level.run` is the import path of a custom function that runs a seed, if there is one. The
+        level's cluster sizes (`nodes`) are used in rotation.
+        """
         level, seed = self.level, first_seed + self.seeds
-        run = resolve_name(level.run) if level.run else partial(run_level_seed, level.name)
+        run_seed = resolve_name(level.run) if level.run else partial(run_level_seed, level.name)
         nodes, started = level.nodes[self.seeds % len(level.nodes)], time.process_time()
         try:
-            violation = run(seed, nodes, level.events).violation
+            violation = run_seed(seed, nodes, level.events).violation
             failure = (
                 None if violation is None else (violation.property_name, violation.explanation)
             )
@@ -222,9 +226,13 @@ class _LevelSearch:
         self.cpu_seconds += time.process_time() - started
         if failure is None:
             return None
-        name, explanation = failure
+        property_name, explanation = failure
         return SearchResult(
-            violated=name, explanation=explanation, level=level.name, seed=seed, nodes=nodes
+            violated=property_name,
+            explanation=explanation,
+            level=level.name,
+            seed=seed,
+            nodes=nodes,
         )
 
 
@@ -243,7 +251,9 @@ def run_seeds(job: SearchJob) -> SearchResult:
         signal_timer(signal.ITIMER_PROF, signal.SIGPROF, _raise_time_is_up, job.seconds),
         signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, job.wall_seconds),
     ):
-        while failure is None and (unfinished := [s for s in searches if s.seeds < s.level.seeds]):
+        while failure is None and (
+            unfinished := [search for search in searches if search.seeds < search.level.seeds]
+        ):
             failure = min(unfinished, key=attrgetter("cpu_seconds")).run_next(job.first_seed)
     return attrs.evolve(
         failure or SearchResult(),

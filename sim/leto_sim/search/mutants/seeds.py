@@ -13,7 +13,7 @@ from leto_sim.world.result import RunResult
 
 
 def run_level_seed(name: str, seed: int, nodes: int, events: int, **overrides: bool) -> RunResult:
-    """Run one seed at the simulation level `name`, with some fields of its scenario overridden.
+    """Run one seed at the named simulation level, with some fields of its scenario overridden.
 
     With `nodes` 0, the seed chooses the cluster size. The override `splits` is not a field: it
     selects a scenario that splits a shard.
