@@ -41,7 +41,7 @@ BACKUP_TIMED_OUT: Final = ErrorReply(
     "ERR this node is too busy for a backup: try again, or ask another one"
 )
 
-_DIALECT_BY_LAST_ARG: Final = {
+_RDB_VARIANT_BY_LAST_ARG: Final = {
     b"SYNC": RdbDialect.REDIS,
     b"RDB": RdbDialect.REDIS,
     b"RDB-REDIS-7": RdbDialect.REDIS_7,
@@ -88,7 +88,7 @@ class BackupCommands:
                 # The state machine is not at an entry boundary, so retry shortly.
                 self._timers.call_in(_RETRY_US, start_backup)
                 return
-            chunks = self._freeze_into_chunks(_DIALECT_BY_LAST_ARG.get(args[-1]))
+            chunks = self._freeze_into_chunks(_RDB_VARIANT_BY_LAST_ARG.get(args[-1]))
             if chunks is None:
                 pending.reply(errors.NO_KEYSPACE)
                 return
@@ -130,17 +130,17 @@ class BackupCommands:
             case _:
                 pending.reply(wrong_arity("raft|backup"))
 
-    def _freeze_into_chunks(self, dialect: RdbDialect | None) -> Iterator[bytes] | None:
-        """Freeze the state machine, and return the chunks of an RDB dump in `dialect`.
+    def _freeze_into_chunks(self, rdb_variant: RdbDialect | None) -> Iterator[bytes] | None:
+        """Freeze the state machine, and return an iterator over the chunks of its copy.
 
-        Without a dialect, return those of a snapshot. Return None for a dump of a state machine
-        that is not a key-value store.
+        The copy is a Leto snapshot if `rdb_variant` is None. Otherwise it is an RDB dump for that
+        kind of server (Redis or Valkey); return None if the state machine is not a key-value store.
         """
         status = self._status
         chunk_bytes = status.settings.limits.snapshot_chunk_bytes
-        if dialect is None:
+        if rdb_variant is None:
             return status.machine.snapshot(chunk_bytes)
-        return None if status.store is None else status.store.dump_rdb(chunk_bytes, dialect)
+        return None if status.store is None else status.store.dump_rdb(chunk_bytes, rdb_variant)
 
     def _reply_with_metadata(self, member: LocalMember, pending: PendingAdminReply) -> None:
         """Reply to RAFT BACKUP BEGIN with the backup's origin, log index, time and key count."""
@@ -175,7 +175,7 @@ class BackupCommands:
         marker, as in Redis's diskless replication.
         """
         turn, limits, backup = self._status.turn, self._status.settings.limits, connection.backup
-        assert backup is not None, "the caller has just started the backup"
+        assert backup is not None, "the backup must be started before it is streamed"
         marker_seed = f"{member.identity.node_id} {member.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
         eof_marker = sha1(marker_seed.encode(), usedforsecurity=False).hexdigest().encode()
         pending.reply_raw(b"$EOF:%b\r\n" % eof_marker)

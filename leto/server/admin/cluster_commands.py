@@ -112,7 +112,7 @@ class ClusterCommands:
                             else _NOT_A_MASTER
                         )
                 return ErrorReply(f"ERR Unknown node {node_id.decode('utf-8', 'surrogateescape')}")
-        raise AssertionError("`serve` has checked the number of arguments")
+        raise AssertionError("`serve` should have rejected this number of arguments")
 
     def _local_reply(self, subcommand: bytes, request: Request) -> Reply:
         """Build the reply to a CLUSTER subcommand that does not have to wait for a leader."""
@@ -126,12 +126,12 @@ class ClusterCommands:
                 return self._info_reply()
             case b"KEYSLOT", (key,):
                 return slot_of(key)
-            case b"COUNTKEYSINSLOT", (text,):
-                slot = parse_integer(text)
+            case b"COUNTKEYSINSLOT", (slot_text,):
+                slot = parse_integer(slot_text)
                 is_valid_slot = slot is not None and 0 <= slot < SLOT_COUNT
                 return len(self._keys_in_slot(slot)) if is_valid_slot else _INVALID_SLOT
-            case b"GETKEYSINSLOT", (text, count_text):
-                slot, count = parse_integer(text), parse_integer(count_text)
+            case b"GETKEYSINSLOT", (slot_text, count_text):
+                slot, count = parse_integer(slot_text), parse_integer(count_text)
                 if slot is None or count is None or not 0 <= slot < SLOT_COUNT or count < 0:
                     return _INVALID_SLOT_OR_COUNT
                 return tuple(self._keys_in_slot(slot)[:count])
@@ -144,7 +144,7 @@ class ClusterCommands:
         """
         store = self._topology.status.store
         keys = () if store is None else store.read((b"KEYS", b"*"), store.stamp_ms)
-        assert isinstance(keys, tuple), "KEYS answers with keys"
+        assert isinstance(keys, tuple), "the reply to KEYS must be an array"
         return [key for key in keys if isinstance(key, bytes) and slot_of(key) == slot]
 
     def _info_reply(self) -> Reply:

@@ -36,7 +36,9 @@ def find_conditions(server: ServerStatus) -> list[Condition]:
     """Return everything that is wrong, most serious first, and causes before their effects."""
     conditions = [condition for check in _NODE_CHECKS for condition in check(server)]
     if (cluster_view := server.cluster_view) is not None:
-        conditions += [found for check in _CLUSTER_CHECKS for found in check(server, cluster_view)]
+        conditions += [
+            condition for check in _CLUSTER_CHECKS for condition in check(server, cluster_view)
+        ]
     conditions += server.extra_conditions()
     return sorted(conditions, key=lambda condition: list(Severity).index(condition.severity))
 
@@ -61,34 +63,36 @@ def _check_disk_progress(server: ServerStatus) -> Iterator[Condition]:
 
 
 def _check_repair(server: ServerStatus) -> Iterator[Condition]:
-    """Check that the node's files are intact, and have not needed a repair within a day."""
-    state, name = server.repair_state, server.settings.name
-    reason = "" if state.last is None else f" ({state.last.reason})"
-    if state.is_directory_deleted:
+    """Yield a condition if the node's files are damaged, or were repaired within the last day."""
+    repair_state, node_name = server.repair_state, server.settings.name
+    reason = "" if repair_state.last is None else f" ({repair_state.last.reason})"
+    if repair_state.is_directory_deleted:
         yield Condition(
             "directory_deleted",
             Severity.NOT_SERVING,
-            f"the data directory of {name} was deleted, and its data is only in memory: take a"
+            f"the data directory of {node_name} was deleted, and its data is only in memory: take a"
             " backup now, before you stop this node",
         )
-    elif state.wait_reason:
+    elif repair_state.wait_reason:
         yield Condition(
             "repair_waits",
             Severity.NOT_SERVING,
-            f"{name} has lost data{reason}, and waits for a healthy majority to replace it:"
-            f" {state.wait_reason}",
+            f"{node_name} has lost data{reason}, and waits for a healthy majority to replace it:"
+            f" {repair_state.wait_reason}",
         )
-    elif state.damaged_files or state.is_rewriting:
+    elif repair_state.damaged_files or repair_state.is_rewriting:
         yield Condition(
             "repairing",
             Severity.PROBLEM,
-            f"{name} is repairing damaged data{reason}: stop no node until it has finished",
+            f"{node_name} is repairing damaged data{reason}: stop no node until it has finished",
         )
-    elif state.last is not None and server.turn.unix_ms - state.last.unix_ms < _DAY_MS:
+    elif (
+        repair_state.last is not None and server.turn.unix_ms - repair_state.last.unix_ms < _DAY_MS
+    ):
         yield Condition(
             "repaired",
             Severity.WARNING,
-            f"{name} has repaired damaged data{reason}: check its disk",
+            f"{node_name} has repaired damaged data{reason}: check its disk",
         )
 
 
@@ -98,42 +102,42 @@ def _check_disk_space(server: ServerStatus) -> Iterator[Condition]:
     Equal disks fill up together, and the remedy is to delete keys. So a node with a full disk stays
     ready as long as it has the space that deletions need.
     """
-    disk_space, name = server.disk_space, server.settings.name
+    disk_space, node_name = server.disk_space, server.settings.name
     full_in_us = disk_space.time_until_full_us
     if not disk_space.has_space and not disk_space.has_reserve:
         yield Condition(
             "disk_full",
             Severity.NOT_SERVING,
-            f"the disk of {name} is full, even for deletions: delete other files, or enlarge the disk",
+            f"the disk of {node_name} is full, even for deletions: delete other files, or enlarge the disk",
         )
     elif not disk_space.has_space:
         yield Condition(
             "disk_full",
             Severity.PROBLEM,
-            f"the disk of {name} is full, so it refuses writes that add data: delete keys or other"
+            f"the disk of {node_name} is full, so it refuses writes that add data: delete keys or other"
             " files, or enlarge the disk",
         )
     elif full_in_us is not None and full_in_us < DISK_FULL_WARNING_US:
         yield Condition(
             "disk_fills",
             Severity.WARNING,
-            f"the disk of {name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling"
+            f"the disk of {node_name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling"
             " like this: delete keys or other files, or enlarge the disk",
         )
 
 
 def _check_admission(server: ServerStatus) -> Iterator[Condition]:
-    """Check that the node is not stopping, loading, or replacing data that has diverged."""
-    name = server.settings.name
+    """Yield a condition if the node is stopping, is loading, or has data that has diverged."""
+    node_name = server.settings.name
     if server.admission.is_stopping:
-        yield Condition("stopping", Severity.NOT_SERVING, f"{name} is stopping")
+        yield Condition("stopping", Severity.NOT_SERVING, f"{node_name} is stopping")
     elif server.is_loading:
-        yield Condition("loading", Severity.NOT_SERVING, f"{name} is loading its data")
+        yield Condition("loading", Severity.NOT_SERVING, f"{node_name} is loading its data")
     elif not server.admission.is_state_usable:
         yield Condition(
             "diverged",
             Severity.NOT_SERVING,
-            f"the data of {name} differs from that of the majority, so it serves no clients",
+            f"the data of {node_name} differs from that of the majority, so it serves no clients",
         )
 
 
@@ -179,7 +183,7 @@ def _check_clock(server: ServerStatus) -> Iterator[Condition]:
 
 def check_memory(server: ServerStatus) -> Iterator[Condition]:
     """Check that neither the data nor the process is at or near its memory limit."""
-    name = server.settings.name
+    node_name = server.settings.name
     data_bytes, data_max_bytes = server.machine.memory_bytes, server.runtime_config.memory_max_bytes
     usage = server.process_usage() if server.process_usage is not None else None
     remedy = memory_remedy(is_limit_derived=server.runtime_config.derives_memory_max)
@@ -187,7 +191,7 @@ def check_memory(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "memory_full",
             Severity.PROBLEM,
-            f"memory full: the data of {name} has reached -maxmemory, so it refuses writes that add"
+            f"memory full: the data of {node_name} has reached -maxmemory, so it refuses writes that add"
             f" data: {remedy}",
         )
     elif (
@@ -197,7 +201,7 @@ def check_memory(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "memory_runs_out",
             Severity.WARNING,
-            f"the data of {name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory,"
+            f"the data of {node_name} has reached {100 * data_bytes // data_max_bytes} % of -maxmemory,"
             f" and at 100 % the node refuses writes: {remedy}",
         )
     elif (
@@ -207,7 +211,7 @@ def check_memory(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "memory_runs_out",
             Severity.WARNING,
-            f"{name} uses {100 * usage.resident_bytes // usage.memory_max_bytes} % of its memory"
+            f"{node_name} uses {100 * usage.resident_bytes // usage.memory_max_bytes} % of its memory"
             " limit: delete keys, or raise the limit",
         )
 
@@ -242,15 +246,15 @@ def _check_cluster_mismatch(
 
 def _check_leader(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
     """Check that this node belongs to a cluster and knows its leader; name links that are down."""
-    name = server.settings.name
+    node_name = server.settings.name
     if wait_reason := cluster_view.own_membership.wait_reason:
         yield Condition(
-            "no_cluster", Severity.NOT_SERVING, f"{name} has no cluster yet: {wait_reason}"
+            "no_cluster", Severity.NOT_SERVING, f"{node_name} has no cluster yet: {wait_reason}"
         )
     elif cluster_view.raft.leader is None:
-        unreachable = " and ".join(_unreachable_voter_names(cluster_view))
-        cause = f": it has no link to {unreachable}" if unreachable else ""
-        yield Condition("no_leader", Severity.NOT_SERVING, f"{name} knows no leader{cause}")
+        unreachable_names = " and ".join(_unreachable_voter_names(cluster_view))
+        cause = f": it has no link to {unreachable_names}" if unreachable_names else ""
+        yield Condition("no_leader", Severity.NOT_SERVING, f"{node_name} knows no leader{cause}")
 
 
 def _check_own_lag(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
@@ -262,12 +266,12 @@ def _check_own_lag(server: ServerStatus, cluster_view: ClusterView) -> Iterator[
     lag_us = server.commit_lag_us(raft.last_applied) if raft.lag else 0
     if (raft.lag > LAG_MAX or lag_us >= STALL_US) and not server.admission.is_disk_full_follower:
         leader_name = "" if raft.role is RoleName.LEADER else cluster_view.leader_name
-        link = f" and its link to {leader_name}" if leader_name else ""
+        link_hint = f" and its link to {leader_name}" if leader_name else ""
         yield Condition(
             "behind",
             Severity.NOT_SERVING,
             f"{server.settings.name} is {_format_lag(raft.lag, lag_us)} behind. If it does not catch"
-            f" up, check its disk{link}",
+            f" up, check its disk{link_hint}",
         )
 
 
@@ -276,7 +280,7 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
 
     Members that are moving to a new shard have closed their links on purpose.
     """
-    raft, name = cluster_view.raft, server.settings.name
+    raft, leader_name = cluster_view.raft, server.settings.name
     for follower in raft.followers:
         member = raft.configuration.member(follower.node_id)
         if member is None or member.role is MemberRole.SPLITTING:
@@ -303,7 +307,7 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
             yield Condition(
                 "member_unresponsive",
                 Severity.PROBLEM,
-                f"{member.name} has not responded to its leader {name} for"
+                f"{member.name} has not responded to its leader {leader_name} for"
                 f" {silence_us // _SECOND_US} s: {cause}",
                 member.name,
             )
@@ -311,14 +315,17 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
             yield Condition(
                 "member_behind",
                 Severity.PROBLEM if lag_us >= STALL_US else Severity.WARNING,
-                f"{member.name} is {_format_lag(lag_entries, lag_us)} behind its leader {name}: stop"
+                f"{member.name} is {_format_lag(lag_entries, lag_us)} behind its leader {leader_name}: stop"
                 " no other node until it has caught up. If the lag grows, check its disk and its link",
                 member.name,
             )
 
 
 def _check_upgrade(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
-    """Check that RAFT UPGRADE has been sent, if all nodes run the new release."""
+    """Yield a warning if all nodes run the new release, but RAFT UPGRADE has not been sent.
+
+    `COMMAND_LEVEL` is the version of the log's features that this release supports.
+    """
     if is_half_upgraded(server) and not cluster_view.members_below_level(COMMAND_LEVEL):
         yield Condition(
             "half_upgraded",
@@ -341,21 +348,21 @@ def _check_divergence(server: ServerStatus, _cluster_view: ClusterView) -> Itera
 
 
 def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
-    """Check that this node reaches more than a bare majority of the voters."""
-    spare_voters, name = spare_voter_count(server), server.settings.name
+    """Yield a warning if the reachable voters are no majority, or could not survive a failure."""
+    spare_voters, node_name = spare_voter_count(server), server.settings.name
     unreachable_names = _unreachable_voter_names(cluster_view)
     if spare_voters is not None and spare_voters < 0:
         yield Condition(
             "no_majority",
             Severity.WARNING,
-            f"{name} reaches too few nodes for writes: start {' and '.join(unreachable_names)}. Only if"
-            f" the disks of a majority are lost for good: RAFT RECOVER LOST {' '.join(unreachable_names)}",
+            f"{node_name} reaches too few nodes for writes: start {' and '.join(unreachable_names)}. Only if"
+            f" the disks of a majority are permanently lost: RAFT RECOVER LOST {' '.join(unreachable_names)}",
         )
     elif spare_voters == 0 and cluster_view.raft.configuration.voters == (server.node_id,):
         yield Condition(
             "survives_no_loss",
             Severity.WARNING,
-            f"{name} is the only node that has the data, so its loss would be final: start new nodes"
+            f"{node_name} is the only node that has the data, so its loss would be final: start new nodes"
             f" with -join {cluster_view.identity.client_address}",
         )
     elif spare_voters == 0:
@@ -372,7 +379,10 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
 
 
 def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
-    """Check that every voter may lead, since any of them can be the only one with the whole log."""
+    """Yield a warning for each voter with priority 0, which can never be elected.
+
+    Such a voter may be the only surviving one with the whole log, which leaves no leader.
+    """
     for member in cluster_view.raft.configuration.members:
         if member.is_voter and member.priority == 0:
             yield Condition(
@@ -385,7 +395,10 @@ def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Itera
 
 
 def _check_join_setting(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
-    """Check that a node with peers would not start a new cluster after the loss of its disk."""
+    """Yield a warning if a key-value node has peers, but was started without `-join`.
+
+    After losing its disk, it would bootstrap a new, empty cluster instead of rejoining.
+    """
     members, own_id = cluster_view.raft.configuration.members, cluster_view.identity.node_id
     peers = [member.node_id for member in members if member.node_id != own_id]
     if not peers or server.settings.join is not None or server.store is None:

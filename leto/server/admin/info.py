@@ -101,16 +101,16 @@ _NON_DEFAULT_SECTIONS: Final = frozenset({b"commandstats", b"latencystats"})  # 
 
 def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
     """Build the reply to INFO with the given sections, or the default sections if none is given."""
-    wanted = {section.lower() for section in sections}
-    titles = {name.lower().encode(): name for name in _SECTIONS}
-    if not wanted.isdisjoint(_ALL_SECTIONS_ALIASES):
-        wanted = set(titles)
-    elif not wanted or b"default" in wanted:
-        wanted |= titles.keys() - _NON_DEFAULT_SECTIONS
+    wanted_sections = {section.lower() for section in sections}
+    titles = {section_name.lower().encode(): section_name for section_name in _SECTIONS}
+    if not wanted_sections.isdisjoint(_ALL_SECTIONS_ALIASES):
+        wanted_sections = set(titles)
+    elif not wanted_sections or b"default" in wanted_sections:
+        wanted_sections |= titles.keys() - _NON_DEFAULT_SECTIONS
     texts = [
         _format_section(title, chain(_SECTIONS[title](server), server.extra_info_fields(title)))
-        for name, title in titles.items()
-        if name in wanted
+        for section_name, title in titles.items()
+        if section_name in wanted_sections
     ]
     return Verbatim("\r\n".join(texts).encode("utf-8", "surrogateescape"))
 
@@ -362,10 +362,10 @@ def _stats_fields(server: ServerStatus) -> InfoFields:
     yield "rejected_connections", server.clients.statistics.rejected_count
     yield "evicted_keys", server.evicted_key_count
     yield "evicted_clients", server.clients.memory_rejection_count
-    for reason, name in _DENIAL_FIELDS.items():
-        yield name, server.access_control.denial_counts[reason]
-    for kind, name in _SUBSCRIPTION_FIELDS.items():
-        yield name, len(server.clients.pubsub.subscribers[kind])
+    for reason, field_name in _DENIAL_FIELDS.items():
+        yield field_name, server.access_control.denial_counts[reason]
+    for kind, field_name in _SUBSCRIPTION_FIELDS.items():
+        yield field_name, len(server.clients.pubsub.subscribers[kind])
 
 
 def _replication_fields(server: ServerStatus) -> InfoFields:
@@ -462,10 +462,10 @@ def _health_fields(server: ServerStatus) -> InfoFields:
     """Yield the fields of INFO's Health section: what `leto status` shows about this node."""
     conditions = find_conditions(server)
     yield "ready", int(is_serving(conditions))
-    problems = [found for found in conditions if found.severity is not Severity.WARNING]
-    warnings = [found for found in conditions if found.severity is Severity.WARNING]
-    for prefix, listed in (("problem", problems), ("warning", warnings)):
-        for position, condition in enumerate(listed):
+    problems = [condition for condition in conditions if condition.severity is not Severity.WARNING]
+    warnings = [condition for condition in conditions if condition.severity is Severity.WARNING]
+    for prefix, conditions_of_kind in (("problem", problems), ("warning", warnings)):
+        for position, condition in enumerate(conditions_of_kind):
             yield f"{prefix}{position}", condition.text
 
 
@@ -489,28 +489,28 @@ def _command_stats_fields(server: ServerStatus) -> InfoFields:
     command_stats = server.clients.statistics.command_stats
     calls = Counter(server.clients.statistics.calls)
     calls.update(server.clients.statistics.script_calls)
-    for name, count in sorted(calls.items()):
-        rejected = server.clients.statistics.rejected_calls.get(name, 0)
-        failed = server.clients.statistics.failed_calls.get(name, 0)
-        duration_us = command_stats.total_duration_us(name)
+    for command_name, count in sorted(calls.items()):
+        rejected = server.clients.statistics.rejected_calls.get(command_name, 0)
+        failed = server.clients.statistics.failed_calls.get(command_name, 0)
+        duration_us = command_stats.total_duration_us(command_name)
         timing = f"calls={count},usec={duration_us},usec_per_call={duration_us / max(count, 1):.2f}"
-        yield f"cmdstat_{name}", f"{timing},rejected_calls={rejected},failed_calls={failed}"
+        yield f"cmdstat_{command_name}", f"{timing},rejected_calls={rejected},failed_calls={failed}"
 
 
 def _latency_stats_fields(server: ServerStatus) -> InfoFields:
     """Yield the fields of INFO's Latencystats section: latency percentiles per command."""
-    for name, durations in server.clients.statistics.command_stats.percentiles():
+    for command_name, durations in server.clients.statistics.command_stats.percentiles():
         formatted = [
             f"p{percent}={duration:.3f}"
             for percent, duration in zip(PERCENTILES, durations, strict=True)
         ]
-        yield f"latency_percentiles_usec_{name}", ",".join(formatted)
+        yield f"latency_percentiles_usec_{command_name}", ",".join(formatted)
 
 
 def _error_stats_fields(server: ServerStatus) -> InfoFields:
     """Yield the fields of INFO's Errorstats section: a count for each error code."""
-    for name, count in sorted(server.clients.statistics.error_counts.items()):
-        yield f"errorstat_{name.translate(_SANITIZE_TABLE)}", f"count={count}"
+    for error_code, count in sorted(server.clients.statistics.error_counts.items()):
+        yield f"errorstat_{error_code.translate(_SANITIZE_TABLE)}", f"count={count}"
 
 
 def _format_size(size_bytes: int) -> str:

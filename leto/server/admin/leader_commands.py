@@ -67,7 +67,7 @@ class LeaderCommands:
         member, rejection = self._status.member, self._admission.check_leader_command()
         leader = member.raft_driver.status.leader if member is not None else None
         if rejection is None:
-            assert member is not None, "the node has booted"
+            assert member is not None, "a leader must have booted"
             execute_admin_command(member, request, on_reply)
         elif (
             member is not None

@@ -222,7 +222,7 @@ class NodeCommands:
         if rejection is not None:
             return rejection
         member = self._status.member
-        assert member is not None, "the node has booted"
+        assert member is not None, "an admitted command implies that the node has booted"
         if member.storage.is_taking_snapshot:
             return ErrorReply("ERR Background save already in progress")
         member.raft_driver.request_snapshot(lambda _: None)
@@ -247,8 +247,8 @@ class NodeCommands:
                 if reply == OK:
                     self._status.access_control.authenticate_as_node(connection)
                 connection.reply(reply)
-            case b"AS", (name,) if connection.identity.is_node:
-                connection.reply(self._status.access_control.act_as(connection, name))
+            case b"AS", (user_name,) if connection.identity.is_node:
+                connection.reply(self._status.access_control.act_as(connection, user_name))
             case b"BACKUP", _:
                 self._serve_backup(connection, request)
             case _:
@@ -273,7 +273,7 @@ class NodeCommands:
             connection.reply(rejection)
             return
         member, timers = self._status.member, self._timers
-        assert member is not None, "the node has booted"
+        assert member is not None, "an admitted command implies that the node has booted"
         raft, wait_deadline = member.raft_driver.status, timers.now + _RECOVER_WAIT_US
         pending = PendingAdminReply(connection, request, timers.now, errors.CHANGE_UNKNOWN)
         connection.add_pending(pending)
@@ -315,7 +315,9 @@ class NodeCommands:
             if rejection is not None:
                 connection.reply(rejection)
                 return
-            assert self._status.member is not None, "the node has booted"
+            assert self._status.member is not None, (
+                "an admitted command implies that the node has booted"
+            )
             pending = PendingAdminReply(connection, request, self._status.turn.now, timeout_error)
             connection.add_pending(pending)
             self._deadlines.add_pending(pending)

@@ -226,7 +226,10 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
 
 
 def _parse_stored_parameter(name: bytes, value: bytes) -> bytes | str:
-    """Return the value to store for one of the `_STORED_PARAMETERS`, or why it is invalid."""
+    """Validate a value for `cross-shard-commands` or for an eviction parameter.
+
+    Return the bytes to store in the state machine, or the reason for rejecting it as a `str`.
+    """
     if name != CROSS_SHARD_COMMANDS:
         return parse_eviction_parameter(name, value)
     return value.lower() if value.lower() in _YES_OR_NO else "argument must be 'yes' or 'no'"
@@ -238,12 +241,12 @@ def _omit_defaults_before_upgrade(status: ServerStatus, settings: dict[bytes, by
     Until the log supports eviction, they have their default values. A CONFIG SET that only repeats
     those changes nothing, so it succeeds without RAFT UPGRADE.
     """
-    view = status.cluster_view
-    is_level_known = view is not None and view.has_replayed_log
+    cluster_view = status.cluster_view
+    is_level_known = cluster_view is not None and cluster_view.has_replayed_log
     are_defaults = eviction_parameters(settings) == EVICTION_DEFAULTS
     if are_defaults and is_level_known and status.machine.command_level < EVICTION_LEVEL:
-        for name in EVICTION_DEFAULTS:
-            settings.pop(name, None)
+        for parameter_name in EVICTION_DEFAULTS:
+            settings.pop(parameter_name, None)
 
 
 def _check_tuning_value(status: ServerStatus, name: bytes, value: bytes) -> str:

@@ -20,7 +20,11 @@ class ProgressHistory:
         self._samples: deque[tuple[Micros, int]] = deque(maxlen=SAMPLES_MAX)
 
     def record(self, now: Micros, requested: int) -> None:
-        """Record the counter's current value. If it has decreased, forget the higher values."""
+        """Add a sample of the counter, whose current value is `requested`.
+
+        An unchanged value adds no sample. If the counter has decreased, the higher samples are
+        dropped.
+        """
         samples = self._samples
         while samples and samples[-1][1] > requested:
             samples.pop()
@@ -28,5 +32,15 @@ class ProgressHistory:
             samples.append((now, requested))
 
     def lag_us(self, now: Micros, reached: int) -> Micros:
-        """Return how long the counter has been known to be above `reached`, or 0 if it is not."""
-        return next((now - at for at, requested in self._samples if requested > reached), 0)
+        """Return how long a consumer whose progress is `reached` has been behind the counter.
+
+        That is the age of the oldest sample above `reached`, or 0 if there is none.
+        """
+        return next(
+            (
+                now - sampled_at
+                for sampled_at, sampled_value in self._samples
+                if sampled_value > reached
+            ),
+            0,
+        )

@@ -194,7 +194,7 @@ class Topology:
         goes to an ordinary channel (`is_sharded` is False).
         """
         cluster_view, previous_leader_id = self.status.cluster_view, self._published_leader
-        assert cluster_view is not None, "a leader is known"
+        assert cluster_view is not None, "a leader can be known only after the node has booted"
         self._published_leader = cluster_view.raft.leader
         if previous_leader_id in {None, self._published_leader}:
             return

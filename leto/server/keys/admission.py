@@ -204,27 +204,32 @@ class RequestAdmission:
         command: Command | ErrorReply,
         request: Request,
     ) -> tuple[Verdict, Request]:
-        """Apply the user's ACL rules. A denial is final only after a read barrier."""
+        """Check a request against the user's ACL rules; return the verdict and the request to run.
+
+        `guard` applies the rules: it returns the command unchanged or a denial, and may prefix the
+        request with the user's name. A denial is first retried after a read barrier, because this
+        node's ACL may be stale.
+        """
         if isinstance(command, Command) and _has_unknown_subcommand(command, request):
             # Clients probe for newer subcommands, and tolerate "unknown" but not a denial.
             command = unknown_subcommand(command.name, request[1])
-        checked, request = guard(command, request)
-        if checked is not command and self.needs_barrier(connection):
+        command_or_denial, request = guard(command, request)
+        if command_or_denial is not command and self.needs_barrier(connection):
             return Detour.READ_BARRIER, request
-        return checked, request
+        return command_or_denial, request
 
     def _check_freshness(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> Detour | None:
         """Require a read barrier for a command that shows users or settings, or depends on them."""
-        is_stale = (
+        must_refresh = (
             command.name in _BARRIER_SUBCOMMANDS
             and len(request) > 1
             and request[1].upper() in _BARRIER_SUBCOMMANDS[command.name]
             and connection.transaction is None
             and self.needs_barrier(connection)
         )
-        return Detour.READ_BARRIER if is_stale else None
+        return Detour.READ_BARRIER if must_refresh else None
 
     def _check_level(
         self, connection: ClientConnection, command: Command, request: Request

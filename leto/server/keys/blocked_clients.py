@@ -285,7 +285,9 @@ class BlockedClients:
         self._after_read_barrier(partial(self._time_out_unless_ready, blocked))
 
     def _time_out_unless_ready(self, blocked: BlockedClient) -> None:
-        """Finish a timeout: make a last attempt if a key may have an element, or reply null."""
+        """Finish a blocked client's timeout: try a last pop if a key may have an element, else
+        reply null.
+        """
         if blocked.is_attempt_pending or blocked.encoded_reply is not None:
             return
         ready_keys = [key for key in blocked.command.keys if self._may_have_element(blocked, key)]
@@ -348,9 +350,10 @@ class BlockedClients:
             self._offer_key(db_index, key)
 
     def _offer_key(self, db_index: int, key: bytes) -> None:
-        """Start attempts for the first clients of each queue of a key, until no element is left.
+        """Start non-blocking pops on `key` for the clients that have waited longest on it.
 
-        The attempts that are already in flight count too.
+        Each queue (one per value type and consumer group) gets only as many attempts as there are
+        elements. Attempts that are already in flight use up elements too.
         """
         for queue in self._queues.get((db_index, key), {}).values():
             element_count = self._count_available(next(iter(queue)), key)
@@ -363,7 +366,7 @@ class BlockedClients:
                     element_count -= blocked.command.takes_at_most
 
     def _count_available(self, blocked: BlockedClient, key: bytes) -> int:
-        """Return how many elements of a key the clients in this client's queue can share."""
+        """Return how many elements of `key` the clients in the queue of `blocked` can take."""
         keyspace = self._machine.keyspace(blocked.db_index)
         return blocked.command.count_available(keyspace, key, self._machine.read_bytes_max)
 
@@ -475,7 +478,10 @@ class BlockedClients:
         return reply
 
     def _deliver_result(self, blocked: BlockedClient, reply: Reply) -> None:
-        """Unblock a client with an element or an error."""
+        """Send a blocked client the reply to its pop, and unblock it.
+
+        Except for stream reads, the pop is recorded so that other nodes' clients get their turn.
+        """
         if not blocked.command.is_stream_read:
             self._record_pop(blocked.db_index, blocked.attempted_keys[0])
         self.reply_and_unblock(blocked, blocked.command.to_client_reply(reply))

@@ -64,10 +64,12 @@ class BootAcl:
         searched_bytes = 0
         for entry in entries:
             if isinstance(entry.payload, Command):
-                data = entry.payload.data
-                if _CHANGE_USERS_MARKER in data or _ADOPT_MARKER in data:
-                    self._changes += [(entry.id.index, change) for change in _user_changes_in(data)]
-                searched_bytes += len(data)
+                entry_data = entry.payload.data
+                if _CHANGE_USERS_MARKER in entry_data or _ADOPT_MARKER in entry_data:
+                    self._changes += [
+                        (entry.id.index, change) for change in _user_changes_in(entry_data)
+                    ]
+                searched_bytes += len(entry_data)
             if searched_bytes > _BYTES_PER_STEP:
                 searched_bytes = 0
                 yield
@@ -141,11 +143,15 @@ def _user_changes_in(data: bytes) -> Iterator[Request]:
 
 
 def _apply_change(users: Users, change: Request) -> None:
-    """Apply an ACL change, or replace all users by those that were adopted from another shard."""
-    adopted = decode_shared_state(change[1]) if change[0] == ADOPT else None
-    if adopted is None:
+    """Apply one user change from the log to `users`.
+
+    The change is an ACL subcommand such as SETUSER, or `ADOPT state`, which replaces all users with
+    those copied from another shard.
+    """
+    adopted_state = decode_shared_state(change[1]) if change[0] == ADOPT else None
+    if adopted_state is None:
         users.change(change)
         return
-    users.change((b"DELUSER", *[name for name, _ in users]))
-    for name, rules in adopted.users.items():
-        users.change((b"SETUSER", name, b"reset", *rules.split(b" ")))
+    users.change((b"DELUSER", *[user_name for user_name, _ in users]))
+    for user_name, rules in adopted_state.users.items():
+        users.change((b"SETUSER", user_name, b"reset", *rules.split(b" ")))

@@ -94,10 +94,10 @@ def _parse_tracking_options(
     remaining = iter(options)
     for option in remaining:
         match option.upper():
-            case b"REDIRECT" if (text := next(remaining, None)) is not None:
+            case b"REDIRECT" if (client_id_text := next(remaining, None)) is not None:
                 if requested.redirect_client_id:
                     return ErrorReply("ERR A client can only redirect to a single other client")
-                client_id = parse_integer(text)
+                client_id = parse_integer(client_id_text)
                 if client_id is None:
                     return errors.NOT_AN_INTEGER
                 if ConnectionId(client_id) not in clients.connected:
@@ -146,9 +146,15 @@ def _check_prefixes(current: TrackingState | None, new_prefixes: list[bytes]) ->
             "another provided": new_prefixes[:position],
         }
         for origin, prefixes in prefixes_by_origin.items():
-            for other in prefixes:
-                if prefix != other and (prefix.startswith(other) or other.startswith(prefix)):
-                    pair = (prefix, other) if origin == "an existing" else (other, prefix)
+            for other_prefix in prefixes:
+                if prefix != other_prefix and (
+                    prefix.startswith(other_prefix) or other_prefix.startswith(prefix)
+                ):
+                    pair = (
+                        (prefix, other_prefix)
+                        if origin == "an existing"
+                        else (other_prefix, prefix)
+                    )
                     first, second = [
                         raw_prefix.decode("utf-8", "surrogateescape") for raw_prefix in pair
                     ]

@@ -111,7 +111,12 @@ class ClusterConfig:
     def _change_all_shards(
         self, connection: ClientConnection, changes: ConfigChanges, passwords: list[bytes]
     ) -> None:
-        """Send the cluster-wide changes and a new password to all shards, and apply the others."""
+        """Serve CONFIG SET in a sharded cluster, by sending the cluster-wide settings to all
+        shards.
+
+        `passwords` holds the values given for `requirepass`. Afterwards `changes` is applied to
+        this node, unless replication has failed for a password or for a setting that must persist.
+        """
         settings = [arg for setting in changes.cluster_wide.items() for arg in setting]
         for password in filter(None, passwords):
             if rejection := self._shared_changes.check_default_user((b">" + password,)):

@@ -149,7 +149,7 @@ class ConsistencyCheck:
         instead. The check's log entry names the nodes that must repair themselves, because they
         have differed repeatedly.
 
-        The start is postponed until this node can write as the leader (`log_clock.is_leading`), and
+        The start is postponed until this node is a leader that has applied all earlier terms, and
         until the log's feature level has reached `SCRIPT_EFFECTS_LEVEL`, which introduced checks.
         """
         if not self._log.log_clock.is_leader_clock_running:
@@ -298,7 +298,9 @@ class ConsistencyCheck:
         After a timeout, the transfer restarts with the next peer.
         """
         machine, status = self._machine, self._raft_driver.status
-        self._host.turn.log_warning("taking over the content of another node, since ours differs")
+        self._host.turn.log_warning(
+            "copying the data of another node, because this node's data differs"
+        )
         peer_ids = [node.node_id for node in status.configuration.members]
         peer_ids.remove(self._identity.node_id)
         # Prefer peers that have not diverged, and only then the leader. Otherwise two diverged
@@ -342,7 +344,9 @@ class ConsistencyCheck:
         self._chunk_timeout_count += 1
         self._log.applier.resume()
         if self._chunk_timeout_count > _CHUNK_TIMEOUTS_MAX:
-            reason = "its content differs from the others', and none of them has sent theirs"
+            reason = (
+                "its data differs from that of the other nodes, and none of them has sent a copy"
+            )
             self._host.stop(EXIT_FAILED, f"{reason}: start it again")
 
     # --- on the leader ---
@@ -399,11 +403,15 @@ class ConsistencyCheck:
         if check is None or check.keys_request != (sender, message.index) or frozen is None:
             return
         payload = decode_payload(message.data)
-        items = payload if isinstance(payload, tuple) else ()
-        peer_digests = {digest: None for item in items for digest in _parse_key_digest(item)}
+        encoded_digests = payload if isinstance(payload, tuple) else ()
+        peer_digests = {
+            digest: None
+            for key_digest in encoded_digests
+            for digest in _parse_key_digest(key_digest)
+        }
         own_digests = dict.fromkeys(frozen[1].key_digests(message.index))
-        differing = [item for item in own_digests if item not in peer_digests] + [
-            item for item in peer_digests if item not in own_digests
+        differing = [key_digest for key_digest in own_digests if key_digest not in peer_digests] + [
+            key_digest for key_digest in peer_digests if key_digest not in own_digests
         ]
         keys = dict.fromkeys([b"%d:%b" % (db_index, key) for db_index, key, _ in differing])
         self._finish_round(tuple(keys)[:_REPORTED_KEYS_MAX])

@@ -65,7 +65,11 @@ class Eviction:
             self._update_timer.set_in(0)
 
     def update(self) -> None:
-        """Follow the current rules, update the statistics, and evict keys if that is due."""
+        """Apply the current eviction policy: update the usage statistics, and evict keys if needed.
+
+        The statistics are updated incrementally, so this reschedules itself until they are
+        complete.
+        """
         if self._machine.is_restoring:
             return  # `on_reconfigured` is called when the restore has ended
         rules = self._machine.eviction_rules
@@ -74,7 +78,7 @@ class Eviction:
             self._tracker.discard_statistics()
             return
         self._tracker.update(rules)
-        self._evict_if_due()
+        self._evict_if_near_limit()
         if not self._tracker.is_up_to_date:
             self._update_timer.set_in(0)
 
@@ -106,20 +110,25 @@ class Eviction:
         An automatic limit depends on the size of the data, so it is not reported until this node
         has all its data.
         """
-        reads, view = self._unreported_reads.take(), self._status.cluster_view
-        if view is None:
+        reads, cluster_view = self._unreported_reads.take(), self._status.cluster_view
+        if cluster_view is None:
             return
-        has_all_data = view.has_replayed_log and self._log.admission.is_state_usable
+        has_all_data = cluster_view.has_replayed_log and self._log.admission.is_state_usable
         limit_bytes = self._status.runtime_config.memory_max_bytes if has_all_data else 0
         report = UsageReport(limit_bytes, reads)
-        for member in view.raft.configuration.members:
-            if member.node_id != view.identity.node_id:
-                view.links.send(member.node_id, report)
+        for member in cluster_view.raft.configuration.members:
+            if member.node_id != cluster_view.identity.node_id:
+                cluster_view.links.send(member.node_id, report)
 
     # --- evicting ---
 
-    def _evict_if_due(self) -> None:
-        """Start a round of eviction if this node leads and the data is too large."""
+    def _evict_if_near_limit(self) -> None:
+        """On the leader, propose EVICT commands if the data exceeds `_EVICTION_PERCENT` of
+        `maxmemory`.
+
+        Only one such round is in flight at a time. It frees a little more than the excess, so that
+        rounds are rare. `check_leader_command` returns an error if this node cannot act as leader.
+        """
         log = self._log
         is_round_in_flight = self._round is not None and self._round.encoded_reply is None
         if is_round_in_flight or log.applier.is_mid_entry:
@@ -143,7 +152,7 @@ class Eviction:
         The limit of a member that is down still counts, because it must load the data again.
         """
         raft = self._status.raft
-        assert raft is not None, "the leader has booted"
+        assert raft is not None, "only a booted node can evict keys"
         limits = [self._status.runtime_config.memory_max_bytes]
         limits += [
             self._peer_limits_bytes.get(peer.node_id, 0) for peer in raft.configuration.members

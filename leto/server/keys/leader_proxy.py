@@ -116,8 +116,8 @@ class LeaderProxy:
         Each proxied request is a `DeferredReply` in the connection's reply queue.
         """
         if not any(
-            isinstance(other, DeferredReply) and other is not pending and other.is_unresolved()
-            for other in reversed(connection.pending)
+            isinstance(queued, DeferredReply) and queued is not pending and queued.is_unresolved()
+            for queued in reversed(connection.pending)
         ):
             connection.resume_requests()
             if reply == pending.timeout_error:  # later requests have already waited as long

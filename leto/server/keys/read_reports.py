@@ -37,7 +37,8 @@ _READ_COUNT_MAX: Final = (1 << 32) - 1
 def keys_read_by(completed: Sequence[PendingReply]) -> tuple[tuple[int, bytes, int], ...]:
     """Return (database index, key, number of reads) for the keys that these requests have read.
 
-    The keys that a script declares count as read. Of a very long request, only the first keys do.
+    The keys that a script declares count as read. For a very long request, only the first keys
+    count. After CLIENT NO-TOUCH, only the TOUCH command counts.
     """
     read_counts: dict[tuple[int, bytes], int] = {}
     for pending in completed:
@@ -52,7 +53,10 @@ def keys_read_by(completed: Sequence[PendingReply]) -> tuple[tuple[int, bytes, i
 
 
 def _commands_in(request: Request) -> Iterator[tuple[int, Command, Request]]:
-    """Yield the database index, command and bare form of a request, or of a transaction's."""
+    """Yield (database index, command, request without prefixes) for each command in a request.
+
+    A transaction, `TRANSACTION watched_keys commands`, yields up to `ELEMENTS_AT_ONCE` commands.
+    """
     db_index, request = split_database(request)
     request = unwrap_envelope(request)
     if request[0] == TRANSACTION:
@@ -63,7 +67,11 @@ def _commands_in(request: Request) -> Iterator[tuple[int, Command, Request]]:
 
 
 def _keys_read(command: Command, request: Request) -> Sequence[bytes]:
-    """Return the keys that a read or a script uses. The keyspace itself reports those of writes."""
+    """Return the keys that a read or a script uses, for the eviction statistics.
+
+    Writes return none, because the keyspace records those itself. At most `ELEMENTS_AT_ONCE` keys
+    are returned, to bound the work.
+    """
     if command.name in _NO_TOUCH_COMMANDS:
         return ()
     if command.kind is not Kind.READ and command.group != "scripting":
@@ -82,7 +90,10 @@ class UnreportedReads:
         self._size_bytes = 0
 
     def add(self, reads: tuple[tuple[int, bytes, int], ...]) -> None:
-        """Add reads, given as (database index, key, number of reads)."""
+        """Add reads, given as (database index, key, number of reads), to the next report.
+
+        A new key is dropped if it would make the report larger than `_REPORT_BYTES_MAX`.
+        """
         for db_index, key, read_count in reads:
             old_count = self._read_counts.get((db_index, key), 0)
             added_bytes = 0 if old_count else _BYTES_PER_REPORTED_KEY + len(key)

@@ -48,15 +48,15 @@ def _latency_graph(_slowlog: SlowLog, args: Request) -> Reply:
 
 _HANDLERS: Final[Mapping[str, SubcommandHandler]] = {
     "slowlog|get": _slowlog_get,
-    "slowlog|len": lambda slow, _: len(slow),
+    "slowlog|len": lambda slowlog, _: len(slowlog),
     "slowlog|reset": _slowlog_reset,
     "module|list": lambda *_: (),
     "latency|doctor": lambda *_: Verbatim(_DOCTOR_ADVICE),
     "latency|graph": _latency_graph,
     "latency|histogram": _latency_histogram,
-    "latency|history": lambda slow, words: slow.latencies.history(words[0]),
-    "latency|latest": lambda slow, _: slow.latencies.latest(),
-    "latency|reset": lambda slow, words: slow.latencies.reset(words),
+    "latency|history": lambda slowlog, args: slowlog.latencies.history(args[0]),
+    "latency|latest": lambda slowlog, _: slowlog.latencies.latest(),
+    "latency|reset": lambda slowlog, args: slowlog.latencies.reset(args),
 }
 
 

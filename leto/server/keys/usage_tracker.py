@@ -39,7 +39,10 @@ class TrackedDatabase:
         return self._scan_cursor is None and not self.usage.changed_keys
 
     def record_changes(self, unix_ms: int, prng: Prng) -> None:
-        """Count an access to each key that has been written, up to a limit."""
+        """Count an access to each recently written key, for at most `_CHANGED_KEYS_PER_STEP` keys.
+
+        A key's `usage` is an integer that packs its last access time and its LFU counter.
+        """
         changed_keys = self.usage.changed_keys
         for _ in range(min(len(changed_keys), _CHANGED_KEYS_PER_STEP)):
             key, _nothing = changed_keys.popitem()
@@ -50,7 +53,10 @@ class TrackedDatabase:
                 self._classify(key, usage_after_accesses(usage, 1, unix_ms, prng))
 
     def scan_some_keys(self, unix_ms: int) -> None:
-        """Continue the scan that classifies all keys, unless it has ended."""
+        """Scan the next few keys, and record whether each is evictable, unless the scan has ended.
+
+        A key without usage statistics counts as last used at `unix_ms`.
+        """
         if self._scan_cursor is not None:
             cursor, keys = self.keyspace.scan(self._scan_cursor, _SCANNED_KEYS_PER_STEP)
             self._scan_cursor = cursor or None
@@ -58,7 +64,10 @@ class TrackedDatabase:
                 self._classify(key, self.usage.get(key) or new_usage(unix_ms))
 
     def confirm_evictable(self, key: bytes, usage: int) -> bool:
-        """Return whether a sampled key may still be evicted. If not, correct the statistics."""
+        """Return whether a sampled key still exists and may be evicted under the current rules.
+
+        If not, reclassify it, keeping its `usage` (its packed access time and LFU counter).
+        """
         keyspace = self.keyspace
         if keyspace.get(key) is not None and self.rules.allows(self.db_index, keyspace, key):
             return True
@@ -104,7 +113,11 @@ class UsageTracker:
         )
 
     def update(self, rules: EvictionRules) -> None:
-        """Do a bounded amount of work to bring the statistics in line with the keys and `rules`."""
+        """Do a bounded amount of work to bring each database's key usage statistics up to date.
+
+        Missing or obsolete statistics are recreated, and a change of the eviction `rules` restarts
+        the scan that classifies the keys as evictable or not.
+        """
         unix_ms = self._log_clock.unix_time_ms()
         for db_index, keyspace in self._machine.keyspaces():
             usage = keyspace.usage

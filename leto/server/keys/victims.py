@@ -66,7 +66,10 @@ class VictimChooser:
         ]
 
     def _best_candidates(self) -> Iterator[_Candidate]:
-        """Yield the best candidates of one sample after the other, up to the limit of a round."""
+        """Yield the best tenth of each successive sample of keys, up to the limit for one round.
+
+        A candidate is `(rank, key, usage, database)`, and a lower rank is evicted sooner.
+        """
         candidate_count = 0
         while candidate_count < _VICTIMS_PER_ROUND_MAX and (sample := self._take_sample()):
             sample.sort(key=itemgetter(0))
@@ -75,7 +78,11 @@ class VictimChooser:
             yield from best
 
     def _take_sample(self) -> list[_Candidate]:
-        """Sample each database in proportion to its evictable keys, except for chosen victims."""
+        """Return a sample of evictable keys, each as `(rank, key, usage, database)`.
+
+        Each database contributes in proportion to its evictable keys. Keys that are already chosen
+        for eviction are left out.
+        """
         evictable_count = sum([database.usage.evictable_count for database in self._databases])
         sample: list[_Candidate] = []
         for database in self._databases:
@@ -89,7 +96,11 @@ class VictimChooser:
         return sample
 
     def _rank(self, database: TrackedDatabase, key: bytes, usage: int) -> int:
-        """Return a number that is lower the sooner the policy wants a key evicted."""
+        """Return a key's rank under the eviction policy; the lowest rank is evicted first.
+
+        `usage` packs the key's last access time and LFU counter. The random policies get a random
+        rank.
+        """
         order = database.rules.order
         if order is VictimOrder.LEAST_RECENTLY_USED:
             return usage  # its leading bits are the time of the last access
@@ -101,7 +112,10 @@ class VictimChooser:
 
 
 def _evict_commands(db_index: int, tokens: dict[bytes, bytes]) -> list[Request]:
-    """Build the control commands that evict keys from a database, given their WATCH tokens."""
+    """Build the EVICT log commands for keys of one database.
+
+    `tokens` maps each key to its WATCH token, so that a key that changes meanwhile is not evicted.
+    """
     args = [arg for key_and_token in tokens.items() for arg in key_and_token]
     args_per_command = 2 * _VICTIMS_PER_COMMAND
     return [

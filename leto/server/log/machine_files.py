@@ -50,7 +50,7 @@ class MachineFiles(ABC):
 
     @abstractmethod
     def sync(self, on_synced: Callable[[], None], /) -> None:
-        """Make all commits durable."""
+        """Make all commits durable in the background, and then call `on_synced`."""
 
     @abstractmethod
     def write_copy(
@@ -79,7 +79,7 @@ class MachineFiles(ABC):
 
     @abstractmethod
     def set_aside(self, on_emptied: Callable[[], None], /) -> None:
-        """Keep the files under another name, and continue with new, empty ones, for a repair."""
+        """Rename the files for a repair, create empty ones, and call `on_emptied`."""
 
     @abstractmethod
     def delete_set_aside(self) -> None:
@@ -92,10 +92,10 @@ def files_of(machine: object) -> MachineFiles | None:
 
 
 def resume_after_applied(files: MachineFiles, opened: Opened) -> Opened | Corrupt | str:
-    """Return the opened log, with the entry after which a state machine on disk continues.
+    """Return `opened`, adjusted to replay only the entries that the state machine on disk lacks.
 
-    Return the damage if the machine's files do not fit the log, or an error message if they belong
-    to another cluster.
+    Return `Corrupt` if the machine's last applied entry does not fit the log, or an error message
+    if its files belong to another cluster.
     """
     if files.cluster_id not in (NO_CLUSTER, opened.log.cluster_id):
         return (

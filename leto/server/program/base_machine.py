@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from leto.raft.types import Index
 
-_FIRST_STATE_CHUNK_BYTES: Final = 1 << 20
+_INITIAL_STATE_CHUNK_BYTES: Final = 1 << 20
 
 
 class ProgramMachine(ABC):
@@ -36,21 +36,21 @@ class ProgramMachine(ABC):
 
     def __init__(self, command_level: int) -> None:
         """Start at the given command level, with a log time of 0 and an empty result checksum."""
-        self.command_level = self._first_command_level = command_level
-        self._first_snapshot = b""
+        self.command_level = self._initial_command_level = command_level
+        self._initial_snapshot = b""
         self.stamp_ms = 0
         self.result_checksum = ResultChecksum()
 
     def save_first_state(self) -> None:
         """Keep a copy of the state before any entry is applied, for `return_to_first_state`."""
-        self._first_snapshot = b"".join(self.snapshot(_FIRST_STATE_CHUNK_BYTES))
+        self._initial_snapshot = b"".join(self.snapshot(_INITIAL_STATE_CHUNK_BYTES))
 
     def return_to_first_state(self) -> None:
         """Restore the saved state, so that a node with an empty log can use this machine."""
         self.begin_restore()
-        self.restore_chunk(self._first_snapshot)
+        self.restore_chunk(self._initial_snapshot)
         self.finish_restore()
-        self.command_level, self.stamp_ms = self._first_command_level, 0
+        self.command_level, self.stamp_ms = self._initial_command_level, 0
         self.result_checksum = ResultChecksum()
 
     @abstractmethod

@@ -155,7 +155,7 @@ class CallSubmitter:
             on_result(Refused(f"{message}: {', '.join(outdated)}"))
         else:
             on_result(
-                PeerVersionUnknown(f"{message}: {', '.join(not_connected)} has not been heard yet")
+                PeerVersionUnknown(f"{message}: {', '.join(not_connected)} has not connected yet")
             )
         return False
 
@@ -206,7 +206,7 @@ class CallSubmitter:
                 for pending in queue:
                     pending.on_result(failure)
         else:
-            assert isinstance(reply, bytes), "the machine answers in bytes"
+            assert isinstance(reply, bytes), "a program's state machine must reply with bytes"
             self._session_id = registered(reply_of(reply))
             self._last_sequence_number = 0
         self._send_queued()
@@ -233,7 +233,7 @@ class CallSubmitter:
         if isinstance(reply, NotDone):
             self._finish_call(session_id, pending, reply)
             return
-        assert isinstance(reply, bytes), "the machine answers in bytes"
+        assert isinstance(reply, bytes), "a program's state machine must reply with bytes"
         outcome = reply_of(reply)
         if outcome.verdict is Verdict.DONE:
             self._finish_call(session_id, pending, outcome.result)
@@ -266,7 +266,9 @@ class CallSubmitter:
         def on_reply(reply: Reply | NotDone, _may_have_run: object) -> None:
             if reply is None:
                 reply = GivenUp("it was not done, and never will be")
-            assert isinstance(reply, bytes | NotDone), "the machine answers in bytes"
+            assert isinstance(reply, bytes | NotDone), (
+                "a program's state machine must reply with bytes"
+            )
             on_result(reply)
 
         self._submit_with_retries(request, on_reply)

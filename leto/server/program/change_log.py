@@ -61,12 +61,12 @@ class ChangeLog:
 
     def begin_entry(self, index: Index) -> None:
         """Start numbering the calls of the entry at `index`."""
-        if index <= self.executed[0]:  # the log is applied again, after a repair
+        if index <= self.executed[0]:  # The log is being applied again after a repair.
             self.restart_after((index - 1, END_OF_ENTRY))
         self.executed = index, 0
 
     def number_call(self) -> Position:
-        """Return the position of the call that has just been executed."""
+        """Assign the next position in the current log entry to an executed call, and return it."""
         index, call_number = self.executed
         self.executed = index, call_number + 1
         return self.executed

@@ -205,21 +205,21 @@ class ResultChecksum:
         self._checks_until_verified = max(0, self._checks_until_verified - 1)
         self._run_callbacks_if_verified()
 
-    def _count_vote(self, name: bytes, voter: bytes, voter_sum: bytes, quorum: bytes) -> None:
+    def _count_vote(self, check_name: bytes, voter: bytes, voter_sum: bytes, quorum: bytes) -> None:
         """Count a vote against the leader's checksum, and resolve the check if it has a quorum.
 
-        `voter_sum` is the voter's own checksum for the check `name`. Once `quorum` voters agree on
+        `voter_sum` is the voter's own checksum for that check. Once `quorum` voters agree on
         one, the leader is wrong, and later checks of that leader process (its *incarnation*) are
         ignored. Raise `OutcomesDiffer` if the quorum's checksum also differs from this node's.
         """
-        votes = self._votes.get(name, {})
+        votes = self._votes.get(check_name, {})
         votes[voter] = voter_sum
-        _store_bounded(self._votes, name, votes)
+        _store_bounded(self._votes, check_name, votes)
         if list(votes.values()).count(voter_sum) < int(quorum):
             return
-        if self._checksums_by_check.get(name, int(voter_sum)) != int(voter_sum):
+        if self._checksums_by_check.get(check_name, int(voter_sum)) != int(voter_sum):
             raise _divergence_error("on a majority of the nodes", "they have")
-        self._outvoted_incarnation = _incarnation_of(name)
+        self._outvoted_incarnation = _incarnation_of(check_name)
         self.has_unresolved_mismatch = False
         self._run_callbacks_if_verified()
 
@@ -243,14 +243,14 @@ def _raise_divergence(_check_name: bytes, _own_sum: int, _quorum: bytes) -> None
     raise _divergence_error("at the leader", "the leader has")
 
 
-def _incarnation_of(name: bytes) -> bytes:
+def _incarnation_of(check_name: bytes) -> bytes:
     """Return the part of a check's name that identifies the process that wrote it."""
-    return name.partition(b".")[0]
+    return check_name.partition(b".")[0]
 
 
-def _store_bounded(values: dict[bytes, ValueT], name: bytes, value: ValueT) -> None:
+def _store_bounded(values: dict[bytes, ValueT], check_name: bytes, value: ValueT) -> None:
     """Store a value under a check's name, and evict the oldest entry if there are too many."""
-    values[name] = value
+    values[check_name] = value
     if len(values) > _REMEMBERED_CHECKS_MAX:
         del values[next(iter(values))]
 
@@ -321,12 +321,12 @@ class ChecksumExchange:
     def _votes_to_outvote_leader(self) -> int:
         """The votes needed to outvote the leader; 0 with one voter or if a node lacks DIFFER."""
         cluster_view, checksum = self._status.cluster_view, self._checksum
-        assert cluster_view is not None, "this node leads"
+        assert cluster_view is not None, "only a booted leader proposes checks"
         voters = cluster_view.raft.configuration.voters
         supports_voting = checksum.uses_voting or not cluster_view.members_below_level(VOTING_LEVEL)
         return len(voters) // 2 + 1 if supports_voting and len(voters) > 1 else 0
 
-    def _schedule_vote(self, name: bytes, own_sum: int, quorum: bytes) -> None:
+    def _schedule_vote(self, check_name: bytes, own_sum: int, quorum: bytes) -> None:
         """Schedule a DIFFER vote because this node's checksum differs from the leader's.
 
         A node that is replaying its log, or is not a voter, only waits for the votes of the others.
@@ -344,7 +344,7 @@ class ChecksumExchange:
             # program version change a past decision.
             self._vote_timer.set_in(_VOTE_TIMEOUT_US)
             return
-        request = DIFFER, name, b"%d" % own_id, b"%d" % own_sum, quorum
+        request = DIFFER, check_name, b"%d" % own_id, b"%d" % own_sum, quorum
         self._timers.call_in(0, lambda: self._submit_differ_vote(request))
 
     def _submit_differ_vote(self, request: Request) -> None:

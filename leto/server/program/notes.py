@@ -34,7 +34,7 @@ _KEY_PREFIX: Final = b"key:"
 _HEADER: Final = Struct(">B?QQQQQQ")
 _SESSION: Final = Struct(">QQQ")
 _RESULT: Final = Struct(">QI")  # sequence number, size
-_KEY: Final = Struct(">QQ?")
+_IDEMPOTENCY_KEY_HEADER: Final = Struct(">QQ?")
 
 
 @attrs.frozen(kw_only=True)
@@ -71,15 +71,20 @@ class Notes:
         self._changed_sessions[session_id] = self._last_ordinal
 
     def _on_key_changed(self, idempotency_key: str) -> None:
+        """Record that the result for an idempotency key has changed since the last commit."""
         self._last_ordinal += 1
         self._changed_keys[idempotency_key] = self._last_ordinal
 
     def take_changes(self, header: NotesHeader) -> dict[bytes, bytes | None]:
-        """Adopt a new header, and return the rows to commit. A value of None deletes its row."""
+        """Return the rows that have changed since the last call, and mark them as saved.
+
+        There is one for each changed session or idempotency key, and one for the new `header`. A
+        value of None deletes its row.
+        """
         self.header = header
-        table = self.sessions.freeze()
+        session_table = self.sessions.freeze()
         rows: dict[bytes, bytes | None] = {}
-        live_sessions = {session.session_id: session for session in table.sessions}
+        live_sessions = {session.session_id: session for session in session_table.sessions}
         for session_id in self._stored_session_ids:
             if session_id not in live_sessions:
                 rows[b"%b%d" % (_SESSION_PREFIX, session_id)] = None
@@ -88,10 +93,10 @@ class Notes:
             if session_id in live_sessions:
                 row = _encode_session(ordinal, live_sessions[session_id])
                 rows[b"%b%d" % (_SESSION_PREFIX, session_id)] = row
-        for key, ordinal in self._changed_keys.items():
-            entry = self.idempotency_keys.entry_of(key)
-            row_key = _KEY_PREFIX + key.encode(*TEXT_CODEC)
-            rows[row_key] = None if entry is None else _encode_key(ordinal, *entry)
+        for idempotency_key, ordinal in self._changed_keys.items():
+            entry = self.idempotency_keys.entry_of(idempotency_key)
+            row_key = _KEY_PREFIX + idempotency_key.encode(*TEXT_CODEC)
+            rows[row_key] = None if entry is None else _encode_idempotency_key(ordinal, *entry)
         self._changed_sessions.clear()
         self._changed_keys.clear()
         rows[_HEADER_KEY] = _HEADER.pack(
@@ -100,8 +105,8 @@ class Notes:
             header.cluster_id,
             header.applied.term,
             header.applied.index,
-            table.stamp_ms,
-            table.registered,
+            session_table.stamp_ms,
+            session_table.registered,
             self._last_ordinal,
         )
         return rows
@@ -130,17 +135,20 @@ class Notes:
             if row_key.startswith(_SESSION_PREFIX):
                 self._load_session(int(row_key.removeprefix(_SESSION_PREFIX)), row)
             elif row_key.startswith(_KEY_PREFIX):
-                _, called_at_ms, was_executed = _KEY.unpack_from(row)
+                _, called_at_ms, was_executed = _IDEMPOTENCY_KEY_HEADER.unpack_from(row)
                 self.idempotency_keys.restore(
                     row_key.removeprefix(_KEY_PREFIX).decode(*TEXT_CODEC),
                     called_at_ms,
-                    row[_KEY.size :] if was_executed else None,
+                    row[_IDEMPOTENCY_KEY_HEADER.size :] if was_executed else None,
                 )
 
     def _load_session(self, session_id: int, row: bytes) -> None:
-        """Restore one session and its cached results from its row."""
-        _, active_ms, waiting_from = _SESSION.unpack_from(row)
-        self.sessions.restore_session(session_id, active_ms, waiting_from)
+        """Restore one client session and its cached results from its stored row.
+
+        The row is a `_SESSION` header, and then a `_RESULT` header and the bytes of each result.
+        """
+        _, last_active_ms, lowest_unanswered = _SESSION.unpack_from(row)
+        self.sessions.restore_session(session_id, last_active_ms, lowest_unanswered)
         self._stored_session_ids[session_id] = None
         offset = _SESSION.size
         while offset < len(row):
@@ -158,6 +166,6 @@ def _encode_session(ordinal: int, session: LiveSession) -> bytes:
     return b"".join(parts)
 
 
-def _encode_key(ordinal: int, called_at_ms: int, result: bytes | None) -> bytes:
+def _encode_idempotency_key(ordinal: int, called_at_ms: int, result: bytes | None) -> bytes:
     """Encode the outcome of a call with an idempotency key as a row; None means cancelled."""
-    return _KEY.pack(ordinal, called_at_ms, result is not None) + (result or b"")
+    return _IDEMPOTENCY_KEY_HEADER.pack(ordinal, called_at_ms, result is not None) + (result or b"")

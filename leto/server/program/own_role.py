@@ -30,7 +30,10 @@ class OwnRole:
 
     @property
     def is_worth_waiting_for(self) -> bool:
-        """True if a change is still needed, and a leader is known that has not refused it."""
+        """True if startup should wait for the configured role and priority to take effect.
+
+        That is so while a change is outstanding, a leader is known, and no request has failed.
+        """
         raft = self._server.raft
         has_leader = raft is not None and raft.leader is not None
         return has_leader and not self._is_done and not self._has_failed_once
@@ -41,9 +44,12 @@ class OwnRole:
             self._poll()
 
     def _poll(self) -> None:
-        """Request the next change, or poll again later if the node cannot ask yet."""
+        """Ask the leader for this node's configured role or priority, if either still differs.
+
+        Poll again later if there is no leader, or if this node is not a committed member yet.
+        """
         raft = self._server.raft
-        assert raft is not None, "the node has booted"
+        assert raft is not None, "cannot request a role before the node has booted"
         own_member = raft.committed_configuration.member(raft.node_id)
         if own_member is None or raft.leader is None:
             self._timer.set_in(_POLL_INTERVAL_US)
@@ -56,12 +62,12 @@ class OwnRole:
 
     def _next_request(self, own_member: Member) -> Request | None:
         """Return the command for the first setting that differs from `own_member`, if any."""
-        settings, name = self._server.settings, own_member.name.encode()
+        settings, node_name = self._server.settings, own_member.name.encode()
         is_learner = own_member.role is MemberRole.LEARNER
         if settings.role is not None and is_learner != (settings.role is MemberRole.LEARNER):
-            return b"RAFT", b"ROLE", name, settings.role.value.encode()
+            return b"RAFT", b"ROLE", node_name, settings.role.value.encode()
         if settings.priority is not None and own_member.priority != settings.priority:
-            return b"RAFT", b"PRIORITY", name, b"%d" % settings.priority
+            return b"RAFT", b"PRIORITY", node_name, b"%d" % settings.priority
         return None
 
     def _on_reply(self, reply: Reply) -> None:

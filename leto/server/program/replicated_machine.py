@@ -211,16 +211,16 @@ class ReplicatedMachine(SessionMachine):
         self._missing_bytes -= len(chunk)
         if self._missing_bytes > 0:
             return
-        data, offset = b"".join(self._partial_frame), 0
-        while len(data) - offset >= _FRAME.size:
-            kind, size = _FRAME.unpack_from(data, offset)
+        buffered, offset = b"".join(self._partial_frame), 0
+        while len(buffered) - offset >= _FRAME.size:
+            kind, size = _FRAME.unpack_from(buffered, offset)
             end = offset + _FRAME.size + size
-            if end > len(data):
-                self._missing_bytes = end - len(data)
+            if end > len(buffered):
+                self._missing_bytes = end - len(buffered)
                 break
-            self._restore_frame(kind, data[offset + _FRAME.size : end])
+            self._restore_frame(kind, buffered[offset + _FRAME.size : end])
             offset = end
-        self._partial_frame = [data[offset:]] if offset < len(data) else []
+        self._partial_frame = [buffered[offset:]] if offset < len(buffered) else []
 
     def _restore_frame(self, kind: bytes, content: bytes) -> None:
         """Restore one snapshot frame by its kind.
@@ -228,14 +228,16 @@ class ReplicatedMachine(SessionMachine):
         V is the program version, S holds sessions, N is the result for an idempotency key, and F is
         a field of the program's object.
         """
-        assert self._reader is not None, "the first chunk has created the reader"
+        assert self._reader is not None, "a frame cannot precede the snapshot's format byte"
         match kind:
             case b"V":
                 self._check_version(int(content))
                 self._context.version = int(content)
             case b"S":
-                data = self._unread_session_bytes + content
-                self._unread_session_bytes = data[self._sessions_reader.read(data, 0) :]
+                session_bytes = self._unread_session_bytes + content
+                self._unread_session_bytes = session_bytes[
+                    self._sessions_reader.read(session_bytes, 0) :
+                ]
             case b"N":
                 idempotency_key, at_ms, result = from_bytes(content)
                 is_text = isinstance(result, str)
@@ -271,11 +273,11 @@ def _frames_to_chunks(
         buffered += (_FRAME.pack(kind, len(content)), content)
         buffered_bytes += _FRAME.size + len(content)
         if buffered_bytes >= chunk_bytes:
-            data = b"".join(buffered)
+            joined = b"".join(buffered)
             end = buffered_bytes - buffered_bytes % chunk_bytes
             yield from (
-                data[offset : offset + chunk_bytes] for offset in range(0, end, chunk_bytes)
+                joined[offset : offset + chunk_bytes] for offset in range(0, end, chunk_bytes)
             )
-            buffered, buffered_bytes = [data[end:]], buffered_bytes - end
+            buffered, buffered_bytes = [joined[end:]], buffered_bytes - end
     if buffered_bytes:
         yield b"".join(buffered)

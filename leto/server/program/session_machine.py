@@ -152,15 +152,20 @@ class SessionMachine(ProgramMachine, ABC):
         Raises:
             KeyError: This node has no result for the request.
         """
-        command_name, header_or_name, *_ = request
+        command_name, header_or_key, *_ = request
         if command_name == CALL:
-            session_id, sequence_number, _lowest_in_flight = CALL_HEADER.unpack(header_or_name)
+            session_id, sequence_number, _lowest_in_flight = CALL_HEADER.unpack(header_or_key)
             result = self._sessions.result_of(session_id, sequence_number)
             return encode_reply(SessionReply(Verdict.DONE, result))
-        return self._idempotency_keys.answer_to(header_or_name.decode(*TEXT_CODEC))
+        return self._idempotency_keys.answer_to(header_or_key.decode(*TEXT_CODEC))
 
     def _apply(self, request: Request) -> Reply:
-        """Execute one request of the log by its command name, and return the reply."""
+        """Execute one request of the log by its command name, and return the reply.
+
+        OPEN creates a session, and CALL executes a call once within it. NAMED executes a call once
+        per idempotency key, and SETTLE fetches its result or cancels it. COMPARE and DIFFER compare
+        the nodes' checksums of the results.
+        """
         command_name, *args = request
         match command_name:
             case b"CALL":

@@ -1,7 +1,7 @@
 """The daily check of a running node's log and snapshot against their checksums.
 
 Without it, damage would stay unnoticed until the next restart, by when other nodes may be damaged
-too. The check reads one small piece at a time, with a pause after each, and skips a file that
+too. The check reads one small chunk at a time, with a pause after each, and skips a file that
 compaction deletes meanwhile.
 """
 
@@ -54,11 +54,15 @@ class FileCheck:
         """Schedule the first check, at a random time so that the nodes do not check together."""
         self._timer.set_in(with_jitter(self._host.rng, FILE_CHECK_INTERVAL_US // 2))
 
-    def _advance(self, check: _CheckSteps, piece: bytes | None) -> None:
-        """Pass the last read's data to the check, and submit its next read or finish it."""
+    def _advance(self, check_steps: _CheckSteps, last_chunk: bytes | None) -> None:
+        """Resume the generator `check_steps` with the chunk that was just read (None at the start).
+
+        Submit the next read that it yields. When it returns, report any damage that it has found,
+        and schedule the next daily check.
+        """
         host = self._host
         try:
-            read = next(check) if piece is None else check.send(piece)
+            read = next(check_steps) if last_chunk is None else check_steps.send(last_chunk)
         except StopIteration as stop:
             self._timer.set_in(FILE_CHECK_INTERVAL_US)
             self._state.checked_at_ms = host.turn.unix_ms
@@ -66,15 +70,15 @@ class FileCheck:
                 self._on_damage(stop.value)
             return
 
-        def resume_after_pause(pieces: tuple[bytes, ...]) -> None:
-            host.timers.call_in(FILE_CHECK_PAUSE_US, lambda: self._advance(check, pieces[0]))
+        def resume_after_pause(chunks: tuple[bytes, ...]) -> None:
+            host.timers.call_in(FILE_CHECK_PAUSE_US, lambda: self._advance(check_steps, chunks[0]))
 
         host.disk_queue.submit((read,), resume_after_pause)
 
     def _check_files(self) -> _CheckSteps:
         """Check the segments as far as they are written now, and then the newest snapshot."""
-        for end in self._log.segment_ends:
-            if (damage := (yield from self._check_segment(end))) is not None:
+        for segment_end in self._log.segment_ends:
+            if (damage := (yield from self._check_segment(segment_end))) is not None:
                 return damage
         snapshot = self._log.snapshots.latest
         return None if snapshot is None else (yield from self._check_snapshot(snapshot))

@@ -69,7 +69,12 @@ class Repairer:
     # --- rewriting files from memory ---------------------------------------------
 
     def on_read_failed(self, damage: Corrupt, read_id: int = 0) -> None:
-        """Rewrite a damaged file. `read_id` is the Raft core's read that found it, if any."""
+        """Handle a damaged file: start rewriting it from memory, or stop if automatic repair is
+        off.
+
+        `read_id` identifies the Raft core's read that found the damage, or is 0. `ReadFailed` makes
+        the core take a new snapshot; for a damaged log without such a read, that is sent later.
+        """
         if not self._host.settings.repairs:
             self._host.stop(EXIT_BAD_DATA, f"the data directory is damaged: {damage}")
             return
@@ -84,7 +89,9 @@ class Repairer:
         # Deleting a file once more makes the I/O layer close it, which frees its space.
         unused_names = [name for name in deleted.names if not is_wal_or_snapshot_file(name)]
         self._submit(tuple(map(Delete, unused_names)))
-        state.damaged_files = tuple(n for n in state.damaged_files if n not in deleted.names)
+        state.damaged_files = tuple(
+            name for name in state.damaged_files if name not in deleted.names
+        )
         if deleted.is_directory_deleted and not state.is_directory_deleted:
             state.is_directory_deleted = True
             self._host.turn.log_error("repair: the data directory was deleted; writes are refused")
@@ -92,7 +99,11 @@ class Repairer:
             self._begin_rewrite(f"{used_names[0]} was deleted", abandons_segments=True)
 
     def _begin_rewrite(self, reason: str, *, abandons_segments: bool) -> None:
-        """Record a rewrite, and begin a new segment if the existing ones cannot be trusted."""
+        """Start rewriting this node's files from memory, and record the repair on disk.
+
+        With `abandons_segments`, the existing log segments are no longer trusted, and a new one is
+        started. The poll timer then continues the repair.
+        """
         state, identity, turn = self._state, self._identity, self._host.turn
         if state.is_directory_deleted or self._admission.is_stopping:
             return
@@ -107,7 +118,12 @@ class Repairer:
         self._poll_timer.set_in(1)  # in a later turn, when the core knows of the damage
 
     def _continue_rewrite(self) -> None:
-        """Order the snapshot once it would cover the abandoned segments, or end the rewrite."""
+        """Advance the rewrite of damaged files: finish it, or request the snapshot that it needs.
+
+        The damaged log segments end at `abandoned_until_index`, which is None once they are gone.
+        When that entry is applied, `ReadFailed` makes the Raft core take a snapshot that replaces
+        them.
+        """
         if self._status.is_storage_damaged:
             return  # the core is already taking a snapshot
         abandoned_index = self._log.abandoned_until_index
@@ -120,7 +136,11 @@ class Repairer:
     # --- replacing nodes ---------------------------------------------------------
 
     def replace_self(self, reason: str) -> None:
-        """Stop taking part in the cluster at once, and restart in order to be replaced."""
+        """Leave the cluster and restart, so that this node rejoins under a new id with an empty
+        log.
+
+        This is the repair for lost data. If it is not possible, stop with an error instead.
+        """
         host, identity = self._host, self._identity
         if self._is_restarting:
             return
@@ -162,7 +182,7 @@ class Repairer:
     # --- periodic work -----------------------------------------------------------
 
     def _poll(self) -> None:
-        """Advance a repair that is under way, and confirm the end of a quiet log."""
+        """Advance a repair that is under way, and append an end marker to the log if it is idle."""
         state = self._state
         if self._admission.is_stopping or self._is_restarting or state.is_directory_deleted:
             return
@@ -171,15 +191,18 @@ class Repairer:
         if state.damaged_files:
             self._finish_replacement()
         if self._host.settings.repairs:
-            self._confirm_quiet_log()
+            self._mark_end_of_idle_log()
         if self._host.settings.repairs or state.is_rewriting:
             self._poll_timer.set_in(REPAIR_POLL_INTERVAL_US)
 
-    def _confirm_quiet_log(self) -> None:
-        """Append an empty frame to a quiet log, so that damage to its last entry is detected."""
+    def _mark_end_of_idle_log(self) -> None:
+        """Append an empty frame to the log if it has not grown since the last poll.
+
+        Recovery can then tell damage to the last entry from a write that a crash has torn.
+        """
         log = self._log
-        is_quiet = log.end == self._end_at_last_poll and log.is_synced
-        if is_quiet and log.end != self._confirmed_end and self._host.disk_space.has_space:
+        is_idle = log.end == self._end_at_last_poll and log.is_synced
+        if is_idle and log.end != self._confirmed_end and self._host.disk_space.has_space:
             self._submit(log.steps_to_confirm_end())
             self._confirmed_end = log.end
         self._end_at_last_poll = log.end

@@ -50,10 +50,14 @@ class ReplaceRequest:
         self._target_info = ProbeResult()  # the current target's reply to `INFO raft`
         self._failure_by_target: dict[str, str] = {}  # in the current round
         self._backoff_us = host.settings.limits.dial_backoff_min_us
-        self._timer = Timer(host.timers, lambda: self._ask(self._targets[self._target_index]))
+        self._timer = Timer(
+            host.timers, lambda: self._probe_target(self._targets[self._target_index])
+        )
 
     def send(self) -> None:
-        """Log the damage, and ask the first target."""
+        """Log that this node has lost data, and start sending RAFT REPLACE to the `-join`
+        addresses.
+        """
         record = self._record
         self._host.turn.log_error(
             "repair: this node has lost data, and asks to rejoin under a new id",
@@ -64,12 +68,15 @@ class ReplaceRequest:
         self._state.wait_reason = f"it asks {', '.join(self._targets)}"
         self._timer.set_in(0)
 
-    def _ask(self, address: str) -> None:
+    def _probe_target(self, address: str) -> None:
         """Connect to the client port at `address`, and send `INFO raft`."""
         self._probe = Probe(self._host, address, self._on_reply, self._try_next_target)
 
     def _on_reply(self, reply: Reply) -> None:
-        """Handle the target's reply to `INFO raft` or to RAFT REPLACE."""
+        """Handle a reply from the probed node: to `INFO raft` first, and then to RAFT REPLACE.
+
+        A node that `is_blank` has not joined any cluster, so it is skipped.
+        """
         record, target_info = self._record, parse_probe_result(reply)
         if target_info is not None and target_info.is_blank:
             self._try_next_target("it is not serving")
@@ -95,7 +102,7 @@ class ReplaceRequest:
         if leader and parse_address(leader) and self._redirect_count < _REDIRECTS_MAX:
             self._redirect_count += 1
             self._probe.close()
-            self._ask(leader)
+            self._probe_target(leader)
         elif error == NOTHING_TO_REPLACE and is_own_cluster:
             self._host.stop(
                 EXIT_NOT_A_MEMBER,

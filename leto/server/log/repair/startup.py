@@ -107,7 +107,12 @@ class Startup:
         return outcome
 
     def _begin_replacement(self, damage: Corrupt) -> DiskJobs[_Outcome]:
-        """Take step 1, if the damage is of a kind that a replacement repairs."""
+        """Start replacing this node by a new member, because its data is damaged.
+
+        Store the old and a new node id in `REPLACING_FILE`, and return that record. Return an error
+        message instead if automatic repair is off or impossible, or if the node only needs an
+        upgrade.
+        """
         host, settings = self._host, self._host.settings
         message = f"the data directory is damaged: {damage}"
         if damage.remedy == UPGRADE_REMEDY or not settings.repairs:
@@ -115,20 +120,24 @@ class Startup:
         obstacle = self._state.explain_no_replacement(settings)
         if obstacle is not None:
             return f"{message} ({obstacle})"
-        head = yield from self._read_newest_head()
-        if head is None:
+        segment_head = yield from self._read_newest_head()
+        if segment_head is None:
             return f"{message} (its node id cannot be read, so it cannot repair itself)"
-        if (wrong_owner := check_owner(head, settings)) is not None:
+        if (wrong_owner := check_owner(segment_head, settings)) is not None:
             return wrong_owner
-        old_id, new_id = head.identity.node_id, NodeId(generate_id(host.rng))
+        old_id, new_id = segment_head.identity.node_id, NodeId(generate_id(host.rng))
         record = self._state.begin(
-            host.turn.unix_ms, damage.finding, head.cluster_id, old_id, new_id
+            host.turn.unix_ms, damage.finding, segment_head.cluster_id, old_id, new_id
         )
         yield record.steps_to_store(REPLACING_FILE)
         return record
 
     def _resume_replacement(self) -> DiskJobs[_Outcome]:
-        """Continue the replacement that the file `replacing` describes."""
+        """Continue the replacement of this node that `REPLACING_FILE` records, after a restart.
+
+        Return the record if the leader must still be asked, the opened log if the new one already
+        exists, or an error message.
+        """
         settings = self._host.settings
         record = yield from self._read_record(REPLACING_FILE)
         if record is None:
@@ -139,17 +148,24 @@ class Startup:
             return f"the data directory is damaged: {record.reason} ({obstacle})"
         self._state.last = record
         yield (SyncDirectory(),)  # the last process may have ended before the file was durable
-        head = yield from self._read_newest_head()
-        if head is not None and (wrong_owner := check_owner(head, settings)) is not None:
+        segment_head = yield from self._read_newest_head()
+        if (
+            segment_head is not None
+            and (wrong_owner := check_owner(segment_head, settings)) is not None
+        ):
             return wrong_owner
-        if head is None or head.identity.node_id != record.new_id:
+        if segment_head is None or segment_head.identity.node_id != record.new_id:
             return record
-        # A crash has interrupted step 3 after the new log was created.
+        # The process crashed after it had created the new log, so only this rename is missing.
         yield (Rename(REPLACING_FILE, LAST_REPAIR_FILE), SyncDirectory())
         return (yield from self._boot())
 
     def _on_replaced(self, record: RepairRecord, cluster_id: ClusterId) -> None:
-        """Take step 3, because the cluster `cluster_id` has committed the replacement."""
+        """Create an empty log for the new node id, now that the cluster has committed the
+        replacement.
+
+        If the state machine has files of its own, they are set aside first.
+        """
 
         def replace_log() -> None:
             self._host.disk_queue.submit_all(self._create_log(record, cluster_id), self._on_outcome)
@@ -163,14 +179,16 @@ class Startup:
         """Set the old files aside, and create the empty log of the new member."""
         settings, state = self._host.settings, self._state
         kept_names = [*self._find_damaged_files()]
-        steps: list[Step] = []
-        for name in filter(is_wal_or_snapshot_file, [file.name for file in self._files]):
-            if DAMAGED_PREFIX + name in kept_names:
-                steps.append(Delete(name))  # a remnant of an interrupted attempt at the new log
+        disk_operations: list[Step] = []
+        for file_name in filter(is_wal_or_snapshot_file, [file.name for file in self._files]):
+            if DAMAGED_PREFIX + file_name in kept_names:
+                disk_operations.append(
+                    Delete(file_name)
+                )  # a remnant of an interrupted attempt at the new log
             else:
-                steps.append(Rename(name, DAMAGED_PREFIX + name))
-                kept_names.append(DAMAGED_PREFIX + name)
-        yield (*steps, SyncDirectory())
+                disk_operations.append(Rename(file_name, DAMAGED_PREFIX + file_name))
+                kept_names.append(DAMAGED_PREFIX + file_name)
+        yield (*disk_operations, SyncDirectory())
         opened = create_log(
             Recovered(),
             Owner(record.new_id, settings.name),
@@ -184,7 +202,7 @@ class Startup:
         return opened, NodeIdentity(settings, record.new_id, opened.log.incarnation, cluster_id)
 
     def _find_damaged_files(self) -> tuple[str, ...]:
-        """Return the names of the files that a replacement had set aside before this start."""
+        """Return the names of the files that an earlier repair has renamed to `damaged-*`."""
         return tuple(file.name for file in self._files if file.name.startswith(DAMAGED_PREFIX))
 
     def _read_record(self, name: str) -> DiskJobs[RepairRecord | None]:
@@ -200,17 +218,19 @@ class Startup:
 
         Return None if there is none, or if a newer release has written a later segment.
         """
-        numbers = [segment_number(file.name) for file in self._files]
-        for number in sorted((number for number in numbers if number is not None), reverse=True):
+        segment_numbers = [segment_number(file.name) for file in self._files]
+        for number in sorted(
+            (number for number in segment_numbers if number is not None), reverse=True
+        ):
             reader, offset = SegmentReader(number), 0
             while reader.error is None:
-                (piece,) = yield (ReadAt(segment_name(number), offset, _HEAD_READ_BYTES),)
-                frames = reader.feed(piece)
+                (chunk,) = yield (ReadAt(segment_name(number), offset, _HEAD_READ_BYTES),)
+                frames = reader.feed(chunk)
                 if frames and isinstance(frames[0].record, SegmentHead):
                     return frames[0].record
-                if frames or not piece:
+                if frames or not chunk:
                     break
-                offset += len(piece)
+                offset += len(chunk)
             if reader.is_unknown_format:
                 return None
         return None
