@@ -3,8 +3,8 @@
 `run` returns the exit code: 0 on success, 1 if a property was violated or a required situation
 never occurred, and 2 if the command line or a file that it names is invalid.
 
-The subcommands are `run`, `campaign`, `replay`, `shrink`, `view`, `lincheck`, `drift`, `mutants`
-and `proxy`. They share the helpers in `arguments`.
+The subcommands are `run`, `campaign`, `replay`, `shrink`, `view`, `lincheck`, `drift`, `mutants`,
+`branches` and `proxy`. They share the helpers in `arguments`.
 """
 
 
