@@ -57,6 +57,27 @@ def test_a_node_that_is_starting_is_reported_with_its_own_problem(monkeypatch):
         status.collect_report([Address("127.0.0.1", 1)], subcommand.Credentials())
 
 
+def test_a_given_address_is_reported_while_the_address_of_a_member_is_unknown(monkeypatch):
+    seed, waiting = Address("127.0.0.1", 1), Address("127.0.0.1", 2)
+
+    def fetch_info_at(address, *_):
+        if address == waiting:
+            raise subcommand.Unreachable(f"{waiting} has lost data")
+        return {
+            "node_id": "1",
+            "cluster_id": "1",
+            "leto_version": "0",
+            "member0": "name=id1,id=1,role=voter,link=up",
+            "member1": "name=id2,id=2,role=voter,link=down",
+        }
+
+    monkeypatch.setattr(subcommand, "fetch_info_at", fetch_info_at)
+
+    report = status.collect_report([seed, waiting], subcommand.Credentials())
+
+    assert f"{waiting} has lost data" in report.problems
+
+
 @pytest.mark.thorough
 def test_a_node_that_does_not_answer_is_waited_for_only_once(cluster_of_three, monkeypatch, capsys):
     addresses = [f"127.0.0.1:{node.port}" for node in cluster_of_three]

@@ -154,13 +154,17 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
     with ThreadPoolExecutor(PARALLEL_REQUESTS_MAX) as threads:
         list(threads.map(lambda member: _fetch_member_info(member, fetcher), members))
     last_index = max([_int_field(member, "commit_index") or 0 for member in members])
+    problems = [
+        *_find_problems(members, seed_info["cluster_id"], last_index),
+        *_find_unmatched_errors(members, fetcher.errors),
+    ]
     return Report(
         cluster=seed_info["cluster_id"],
         leader=_leader_name(members),
         last_index=last_index,
         check_result=_latest_check_result(members),
         members=members,
-        problems=tuple(dict.fromkeys(_find_problems(members, seed_info["cluster_id"], last_index))),
+        problems=tuple(dict.fromkeys(problems)),
         warnings=tuple(_find_warnings(members)),
         slots=seed_info.get("slots", ALL_SLOTS) or "none",
         other_shards=parse_other_shards(seed_info),
@@ -324,6 +328,16 @@ def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int
             yield f"{member.name} has no link to the node that was asked{reason}"
         elif info.get("ready") != "0" and (lag := _lag(member, commit_index) or 0) > LAG_MAX:
             yield f"{member.name} is {lag} log entries behind"
+
+
+def _find_unmatched_errors(
+    members: Sequence[Member], errors: Mapping[Address, Unreachable]
+) -> list[str]:
+    """Return the errors of the addresses that may belong to members whose address is unknown."""
+    member_addresses = {member.address for member in members}
+    if "" not in member_addresses:
+        return []
+    return [str(error) for address, error in errors.items() if str(address) not in member_addresses]
 
 
 def _infer_problems(member: Member) -> Iterator[str]:
