@@ -5,9 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.resp import ErrorReply, encode_request
+from leto.resp import OK, ErrorReply, encode_request
 from leto.server.admin.backups import IDLE_TIMEOUT_US
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import ClockTicked
+from leto_adapters.http.metrics import render_metrics
 
 
 def fetch(client):
@@ -124,3 +126,16 @@ def test_commands_after_a_failed_sync_are_answered(world):
     failure, pong = client.received()
     assert isinstance(failure, ErrorReply)
     assert "PONG" == pong.text
+
+
+def test_the_metric_of_the_last_backup_counts_only_a_backup_that_was_stored(world):
+    machine = world.founded()
+    client, status = world.client(machine), machine.server.status
+    no_backup = b"\nleto_last_backup_timestamp_seconds 0.0\n"
+    client.execute("RAFT BACKUP BEGIN")
+    fetch(client)
+    assert no_backup in render_metrics(status, LatencyHistogram())
+
+    assert OK == client.execute("RAFT BACKUP DONE")
+
+    assert no_backup not in render_metrics(status, LatencyHistogram())

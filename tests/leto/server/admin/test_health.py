@@ -9,7 +9,9 @@ from leto.server.admin.health_monitor import CHECK_INTERVAL_US
 from leto.server.host.disk_forecast import PERIOD_US, DiskForecast
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import DiskSpaceMeasured, FilesRead, ProcessUsage
+from leto_adapters.commands import status, subcommand
 from leto_adapters.http.metrics import render_metrics
+from tests.support.damage import info_fields
 
 _FILLED_AND_EMPTIED = [*[100] * 10, 60, 30, 0, 0, 100]
 DAY_MS = 86_400_000
@@ -49,6 +51,19 @@ def test_a_node_whose_disk_hangs_is_not_ready_and_the_disk_is_named(world):
     follower.release_disk()
     world.run(1_000)
     assert [{}, {}] == [problems(leader), problems(follower)]
+
+
+def test_leto_status_fails_while_a_disk_hangs(world, monkeypatch, capsys):
+    leader, follower, _ = machines = world.cluster()
+    by_port = {machine.settings.listen_address.port: machine for machine in machines}
+    follower.holds_disk = True
+    assert OK == world.client(leader).execute("SET a 1")
+    world.run(3_000)
+    infos = {port: info_fields(machine, "everything") for port, machine in by_port.items()}
+    monkeypatch.setattr(subcommand, "fetch_info_at", lambda address, *_: infos[address.port])
+
+    assert 1 == status.main([str(leader.settings.listen_address.port)])
+    assert "problem: the disk of id2 hangs" in capsys.readouterr().out
 
 
 def test_a_single_node_whose_disk_hangs_is_not_ready(world):
