@@ -55,7 +55,7 @@ def parse_address(text: str) -> Address | None:
     if (
         int(port) > PORT_MAX
         or len(host) > HOST_LENGTH_MAX
-        or any(not c.isprintable() or c.isspace() for c in host)
+        or any(not character.isprintable() or character.isspace() for character in host)
     ):
         return None
     return Address(host, int(port))

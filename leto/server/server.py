@@ -74,7 +74,7 @@ class Server(ServerLoop):
             # Imported lazily, so that an embedded node does not load the key-value modules.
             from leto.server.keys.frontend import KeyValueFrontend  # noqa: PLC0415
 
-            assert isinstance(machine, KeyValueMachine), "the only other kind of state machine"
+            assert isinstance(machine, KeyValueMachine), "unsupported kind of state machine"
             forwards = settings.writes is WriteMode.FORWARD
             log = ReplicatedLog.create(
                 host, machine, forwards_writes=forwards, on_reply=show_answer

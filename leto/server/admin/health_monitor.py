@@ -45,20 +45,29 @@ class HealthMonitor:
             self._log_conditions(now)
 
     def _log_conditions(self, now: "Micros") -> None:
-        """Log the conditions that are due, and those that have ended.
+        """Log the health conditions that persist, once an hour, and those that have ended.
 
         A condition is first logged when two consecutive checks find it. Its end is logged only if
         the condition itself was: its next log time is then in the future.
         """
-        texts = {(found.name, found.subject): found.text for found in find_conditions(self._server)}
-        for key in [key for key in self._next_log_at if key not in texts]:
-            if self._next_log_at.pop(key) > now:
-                name, subject = key
+        text_by_condition = {
+            (condition.name, condition.subject): condition.text
+            for condition in find_conditions(self._server)
+        }
+        for condition_key in [
+            condition_key
+            for condition_key in self._next_log_at
+            if condition_key not in text_by_condition
+        ]:
+            if self._next_log_at.pop(condition_key) > now:
+                condition_name, subject = condition_key
                 subject_field = {"subject": subject} if subject else {}
-                self._turn.log_info("health condition ended", condition=name, **subject_field)
-        for key, text in texts.items():
-            if key not in self._next_log_at:
-                self._next_log_at[key] = now  # log it at the next check, if it persists
-            elif now >= self._next_log_at[key]:
-                self._next_log_at[key] = now + REPEAT_INTERVAL_US
+                self._turn.log_info(
+                    "health condition ended", condition=condition_name, **subject_field
+                )
+        for condition_key, text in text_by_condition.items():
+            if condition_key not in self._next_log_at:
+                self._next_log_at[condition_key] = now  # log it at the next check, if it persists
+            elif now >= self._next_log_at[condition_key]:
+                self._next_log_at[condition_key] = now + REPEAT_INTERVAL_US
                 self._turn.log_warning(text)

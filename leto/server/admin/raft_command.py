@@ -204,8 +204,10 @@ def _parse_replace(old_text: bytes, new_text: bytes) -> AdminCommand | ErrorRepl
     old_id, new_id = parse_hex_id(old_text), parse_hex_id(new_text)
     if not old_id or not new_id or old_id == new_id:
         return ErrorReply("ERR give two different node ids, as INFO raft shows them")
-    ids = NodeId(old_id), NodeId(new_id)
-    return AdminCommand(lambda node, on_reply: node.membership.replace(ids[0], ids[1], on_reply))
+    node_ids = NodeId(old_id), NodeId(new_id)
+    return AdminCommand(
+        lambda node, on_reply: node.membership.replace(node_ids[0], node_ids[1], on_reply)
+    )
 
 
 def _parse_lease(duration_text: str) -> AdminCommand | ErrorReply:
@@ -270,11 +272,13 @@ def _force_recovery(
     if unknown_names:
         on_reply(ErrorReply(f"ERR no such member '{unknown_names[0]}'; nothing was changed"))
         return
-    splitting = [m for m in status.configuration.members if m.role is MemberRole.SPLITTING]
+    splitting = [
+        member for member in status.configuration.members if member.role is MemberRole.SPLITTING
+    ]
     unreachable_names = [
-        m.name
-        for m in splitting
-        if not (m.name in lost_names or local_member.links.is_alive(m.node_id))
+        member.name
+        for member in splitting
+        if not (member.name in lost_names or local_member.links.is_alive(member.node_id))
     ]
     if unreachable_names and local_member.identity.node_id not in status.configuration.splitting:
         # This node may lack the split entry. If the new shard is running, it reports which slots it
@@ -286,7 +290,7 @@ def _force_recovery(
             )
         )
         return
-    staying = [m for m in status.configuration.everyone if m not in splitting]
+    staying = [member for member in status.configuration.everyone if member not in splitting]
     candidate_ids = {local_member.identity.node_id, *(member.node_id for member in staying)}
     # This node counts as a survivor even if its own removal is in the log but uncommitted. Other
     # nodes in that state do not: usually they left long ago, and this node missed the commit.

@@ -165,9 +165,9 @@ def _list_clients(
         has_ids = request[2].upper() == b"ID" and len(request) > 3  # noqa: PLR2004 - CLIENT LIST ID
         return ErrorReply("ERR Invalid client ID") if has_ids else filters
     lines = [
-        format_client_info(other, request if other is connection else ())
-        for other in clients.connected.values()
-        if filters.matches(other, connection)
+        format_client_info(listed_client, request if listed_client is connection else ())
+        for listed_client in clients.connected.values()
+        if filters.matches(listed_client, connection)
     ]
     return Verbatim(b"".join(lines))
 

@@ -21,13 +21,13 @@ _SECOND_US: Final = 1_000_000
 _NEGATION_PREFIX: Final = b"NOT-"
 # For each equality filter, the function that gets the value to compare from a connection.
 _FIELD_GETTERS: Final[dict[bytes, Callable[[ClientConnection], bytes]]] = {
-    b"ADDR": lambda one: one.remote_address.encode(),
-    b"LADDR": lambda one: format_local_address(one).encode(),
-    b"IP": lambda one: one.remote_address.rpartition(":")[0].strip("[]").encode(),
-    b"NAME": lambda one: one.client_name,
-    b"LIB-NAME": lambda one: one.library_info.get("lib-name", b""),
-    b"LIB-VER": lambda one: one.library_info.get("lib-ver", b""),
-    b"USER": lambda one: one.identity.name,
+    b"ADDR": lambda client: client.remote_address.encode(),
+    b"LADDR": lambda client: format_local_address(client).encode(),
+    b"IP": lambda client: client.remote_address.rpartition(":")[0].strip("[]").encode(),
+    b"NAME": lambda client: client.client_name,
+    b"LIB-NAME": lambda client: client.library_info.get("lib-name", b""),
+    b"LIB-VER": lambda client: client.library_info.get("lib-ver", b""),
+    b"USER": lambda client: client.identity.name,
 }
 
 

@@ -52,8 +52,8 @@ class CommandStats:
     def end_turn(self, now: Micros) -> None:
         """Record the latency and the keyspace hits of the commands that completed in this turn.
 
-        Each item of `completed` holds one or more pipelined requests. `name` is empty if they have
-        different commands, or if the command's name is not cached; then each request is recorded on
+        Each item of `completed` holds one or more pipelined requests. `command_name` is empty if
+        they have different commands, or if the name is not cached; then each request is recorded on
         its own.
         """
         if not self.completed:
@@ -61,32 +61,32 @@ class CommandStats:
         completed, self.completed = self.completed, []
         now = self._clock() if self._clock is not None else now
         # Consecutive calls with the same name and arrival time are recorded together, for speed.
-        group_name, group_received_at, group_count = "", now, 0
+        streak_name, streak_received_at, streak_count = "", now, 0
         for pending in completed:
             requests, received_at = pending.requests, pending.received_at
             if not requests:
                 continue  # a placeholder that only delayed later requests
             raw_name, count = requests[0][0], len(requests)
-            name = self._name_cache.get(raw_name, "")
+            command_name = self._name_cache.get(raw_name, "")
             if count > 1 and any(request[0] != raw_name for request in requests):
-                name = ""
+                command_name = ""
             if isinstance(pending, PendingRead):
-                if name == "get":  # a null reply to GET is a miss
+                if command_name == "get":  # a null reply to GET is a miss
                     self.misses += pending.null_count
                     self.hits += count - pending.null_count
                 else:
                     self.count_keyspace_hits(requests)
-            if not name:
+            if not command_name:
                 for request in requests:
                     self._record_calls(self._command_name(request), now - received_at, 1)
-            elif name == group_name and received_at == group_received_at:
-                group_count += count
+            elif command_name == streak_name and received_at == streak_received_at:
+                streak_count += count
             else:
-                if group_count:
-                    self._record_calls(group_name, now - group_received_at, group_count)
-                group_name, group_received_at, group_count = name, received_at, count
-        if group_count:
-            self._record_calls(group_name, now - group_received_at, group_count)
+                if streak_count:
+                    self._record_calls(streak_name, now - streak_received_at, streak_count)
+                streak_name, streak_received_at, streak_count = command_name, received_at, count
+        if streak_count:
+            self._record_calls(streak_name, now - streak_received_at, streak_count)
 
     def _record_calls(self, name: str, duration_us: Micros, count: int) -> None:
         """Add `count` calls with the same duration to the command's total time and histogram.

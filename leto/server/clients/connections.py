@@ -451,7 +451,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         reported.
         """
         self._parser.release_parsed_bytes()
-        self.last_command = tuple([word[:_COMMAND_NAME_BYTES_MAX] for word in self.last_command])
+        self.last_command = tuple([arg[:_COMMAND_NAME_BYTES_MAX] for arg in self.last_command])
         buffered_bytes = self._parser.buffered_bytes + self.replies.buffered_bytes
         if self.pending:  # parsed requests still use memory in a write batch
             buffered_bytes = max(buffered_bytes, self._accounted_bytes)

@@ -126,7 +126,7 @@ class PubSub:
             + self._cost_per_byte * len(channel) // COST_PER_WORK_UNIT
         )
         if self._cost_per_byte * len(channel) > _MATCHING_COST_MAX:
-            self._close_slow_patterns(channel)
+            self._close_subscribers_of_slow_patterns(channel)
         for pattern, glob in self._compiled_patterns.items():
             if channel.startswith(glob.prefix) and glob.matches(channel):
                 subscribers = self.subscribers[SubscriptionKind.PATTERN][pattern]
@@ -138,10 +138,14 @@ class PubSub:
     def close_all_subscribers(self) -> None:
         """Unsubscribe and close all subscribers, so that they notice that messages were missed."""
         self._close_subscribers(
-            [group for by_name in self.subscribers.values() for group in by_name.values()]
+            [
+                subscribers
+                for by_name in self.subscribers.values()
+                for subscribers in by_name.values()
+            ]
         )
 
-    def _close_slow_patterns(self, channel: bytes) -> None:
+    def _close_subscribers_of_slow_patterns(self, channel: bytes) -> None:
         """Disconnect the subscribers of slow patterns if matching would stall the node.
 
         A pattern is slow if its literal prefix matches `channel` and it must then scan that name,
@@ -156,9 +160,9 @@ class PubSub:
             by_pattern = self.subscribers[SubscriptionKind.PATTERN]
             self._close_subscribers([by_pattern[pattern] for pattern in costs])
 
-    def _close_subscribers(self, groups: list[dict[ClientConnection, None]]) -> None:
+    def _close_subscribers(self, subscriber_sets: list[dict[ClientConnection, None]]) -> None:
         """Unsubscribe and close each of these clients once."""
-        for connection in dict.fromkeys(chain.from_iterable(groups)):
+        for connection in dict.fromkeys(chain.from_iterable(subscriber_sets)):
             self.unsubscribe_all(connection)
             connection.drain_and_close()
 

@@ -273,7 +273,7 @@ class ReplyQueue:
         if pending is not self.partly_sent and isinstance(pending, PendingRead):
             self._reserve_or_reject(pending)  # a read is safe to retry, but a write is not
         reply = pending.encoded_reply
-        assert reply is not None, "the reply is resolved"
+        assert reply is not None, "only a resolved reply can be sent"
         if isinstance(reply, bytes):
             return reply
         self.partly_sent = pending

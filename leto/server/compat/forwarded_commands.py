@@ -65,8 +65,8 @@ def attach_ticket(
 
 def check_ticket(admission: AdmissionControl, ticket: bytes) -> ErrorReply | None:
     """Return an error unless the ticket was issued for the current term."""
-    view = admission.cluster_view
-    is_current = view is not None and _ticket_term(ticket) == view.raft.current_term
+    cluster_view = admission.cluster_view
+    is_current = cluster_view is not None and _ticket_term(ticket) == cluster_view.raft.current_term
     return None if is_current else errors.TERM_CHANGED
 
 

@@ -40,7 +40,7 @@ class LeadershipRequester:
 
     def _on_response(self, reply: Reply) -> None:
         """Send `RAFT TRANSFER` if the reply is to `INFO raft`; otherwise finish the attempt."""
-        assert self._probe is not None, "a reply comes from a running probe"
+        assert self._probe is not None, "got a reply although no probe is running"
         if parse_probe_result(reply) is not None:
             self._probe.send_request(b"RAFT", b"TRANSFER", self._host.settings.name.encode())
         else:
@@ -52,7 +52,7 @@ class LeadershipRequester:
         self._probe = None
         self._not_before = self._host.turn.now + _RETRY_US
         if reason:
-            remedy = "upgrade the leader, or have this node lead"
+            remedy = "upgrade the leader, or transfer leadership to this node"
             self._host.turn.log_warning(
                 "the leader takes no writes from here", reason=reason, remedy=remedy
             )

@@ -40,7 +40,7 @@ class DiskQueue:
 
     @property
     def finished_job_count(self) -> int:
-        """The number of those jobs that are no longer outstanding."""
+        """The number of submitted jobs that are no longer outstanding."""
         return self._last_job_id - len(self._outstanding)
 
     def submit(self, steps: Sequence[Step], on_done: JobCallback) -> None:
@@ -70,7 +70,7 @@ class DiskQueue:
         else:
             self.submit(steps, lambda data: self.submit_all(jobs, on_done, data))
 
-    def on_job_done(self, job_id: int, data: tuple[bytes, ...]) -> None:
+    def on_job_done(self, job_id: int, read_results: tuple[bytes, ...]) -> None:
         """Remove the oldest job, and call its callback with the results of its reads.
 
         Raises:
@@ -79,7 +79,7 @@ class DiskQueue:
         if not self._outstanding or self._outstanding[0][0] != job_id:
             raise EventOutOfOrder(f"job {job_id} is not the oldest outstanding one")
         _, on_done = self._outstanding.popleft()
-        on_done(data)
+        on_done(read_results)
 
     def on_job_failed(self) -> None:
         """Enter the failed state. The callbacks of outstanding jobs will never be called."""

@@ -205,9 +205,10 @@ class Links(LinkOwner):
         self.client_addresses.set_configuration(configuration)
 
     def refuse_for_lost_data(self, node_id: NodeId) -> None:
-        """Close and from now on refuse the links to a member that has lost acknowledged entries.
+        """Disconnect a member that has lost acknowledged log entries, and reject its future links.
 
-        A member of an older release stays connected, because it could not act on the notice.
+        The `DATA_LOST` notice makes it replace itself. A member whose release is too old for that
+        (its `command_level` is below `_FIRST_LEVEL_WITH_REPAIR`) stays connected.
         """
         for link in list(self._links.values()):
             hello = link.hello
@@ -236,11 +237,11 @@ class Links(LinkOwner):
             return
         if link.unsent_bytes > self._limits.link_backlog_bytes_max and _is_bulky(message):
             return
-        cached_message, data = self._last_encoded
+        cached_message, encoded = self._last_encoded
         if message is not cached_message:
-            data = encode_as_body(message)
-            self._last_encoded = message, data
-        self._enqueue(link, data)
+            encoded = encode_as_body(message)
+            self._last_encoded = message, encoded
+        self._enqueue(link, encoded)
 
     def handshake_with(self, address: str, on_handshake: HandshakeCallback) -> None:
         """Dial an address, and pass the remote node's `Hello`, or an error, to `on_handshake`."""
@@ -372,7 +373,7 @@ class Links(LinkOwner):
             ):
                 self._listener.on_peer_message(link.hello.node_id, message)
             case _:
-                self.drop(link, "it has said hello before")
+                self.drop(link, "it sent a second handshake")
 
     def drop(self, link: Link, reason: str) -> None:
         """Close a link from this side, and schedule a redial if the peer is a member."""
@@ -508,7 +509,7 @@ class Links(LinkOwner):
         ):
             # This node has dialled itself.
             link.report_handshake(our_hello)
-            self.drop(link, "this node itself is there")
+            self.drop(link, "this node has dialled itself")
             return
         # Only `handshake_with` sets `on_handshake`, for example to verify a JOIN. A node that is
         # dialled in this way counts as joining even if it has been a member before.
@@ -623,15 +624,19 @@ class Links(LinkOwner):
         an earlier process of that peer (a lower incarnation).
         """
         self.rejection_reasons.pop(peer_hello.node_id, None)
-        for other in list(self._links.values()):
-            if other is link or other.hello is None or other.hello.node_id != peer_hello.node_id:
+        for older_link in list(self._links.values()):
+            if (
+                older_link is link
+                or older_link.hello is None
+                or older_link.hello.node_id != peer_hello.node_id
+            ):
                 continue
             if (
-                other.is_outbound is link.is_outbound
-                or other.hello.incarnation < peer_hello.incarnation
+                older_link.is_outbound is link.is_outbound
+                or older_link.hello.incarnation < peer_hello.incarnation
             ):
-                self._abort(other)  # keep one link per direction, and none to a dead process
-                self._remove_link(other)
+                self._abort(older_link)  # keep one link per direction, and none to a dead process
+                self._remove_link(older_link)
         dialled_route = self._route_of(link)
         if dialled_route is not None and dialled_route.node_id != peer_hello.node_id:
             self._dialer.on_wrong_peer(dialled_route, peer_hello.name)
@@ -689,7 +694,7 @@ class Links(LinkOwner):
         if link.connection not in self._links:
             return
         if link.hello is None:
-            self.drop(link, "it did not answer our greeting in time")
+            self.drop(link, "the handshake timed out")
         elif silence_us >= self._limits.link_silence_max_us:
             self._abort(link)
             self._on_link_lost(link, "it has been silent for too long")
@@ -728,17 +733,17 @@ class Links(LinkOwner):
         node_id = link.hello.node_id if link.hello is not None else link.expected_node_id
         return self._dialer.route_to(node_id) if node_id is not None else None
 
-    def _broadcast(self, data: bytes) -> None:
+    def _broadcast(self, encoded_message: bytes) -> None:
         """Queue encoded bytes on every link that has completed its handshake."""
         for link in self._links.values():
             if link.hello is not None:
-                self._enqueue(link, data)
+                self._enqueue(link, encoded_message)
 
-    def _enqueue(self, link: Link, data: Body) -> None:
+    def _enqueue(self, link: Link, encoded_message: Body) -> None:
         """Append bytes to a link's output, which the next `flush` transmits."""
         if not link.outgoing:
             self.outgoing.append(link)
-        link.outgoing.append(data)
+        link.outgoing.append(encoded_message)
 
     def _close_link(self, link: Link) -> None:
         """Close a link after sending its queued output."""
@@ -760,9 +765,9 @@ class Links(LinkOwner):
         node_id = link.hello.node_id
         del self._newest_links[node_id]
         self.peers_with_readers.pop(node_id, None)
-        for other in self._links.values():
-            if other.hello is not None and other.hello.node_id == node_id:
-                self._newest_links[node_id] = other  # the last match is the newest
+        for remaining_link in self._links.values():
+            if remaining_link.hello is not None and remaining_link.hello.node_id == node_id:
+                self._newest_links[node_id] = remaining_link  # the last match is the newest
 
 
 def _is_bulky(message: Message | ServerMessage) -> bool:

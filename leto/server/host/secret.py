@@ -106,7 +106,7 @@ class ClusterSecret:
         nonce = self.new_nonce()
         peer_hello = yield attrs.evolve(our_hello, nonce=nonce)
         if not isinstance(peer_hello, Hello):
-            return "it did not say hello first"
+            return "its first message was not a handshake"
         if not self.is_set or (not peer_hello.nonce and self.is_optional):
             return peer_hello
         if not peer_hello.nonce:

@@ -285,9 +285,7 @@ class BlockedClients:
         self._after_read_barrier(partial(self._time_out_unless_ready, blocked))
 
     def _time_out_unless_ready(self, blocked: BlockedClient) -> None:
-        """Finish a blocked client's timeout: try a last pop if a key may have an element, else
-        reply null.
-        """
+        """Finish a client's timeout: try a last pop if a key may have an element, or reply null."""
         if blocked.is_attempt_pending or blocked.encoded_reply is not None:
             return
         ready_keys = [key for key in blocked.command.keys if self._may_have_element(blocked, key)]

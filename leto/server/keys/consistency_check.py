@@ -298,9 +298,7 @@ class ConsistencyCheck:
         After a timeout, the transfer restarts with the next peer.
         """
         machine, status = self._machine, self._raft_driver.status
-        self._host.turn.log_warning(
-            "copying the data of another node, because this node's data differs"
-        )
+        self._host.turn.log_warning("taking over the content of another node, since ours differs")
         peer_ids = [node.node_id for node in status.configuration.members]
         peer_ids.remove(self._identity.node_id)
         # Prefer peers that have not diverged, and only then the leader. Otherwise two diverged

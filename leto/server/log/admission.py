@@ -82,8 +82,8 @@ class AdmissionControl:
     @property
     def is_state_usable(self) -> bool:
         """True if the node has booted, is not restoring a snapshot, and has not diverged."""
-        view = self.cluster_view
-        is_loaded = view is not None and not view.storage.is_restoring
+        cluster_view = self.cluster_view
+        is_loaded = cluster_view is not None and not cluster_view.storage.is_restoring
         return is_loaded and not self._has_diverged
 
     def check_read(self) -> ErrorReply | None:
@@ -99,8 +99,8 @@ class AdmissionControl:
     @property
     def is_not_leader(self) -> bool:
         """True if this node has booted and is not the leader."""
-        view = self.cluster_view
-        return view is not None and view.raft.role is not RoleName.LEADER
+        cluster_view = self.cluster_view
+        return cluster_view is not None and cluster_view.raft.role is not RoleName.LEADER
 
     @property
     def is_disk_full_follower(self) -> bool:
@@ -167,15 +167,15 @@ class AdmissionControl:
           authorised them under other ACL rules than the leader's (the fingerprints differ).
         - GROWTH, resend only those that add no data: the disk or the memory is full.
         """
-        view, batch_id = self.cluster_view, batch.batch_id
-        assert view is not None, "peers connect only after the node has booted"
-        if view.raft.configuration.member(sender) is None:
+        cluster_view, batch_id = self.cluster_view, batch.batch_id
+        assert cluster_view is not None, "peers connect only after the node has booted"
+        if cluster_view.raft.configuration.member(sender) is None:
             return BatchRejected(batch_id, RejectionCode.FINAL, errors.NOT_A_MEMBER.message)
-        if not all_support_tickets(self._machine, view):
+        if not all_support_tickets(self._machine, cluster_view):
             return BatchRejected(batch_id, RejectionCode.FINAL, self.not_leader_error().message)
         rejection = self.check_write()
         if rejection is not None:
-            is_final = view.identity.other_cluster_id != NO_CLUSTER
+            is_final = cluster_view.identity.other_cluster_id != NO_CLUSTER
             code = RejectionCode.FINAL if is_final else RejectionCode.LATER
             return BatchRejected(batch_id, code, rejection.message)
         if batch.acl_fingerprint != self.users_fingerprint():

@@ -157,7 +157,7 @@ class Applier:
         self._entry_in_progress, self.is_mid_entry = None, False
         return True
 
-    def _apply_entry(self, term: Term, data: bytes) -> Steps[None]:
+    def _apply_entry(self, term: Term, entry_data: bytes) -> Steps[None]:
         """Advance the time to the entry's timestamp, then execute each of its batches, in steps.
 
         A batch carries the incarnation (a random id) of the process that created it, or 0 if an old
@@ -167,21 +167,23 @@ class Applier:
         batch whose scripts the leader had to run first (`needs_preparation`), the requests in the
         log may differ from the original ones, so they are decoded again.
         """
-        stamp_ms = decode_stamp(data)
+        stamp_ms = decode_stamp(entry_data)
         expiry_work = self._advance_time(stamp_ms)
         if expiry_work is not None:
             yield from expiry_work.steps
         if self._dirty_keys:
             self._on_keys_changed(None)  # the changes are expired keys
-        for incarnation, batch_id, start, end, partial_count in batch_spans(data):
+        for incarnation, batch_id, start, end, partial_count in batch_spans(entry_data):
             if incarnation == self._batches.incarnation:
                 batch = self._batches.take_committed(batch_id, partial_count)
             else:
                 batch = None if incarnation else self.unticketed_batches.take_committed(term)
             if batch is None:
-                yield from self._apply_foreign_batch(data, start, end, stamp_ms)
+                yield from self._apply_foreign_batch(entry_data, start, end, stamp_ms)
                 continue
-            logged_requests = decode_requests(data, start, end) if batch.needs_preparation else None
+            logged_requests = (
+                decode_requests(entry_data, start, end) if batch.needs_preparation else None
+            )
             yield from self._apply_own_batch(batch, logged_requests, stamp_ms)
 
     def _apply_own_batch(
@@ -241,7 +243,9 @@ class Applier:
         self.current_requester = None
         self.commands_applied += batch.command_count
 
-    def _apply_foreign_batch(self, data: bytes, start: int, end: int, stamp_ms: int) -> Steps[None]:
+    def _apply_foreign_batch(
+        self, entry_data: bytes, start: int, end: int, stamp_ms: int
+    ) -> Steps[None]:
         """Parse and execute the requests in `data[start:end]`, for which no local client waits.
 
         This generator yields between chunks of the data. The replies are discarded, but a null
@@ -252,7 +256,7 @@ class Applier:
         for offset in range(start, end, PARSE_CHUNK_BYTES):
             if offset > start:
                 yield
-            parser.feed(data[offset : min(offset + PARSE_CHUNK_BYTES, end)])
+            parser.feed(entry_data[offset : min(offset + PARSE_CHUNK_BYTES, end)])
             requests = parser.take(_UNLIMITED_COUNT)
             for request in requests:
                 reply = execute(request, stamp_ms)
@@ -264,7 +268,7 @@ class Applier:
         if self._dirty_keys:
             self._on_keys_changed(None)  # the changes came from clients of other nodes
         assert parser.error is None, parser.error
-        assert parser.buffered_bytes == 0, "an entry holds whole requests"
+        assert parser.buffered_bytes == 0, "a log entry must not end in the middle of a request"
 
 
 def _with_reply_observer(execute: Execute, observer: ReplyObserver) -> Execute:

@@ -114,13 +114,13 @@ def _open_or_create_log(recovered: Recovered, settings: Settings, rng: Rng) -> O
 
 def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
     """Log whether the node has yet to join a cluster, has created one, or was restored."""
-    node = f"{restored.node_id:016x}"
+    node_id_hex = f"{restored.node_id:016x}"
     if cluster_id == NO_CLUSTER:
-        turn.log_info("node new: looking for its cluster", node=node)
+        turn.log_info("node new: looking for its cluster", node=node_id_hex)
         return
     turn.log_info(
         "node founded" if restored.incarnation == 1 else "node loaded from disk",
-        node=node,
+        node=node_id_hex,
         cluster=f"{cluster_id:016x}",
         incarnation=restored.incarnation,
         entries=len(restored.entries),

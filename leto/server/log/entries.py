@@ -77,30 +77,32 @@ def decode_requests(
         parser.feed(data[offset : min(offset + PARSE_CHUNK_BYTES, end)])
         yield from parser.take(_UNLIMITED_COUNT)
     assert parser.error is None, parser.error
-    assert parser.buffered_bytes == 0, "an entry holds whole requests"
+    assert parser.buffered_bytes == 0, "a log entry must not end in the middle of a request"
 
 
-def decode_entry_requests(data: bytes) -> Iterator[Request]:
+def decode_entry_requests(entry_data: bytes) -> Iterator[Request]:
     """Yield the requests of all batches in an encoded entry."""
-    for _, _, start, end, _ in batch_spans(data):
-        yield from decode_requests(data, start, end)
+    for _, _, start, end, _ in batch_spans(entry_data):
+        yield from decode_requests(entry_data, start, end)
 
 
-def find_requests(data: bytes, prefix: Request) -> list[Request]:
+def find_requests(entry_data: bytes, prefix: Request) -> list[Request]:
     """Return the requests in an encoded entry whose first arguments are `prefix`."""
-    if prefix[-1] not in data:
+    if prefix[-1] not in entry_data:
         return []  # much faster than parsing
-    return [request for request in decode_entry_requests(data) if request[: len(prefix)] == prefix]
+    return [
+        request for request in decode_entry_requests(entry_data) if request[: len(prefix)] == prefix
+    ]
 
 
-def decode_stamp(data: bytes) -> int:
+def decode_stamp(entry_data: bytes) -> int:
     """Return the timestamp in the header of an encoded entry."""
-    version, stamp_ms = HEADER.unpack_from(data)
+    version, stamp_ms = HEADER.unpack_from(entry_data)
     assert version == FORMAT_VERSION, f"batch format {version} was written by a newer Leto"
     return int(stamp_ms)
 
 
-def batch_spans(data: bytes) -> Iterator[tuple[int, int, int, int, int | None]]:
+def batch_spans(entry_data: bytes) -> Iterator[tuple[int, int, int, int, int | None]]:
     """Yield `(incarnation, batch_id, start, end, partial_count)` for each batch in an entry.
 
     `start` and `end` delimit the batch's requests. The first two values are 0 for a batch without a
@@ -108,21 +110,21 @@ def batch_spans(data: bytes) -> Iterator[tuple[int, int, int, int, int | None]]:
     An entry that only advances time has no batches.
     """
     offset = HEADER.size
-    while offset < len(data):
+    while offset < len(entry_data):
         partial_count: int | None = None
-        if data.startswith(_TICKET_PREFIX, offset):
+        if entry_data.startswith(_TICKET_PREFIX, offset):
             incarnation, batch_id, size_bytes = _TICKET_FIELDS.unpack_from(
-                data, offset + _TICKET_FIELDS_OFFSET
+                entry_data, offset + _TICKET_FIELDS_OFFSET
             )
             start = offset + TICKET_BYTES
-        elif data.startswith(_PARTIAL_TICKET_PREFIX, offset):
+        elif entry_data.startswith(_PARTIAL_TICKET_PREFIX, offset):
             offset += len(_PARTIAL_TICKET_PREFIX)
-            fields = _PARTIAL_TICKET_FIELDS.unpack_from(data, offset)
+            fields = _PARTIAL_TICKET_FIELDS.unpack_from(entry_data, offset)
             incarnation, batch_id, size_bytes, partial_count = fields
             start = offset + _PARTIAL_TICKET_FIELDS.size + len(_TICKET_SUFFIX)
         else:
-            yield 0, 0, offset, len(data), None
+            yield 0, 0, offset, len(entry_data), None
             return
         offset = start + size_bytes
-        assert offset <= len(data), "a batch ends within its entry"
+        assert offset <= len(entry_data), "a batch must not extend beyond its log entry"
         yield incarnation, batch_id, start, offset, partial_count

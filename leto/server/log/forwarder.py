@@ -107,11 +107,13 @@ class Forwarder:
             if not is_first_send and self._must_withdraw(leader, batch):
                 self._links.send(leader, self._build_message(batch, b"", is_withdrawn=True))
                 return
-            data = batches.encode(batch)
-            if data.is_long:
-                self._background_jobs.add(self._send_large_batch(leader, connection, batch, data))
+            encoded_batch = batches.encode(batch)
+            if encoded_batch.is_long:
+                self._background_jobs.add(
+                    self._send_large_batch(leader, connection, batch, encoded_batch)
+                )
             else:
-                self._links.send(leader, self._build_message(batch, data.joined()))
+                self._links.send(leader, self._build_message(batch, encoded_batch.joined()))
 
     def _send_large_batch(
         self, leader: NodeId, connection: ConnectionId, batch: Batch, rope: Rope
@@ -120,12 +122,12 @@ class Forwarder:
 
         Nothing is sent if the link has changed, or the batch is no longer in flight, by then.
         """
-        data = yield from rope.join_in_steps()
+        encoded_batch = yield from rope.join_in_steps()
         if (
             connection == self._sent_on_connection
             and self._batches.find_in_flight(batch.batch_id) is batch
         ):
-            self._links.send(leader, self._build_message(batch, data))
+            self._links.send(leader, self._build_message(batch, encoded_batch))
 
     def _must_withdraw(self, leader: NodeId, batch: Batch) -> bool:
         """Return whether to withdraw a batch with an abandoned write instead of resending it.

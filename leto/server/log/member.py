@@ -390,7 +390,7 @@ class LocalMember(LinkListener):
         status = self.raft_driver.status
         is_transferring = status.is_handing_back or status.is_transferring_for_full_disk
         if is_transferring and not self._has_logged_transfer:
-            assert status.transfer_target is not None, "a leadership transfer has a target"
+            assert status.transfer_target is not None, "a leadership transfer must have a target"
             target_name = self._name_of(status.transfer_target)
             if status.is_handing_back:
                 self._turn.log_info(
@@ -399,7 +399,9 @@ class LocalMember(LinkListener):
             else:
                 has_space = self._host.disk_space.has_space
                 reason = (
-                    "too few nodes that answer have room" if has_space else "the disk stays full"
+                    "too few reachable nodes have disk space"
+                    if has_space
+                    else "the disk stays full"
                 )
                 self._turn.log_warning(f"handing over: {reason}", to=target_name)
         self._has_logged_transfer = is_transferring

@@ -315,7 +315,7 @@ class PendingReply:
     def resolve_with_parts(self, parts: Iterable[Reply], bytes_max: int) -> Steps[None]:
         """Resolve a single request with an array that is produced and encoded in parts.
 
-        `parts` yields the array piece by piece, and `bytes_max` limits the memory of the encoding.
+        `parts` yields the array in parts, and `bytes_max` limits the memory of the encoding.
         """
         self._store_chunks((yield from encode_parts(parts, self.protocol, bytes_max)))
 
@@ -385,17 +385,17 @@ class PendingWrite(PendingReply):
         If the client has timed out (`encoded_reply` holds an error) or disconnected (it is empty),
         the new object's replies are discarded. After a timeout, this object stays unchanged.
         """
-        first = PendingWrite(self.connection, self.requests[:count], self.received_at)
-        first.protocol, first.transform = self.protocol, self.transform
-        first.is_tracked, first.has_scripts = self.is_tracked, self.has_scripts
-        first.may_grow, first.needs_trial = self.may_grow, self.needs_trial
+        first_part = PendingWrite(self.connection, self.requests[:count], self.received_at)
+        first_part.protocol, first_part.transform = self.protocol, self.transform
+        first_part.is_tracked, first_part.has_scripts = self.is_tracked, self.has_scripts
+        first_part.may_grow, first_part.needs_trial = self.may_grow, self.needs_trial
         if self.encoded_reply is not None:
-            first.drop()
+            first_part.drop()
         elif (client := self.connection.as_client()) is not None:
-            client.insert_pending(first, self)
+            client.insert_pending(first_part, self)
         if not self.encoded_reply:
             self.requests = self.requests[count:]
-        return first
+        return first_part
 
 
 class PendingRead(PendingReply):
@@ -465,12 +465,12 @@ class PendingRead(PendingReply):
         All of them have passed the read barrier, and later data can only be newer, so the remainder
         does not depend on the lease (§6.4). Its timeout counts from `now`.
         """
-        rest = type(self)(self.connection, self.requests[count:], now, is_local=self.is_local)
-        rest.protocol = self.protocol
-        rest.is_ready, rest.is_tracked = True, self.is_tracked
-        rest.needs_acl_recheck = self.needs_acl_recheck
+        remainder = type(self)(self.connection, self.requests[count:], now, is_local=self.is_local)
+        remainder.protocol = self.protocol
+        remainder.is_ready, remainder.is_tracked = True, self.is_tracked
+        remainder.needs_acl_recheck = self.needs_acl_recheck
         self.requests = self.requests[:count]
-        self.remainder = rest
+        self.remainder = remainder
 
 
 class PendingBlocked(PendingReply):

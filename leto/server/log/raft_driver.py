@@ -186,7 +186,9 @@ class RaftDriver:
         This node is leaving for a new shard with the id `cluster_id`, whose log starts with
         `first_command`.
         """
-        assert self._current_apply is not None, "an entry is being applied"
+        assert self._current_apply is not None, (
+            "`split` must be called while an entry is being applied"
+        )
         while len(self._apply_queue) > 1:
             self._apply_queue.pop()
         last_index = self._apply_queue[0].id.index

@@ -119,9 +119,9 @@ class Storage:
         The write is durable when its file operations have finished. `log.end` is the log offset up
         to which they sync the log.
         """
-        steps = self.log.steps_for(write)
+        disk_operations = self.log.steps_for(write)
         self.writes_in_flight += 1
-        self._disk_queue.submit(steps, partial(self._on_written, write.seq, self.log.end))
+        self._disk_queue.submit(disk_operations, partial(self._on_written, write.seq, self.log.end))
 
     def _on_written(self, seq: int, end: Position, _data: tuple[bytes, ...]) -> None:
         """Report a durable write to the core, and preallocate log space if the disk allows it.
@@ -141,9 +141,11 @@ class Storage:
 
     def compact(self, action: Compact) -> None:
         """Delete the log and snapshot files that the compaction has made obsolete."""
-        steps = self.log.steps_for_compaction(action, has_space=self._disk_space.has_space)
-        if steps:
-            self._disk_queue.submit(steps, _ignore_result)
+        disk_operations = self.log.steps_for_compaction(
+            action, has_space=self._disk_space.has_space
+        )
+        if disk_operations:
+            self._disk_queue.submit(disk_operations, _ignore_result)
 
     def stop(self) -> None:
         """Write the clean-shutdown marker, so that the next startup can detect any damage."""
@@ -156,13 +158,15 @@ class Storage:
 
         On a full disk, the log first starts a new segment, so that the current one can be freed.
         """
-        if not self._disk_space.has_space and (steps := self.log.steps_before_snapshot()):
-            self._disk_queue.submit(steps, _ignore_result)
+        if not self._disk_space.has_space and (disk_operations := self.log.steps_before_snapshot()):
+            self._disk_queue.submit(disk_operations, _ignore_result)
         self.snapshot_started_at = self._turn.now
         machine_files = files_of(self._machine)
         if machine_files is not None:
-            take = self._copy_machine_files if action.needs_content else self._take_checkpoint
-            take(machine_files, action.last_included)
+            take_on_disk = (
+                self._copy_machine_files if action.needs_content else self._take_checkpoint
+            )
+            take_on_disk(machine_files, action.last_included)
             return
         self._snapshot = _SnapshotInProgress(
             self.log.snapshots.take(action.last_included),
@@ -242,14 +246,21 @@ class Storage:
         self._emit_event(event)
 
     def _take_checkpoint(self, machine_files: MachineFiles, last_included: EntryId) -> None:
-        """Sync a state machine on disk, and report that as a snapshot without content."""
+        """Make a state machine on disk durable, and report a *checkpoint* to the Raft core.
+
+        A checkpoint is a snapshot without a file. It lets the log be compacted up to
+        `last_included`.
+        """
         taken = SnapshotTaken(
             last_included=last_included, size_bytes=0, checksum=CHECKPOINT_CHECKSUM
         )
         machine_files.sync(lambda: self._on_snapshot_taken(taken))
 
     def _copy_machine_files(self, machine_files: MachineFiles, last_included: EntryId) -> None:
-        """Have a state machine on disk write a snapshot file, or else take a checkpoint."""
+        """Have a state machine on disk write a full snapshot file, which a follower needs.
+
+        If that fails, take a checkpoint (a snapshot without a file) after a delay instead.
+        """
 
         def on_written(size_bytes: int, checksum: int) -> None:
             writer = self.log.snapshots.take(last_included)
@@ -271,31 +282,33 @@ class Storage:
         """
         self.snapshots_sent_count += action.offset == 0
 
-        def on_read(data: tuple[bytes, ...]) -> None:
+        def on_read(read_results: tuple[bytes, ...]) -> None:
             metadata = self.log.snapshots.mark_of(action.last_included)
             assert metadata is not None, "a snapshot is kept while it is being sent"
-            corruption = self._verifier.check(action, metadata, data[0])
+            corruption = self._verifier.check(action, metadata, read_results[0])
             if corruption is not None:
                 self._on_read_failed(corruption, action.transfer)
                 return
             self._emit_event(
-                SnapshotChunkRead(transfer=action.transfer, offset=action.offset, data=data[0])
+                SnapshotChunkRead(
+                    transfer=action.transfer, offset=action.offset, data=read_results[0]
+                )
             )
 
         self._disk_queue.submit((read_chunk(action),), on_read)
 
     def read_entries(self, action: ReadEntries) -> None:
         """Read entries that are no longer in memory from disk, so the core can send them."""
-        step = self.log.step_for_entries(action)
+        read_operation = self.log.step_for_entries(action)
 
-        def on_read(data: tuple[bytes, ...]) -> None:
-            entries = extract_entries(data[0], step, action)
+        def on_read(read_results: tuple[bytes, ...]) -> None:
+            entries = extract_entries(read_results[0], read_operation, action)
             if isinstance(entries, Corrupt):
                 self._on_read_failed(entries, action.read)
             else:
                 self._emit_event(EntriesRead(action.read, entries))
 
-        self._disk_queue.submit((step,), on_read)
+        self._disk_queue.submit((read_operation,), on_read)
 
     # --- restoring snapshots -----------------------------------------------------
 
@@ -362,14 +375,15 @@ class Storage:
     def _resume_restore(self, restore_steps: RestoreSteps, chunk: bytes | None = None) -> None:
         """Advance a restore, with the data of its last read if any, and schedule its next step."""
         try:
-            step = next(restore_steps) if chunk is None else restore_steps.send(chunk)
+            next_read = next(restore_steps) if chunk is None else restore_steps.send(chunk)
         except StopIteration:
             return
-        if step is None:
+        if next_read is None:
             self._timers.call_in(0, lambda: self._resume_restore(restore_steps))
         else:
             self._disk_queue.submit(
-                (step,), lambda data: self._resume_restore(restore_steps, data[0])
+                (next_read,),
+                lambda read_results: self._resume_restore(restore_steps, read_results[0]),
             )
 
 

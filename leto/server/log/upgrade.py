@@ -41,15 +41,21 @@ class Upgrade:
 
         The first write to an empty log raises the level, if no member is known to be too old.
         """
-        view, machine = self._admission.cluster_view, self._machine
-        can_start_at_newest = view is not None and self._can_start_at_newest_level(view)
+        cluster_view, machine = self._admission.cluster_view, self._machine
+        can_start_at_newest = cluster_view is not None and self._can_start_at_newest_level(
+            cluster_view
+        )
         return machine.newest_level if can_start_at_newest else machine.command_level
 
     @property
     def is_level_known(self) -> bool:
         """True if the command level is reliable: the log is replayed and the state is usable."""
-        view = self._admission.cluster_view
-        return view is not None and view.has_replayed_log and self._admission.is_state_usable
+        cluster_view = self._admission.cluster_view
+        return (
+            cluster_view is not None
+            and cluster_view.has_replayed_log
+            and self._admission.is_state_usable
+        )
 
     def require(
         self, level: int, command_name: str, *, force_forward: bool = False
@@ -63,14 +69,16 @@ class Upgrade:
         An empty log goes straight to the newest level. Otherwise, only the level of Leto's internal
         control commands is entered without RAFT UPGRADE.
         """
-        view = self._admission.cluster_view
-        if view is None or self._machine.command_level >= level:
+        cluster_view = self._admission.cluster_view
+        if cluster_view is None or self._machine.command_level >= level:
             return None
         if self._admission.check_write(force_forward=force_forward) is not None:
             return None  # the caller will reject the write for that other reason
-        can_start_at_newest = self._can_start_at_newest_level(view)
+        can_start_at_newest = self._can_start_at_newest_level(cluster_view)
         target_level = self._machine.newest_level if can_start_at_newest else level
-        if target_level == level and (rejection := _check_members(view, level, command_name)):
+        if target_level == level and (
+            rejection := _check_members(cluster_view, level, command_name)
+        ):
             return rejection
         if level > CONTROL_COMMANDS_LEVEL and not can_start_at_newest:
             return self.upgrade_needed_error(command_name)
@@ -90,11 +98,11 @@ class Upgrade:
         Those are Leto's internal log commands, such as clock corrections. The caller submits this
         request before one of them. Return None if a member is too old.
         """
-        view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
-        assert view is not None, "the caller is the leader, so the node has booted"
-        if self._machine.command_level < level and view.members_below_level(level):
+        cluster_view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
+        assert cluster_view is not None, "only a booted leader can raise the command level"
+        if self._machine.command_level < level and cluster_view.members_below_level(level):
             return None
-        can_start_at_newest = self._can_start_at_newest_level(view)
+        can_start_at_newest = self._can_start_at_newest_level(cluster_view)
         return level_command(self._machine.newest_level if can_start_at_newest else level)
 
     def raise_level_if_automatic(self) -> bool:
@@ -109,29 +117,35 @@ class Upgrade:
         machine = self._machine
         if machine.stamp_ms and not self._upgrades_itself:
             return False  # the common case
-        view = self._admission.cluster_view
-        if view is None or machine.command_level >= machine.newest_level:
+        cluster_view = self._admission.cluster_view
+        if cluster_view is None or machine.command_level >= machine.newest_level:
             return False
         level = machine.command_level
-        if self._can_start_at_newest_level(view):
+        if self._can_start_at_newest_level(cluster_view):
             level = machine.newest_level
         elif self._upgrades_itself:
-            level = self._highest_program_level(view)
+            level = self._highest_program_level(cluster_view)
         if level <= machine.command_level:
             return False
         self._batches.submit([level_command(level)], first=True)
         return True
 
-    def _highest_program_level(self, view: ClusterView) -> int:
-        """Return the highest level for a program's log that all members support, or else 0."""
-        if not view.members_below_level(self._machine.newest_level):
+    def _highest_program_level(self, cluster_view: ClusterView) -> int:
+        """Return the highest command level that all members support, for an embedding program's
+        log.
+
+        The candidates are the newest level and the older `TAGGED_VALUES_LEVEL`; the result is 0 if
+        neither is supported. While the log is empty, members that have not connected yet do not
+        count.
+        """
+        if not cluster_view.members_below_level(self._machine.newest_level):
             return self._machine.newest_level
         if self._machine.stamp_ms == 0:  # as for the newest level, unknown members do not count
-            is_supported = view.has_replayed_log and not view.members_below_level(
+            is_supported = cluster_view.has_replayed_log and not cluster_view.members_below_level(
                 TAGGED_VALUES_LEVEL, unknown_level=TAGGED_VALUES_LEVEL
             )
         else:
-            is_supported = not view.members_below_level(TAGGED_VALUES_LEVEL)
+            is_supported = not cluster_view.members_below_level(TAGGED_VALUES_LEVEL)
         return TAGGED_VALUES_LEVEL if is_supported else 0
 
     def raise_to_newest_level(self, on_reply: Callable[[Reply], None]) -> None:
@@ -139,41 +153,41 @@ class Upgrade:
 
         A state machine without levels has nothing to raise, so the reply is OK.
         """
-        view, level = self._admission.cluster_view, self._machine.newest_level
-        assert view is not None, "the caller is the leader, so the node has booted"
+        cluster_view, level = self._admission.cluster_view, self._machine.newest_level
+        assert cluster_view is not None, "only a booted leader can raise the command level"
         if not self._machine.supports_levels:
             on_reply(OK)
-        elif outdated := view.members_below_level(level):
+        elif outdated := cluster_view.members_below_level(level):
             names = ", ".join(outdated)
             on_reply(ErrorReply(f"ERR upgrade or start {names} first; nothing was changed"))
         else:
             self._batches.submit([level_command(level)], on_reply, first=True)
 
-    def _can_start_at_newest_level(self, view: ClusterView) -> bool:
+    def _can_start_at_newest_level(self, cluster_view: ClusterView) -> bool:
         """Return whether the log is still empty and no member is known to lack the newest level."""
         machine = self._machine
         return (
             machine.stamp_ms == 0
-            and view.has_replayed_log
+            and cluster_view.has_replayed_log
             and machine.supports_levels
-            and not view.members_below_level(
+            and not cluster_view.members_below_level(
                 machine.newest_level, unknown_level=machine.newest_level
             )
         )
 
 
-def _check_members(view: ClusterView, level: int, command_name: str) -> ErrorReply | None:
+def _check_members(cluster_view: ClusterView, level: int, command_name: str) -> ErrorReply | None:
     """Return an error unless all other members are known to support `level`.
 
     A member that has not connected yet may or may not support it. The error says so, unless some
     member is known to be too old.
     """
-    outdated_or_unknown = view.members_below_level(level)
+    outdated_or_unknown = cluster_view.members_below_level(level)
     if not outdated_or_unknown:
         return None
-    if not view.has_replayed_log:
+    if not cluster_view.has_replayed_log:
         return errors.LOADING  # the unreplayed part of the log may raise the level
-    outdated = view.members_below_level(level, unknown_level=level)
+    outdated = cluster_view.members_below_level(level, unknown_level=level)
     if outdated:
         return errors.needs_upgrade(command_name, level, outdated)
     return errors.peer_versions_unknown(outdated_or_unknown)

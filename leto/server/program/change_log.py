@@ -61,7 +61,7 @@ class ChangeLog:
 
     def begin_entry(self, index: Index) -> None:
         """Start numbering the calls of the entry at `index`."""
-        if index <= self.executed[0]:  # The log is being applied again after a repair.
+        if index <= self.executed[0]:  # the log is being applied again after a repair
             self.restart_after((index - 1, END_OF_ENTRY))
         self.executed = index, 0
 

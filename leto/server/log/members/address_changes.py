@@ -175,8 +175,10 @@ class AddressChanges:
 
 def _is_usable_address(address: str, member: Member, configuration: Configuration) -> bool:
     """Return whether `address` is a valid peer address alongside those of the other members."""
-    others = [other.address for other in configuration.members if other is not member]
-    return check_peer_address(address, others) is None
+    other_addresses = [
+        other_member.address for other_member in configuration.members if other_member is not member
+    ]
+    return check_peer_address(address, other_addresses) is None
 
 
 def changes_for_move(
@@ -188,8 +190,8 @@ def changes_for_move(
     that no address is ever shared.
     """
     move = ChangeAddress(member.node_id, address)
-    for other in configuration.members:
-        if other.address == address and other.node_id != member.node_id:
-            move_other = ChangeAddress(other.node_id, member.address)
-            return ChangeAddress(other.node_id, _NO_ADDRESS), move, move_other
+    for other_member in configuration.members:
+        if other_member.address == address and other_member.node_id != member.node_id:
+            move_other = ChangeAddress(other_member.node_id, member.address)
+            return ChangeAddress(other_member.node_id, _NO_ADDRESS), move, move_other
     return (move,)

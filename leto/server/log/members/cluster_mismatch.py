@@ -111,7 +111,7 @@ class ClusterMismatch:
         node without an id is still booting, so its reply proves nothing.
         """
         result = parse_probe_result(reply)
-        assert self._probe is not None, "a reply comes from a running probe"
+        assert self._probe is not None, "got a reply although no probe is running"
         self._probe.close()
         still_exists = (
             result is not None and result.cluster_id == self._cluster_id and not result.is_blank

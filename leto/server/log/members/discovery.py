@@ -79,7 +79,7 @@ class PeerDiscovery:
             return
         if all(self._probed.values()):
             addresses = self._unconfirmed_addresses
-            if self._has_lost_members:
+            if self._lacks_leader_or_link:
                 addresses = (*self._join_addresses, *self._links.client_addresses_of_peers())
             self._probed = dict.fromkeys(addresses, False)
         address = next(
@@ -114,17 +114,16 @@ class PeerDiscovery:
 
     @property
     def _is_needed(self) -> bool:
-        """True if this node has joined, and has lost members or has unconfirmed -join addresses.
+        """True if this node has joined, and lacks a leader, a link or a confirmed -join address.
 
-        An address is unconfirmed until a member has responded there. `_has_lost_members` means that
-        there is no leader, or that a member has no link.
+        An address is confirmed once a member has responded there.
         """
         if self._own_membership.is_blank:
             return False
-        return self._has_lost_members or bool(self._unconfirmed_addresses)
+        return self._lacks_leader_or_link or bool(self._unconfirmed_addresses)
 
     @property
-    def _has_lost_members(self) -> bool:
+    def _lacks_leader_or_link(self) -> bool:
         """True if there is no leader, or if -join is set and some member has no link."""
         if self._status.leader is None:
             return True
@@ -142,7 +141,7 @@ class PeerDiscovery:
         A -join address that leads to a linked member, or to another shard of this cluster, is
         confirmed and needs no more probes. The leader that the node names is added to this round.
         """
-        assert self._probe is not None, "a result comes from a running probe"
+        assert self._probe is not None, "got a result although no probe is running"
         if is_other_shard(result, self._identity):
             # A node keeps its -join addresses after a shard split.
             self._mark_confirmed(self._probe.address)
@@ -163,7 +162,7 @@ class PeerDiscovery:
     def _mark_confirmed(self, address: str) -> None:
         """Record that a -join address leads to this cluster, so it needs no further probes."""
         self._unconfirmed_addresses = tuple(
-            [other for other in self._unconfirmed_addresses if other != address]
+            [unconfirmed for unconfirmed in self._unconfirmed_addresses if unconfirmed != address]
         )
 
     def _dial_member(self, reported_address: str) -> None:
@@ -171,7 +170,7 @@ class PeerDiscovery:
 
         The probed host comes first, because the member may still report its old host.
         """
-        assert self._probe is not None, "a result comes from a running probe"
+        assert self._probe is not None, "got a result although no probe is running"
         probed, reported = parse_address(self._probe.address), parse_address(reported_address)
         if probed is None or reported is None:
             return  # version 0.1 does not report its peer address

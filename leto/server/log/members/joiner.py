@@ -56,7 +56,9 @@ _REPLY_TIMEOUT_US: Final = 3_500_000
 _BOOTSTRAP_UNDECIDED: Final = ErrorReply(
     "UNKNOWN the nodes have not founded the cluster yet: `leto status` says for which node they wait"
 )
-_REPLACED: Final = ErrorReply("ERR another RAFT FOUND has taken the place of this one")
+_SUPERSEDED_BY_NEWER_COMMAND: Final = ErrorReply(
+    "ERR another RAFT FOUND has taken the place of this one"
+)
 
 _TRANSIENT_ERROR_PREFIXES: Final = ("LOADING", "CLUSTERDOWN", "UNKNOWN", "BUSY", "ERR cannot reach")
 """The prefixes of errors after which a retry may succeed."""
@@ -129,7 +131,7 @@ class Joiner:
         if rejection is not None:
             on_reply(ErrorReply(f"ERR {rejection}; nothing was changed"))
             return
-        self._reply_to_bootstrap_command(_REPLACED)
+        self._reply_to_bootstrap_command(_SUPERSEDED_BY_NEWER_COMMAND)
         self._bootstrap_callback = on_reply
         self.bootstrap.excluded_targets = excluded
         self._turn.log_error("RAFT FOUND: nodes are said to be dead", without=",".join(excluded))

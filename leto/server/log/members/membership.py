@@ -272,10 +272,11 @@ class Membership:
         self._raft_driver.request_read(on_barrier)
 
     def _replace(self, old_id: NodeId, new_id: NodeId) -> ChangeSteps:
-        """Yield the entry that replaces the member `old_id`, until `new_id` is committed.
+        """Replace the member `old_id` by `new_id` in one configuration change; return the reply.
 
-        The new member inherits the name, the address and the priority. It gets no vote until it has
-        caught up, and a learner stays a learner.
+        The caller proposes each yielded change and sends back whether it was committed, and waits
+        briefly when None is yielded. The new member inherits the name, the address and the
+        priority. It gets no vote until it has caught up, and a learner stays a learner.
         """
         status = self._status
         while status.committed_configuration.member(new_id) is None:
@@ -454,14 +455,14 @@ def check_peer_address(text: str, others: Iterable[str]) -> str | None:
     address = parse_address(text)
     if address is None or address.port == 0 or not address.has_specific_host:
         return f"'{text}' is not the host:port of a peer port (the joiner's -raftbind)"
-    for other in map(parse_address, others):
+    for other_address in map(parse_address, others):
         if (
-            other is not None
-            and other.has_specific_host
-            and other.is_loopback is not address.is_loopback
+            other_address is not None
+            and other_address.has_specific_host
+            and other_address.is_loopback is not address.is_loopback
         ):
             return (
-                f"loopback and other addresses do not mix: {text} joins {other};"
+                f"loopback and other addresses do not mix: {text} joins {other_address};"
                 " start the nodes with -advertise and a host that all of them can reach"
             )
     return None

@@ -137,7 +137,11 @@ class ProbeResult:
 
 
 def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
-    """Return whether the probed node is in another shard of our cluster, as either node knows."""
+    """Return whether the probed node is in another shard of our cluster.
+
+    Each shard has its own cluster id, and it is enough that either node knows the other's. A
+    restored shard that waits for RAFT MEET (`is_held`) counts too, if our cluster is sharded.
+    """
     their_id, our_id = result.cluster_id, identity.cluster_id
     return their_id != our_id and (
         their_id in identity.known_shard_ids
