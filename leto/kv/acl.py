@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 import re
-from functools import lru_cache
+from functools import cache, lru_cache
 from hashlib import blake2b, sha256
 from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Final
@@ -176,24 +176,20 @@ class Selector:
         This cheap test avoids evaluating key specifications for most requests. False only means
         that the full check is needed.
         """
-        return "movablekeys" not in command.flags and all(
-            any(
-                permissions == "RW" and _matches_glob(pattern, key)
-                for pattern, permissions in self.keys
-            )
-            for key in command.keys_of(request)
-        )
+        if "movablekeys" in command.flags:
+            return False
+        for key in command.keys_of(request):  # noqa: SIM110 - `all` with a generator is slower
+            if not self.allows_key(key, _READ_AND_WRITE_ACCESS):
+                return False
+        return True
 
     def allows_key(self, key: bytes, access: str) -> bool:
         """Return whether a key may be used with these access flags, such as `RW access update`."""
-        access_flags = access.split()
-        needed = {"R"} if "access" in access_flags else set()
-        if not {"insert", "delete", "update"}.isdisjoint(access_flags):
-            needed.add("W")
-        return any(
-            needed <= set(permissions) and _matches_glob(pattern, key)
-            for pattern, permissions in self.keys
-        )
+        needed = _permissions_needed_for(access)
+        for pattern, permissions in self.keys:
+            if needed.issubset(permissions) and _matches_glob(pattern, key):
+                return True
+        return False
 
     def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return whether a channel, or a channel pattern of PSUBSCRIBE, is allowed.
@@ -733,6 +729,16 @@ def _sort_pattern_options(command: Command, request: Request, *, is_legacy: bool
     return tuple(options)
 
 
+@cache
+def _permissions_needed_for(access: str) -> frozenset[str]:
+    """Return the key permissions, `R` and `W`, that a key specification's access flags need."""
+    access_flags = access.split()
+    needed = {"R"} if "access" in access_flags else set()
+    if not {"insert", "delete", "update"}.isdisjoint(access_flags):
+        needed.add("W")
+    return frozenset(needed)
+
+
 def _channels_of(command: Command, request: Request) -> Request:
     """Return the channels or patterns that a request publishes or subscribes to."""
     if command.name in {"publish", "spublish"}:
@@ -749,6 +755,7 @@ def _matches_glob(pattern: bytes, name: bytes) -> bool:
     return pattern == b"*" or _compile_cached(pattern).matches(name)
 
 
+_READ_AND_WRITE_ACCESS: Final = "RW access update"
 _ALL_KEYS: Final = ((b"*", "RW"),)
 _ALL_CHANNELS: Final = (b"*",)
 _ALL_PERMISSIONS: Final = ((b"+@all",), _ALL_KEYS, _ALL_CHANNELS)

@@ -442,8 +442,7 @@ def _session_args(request: Request, command_level: int) -> Request:
     Return an empty tuple if the request is not a valid SESSION PERFORM.
     """
     inner = unwrap_envelope(request)
-    command = command_for(inner)
-    if isinstance(command, ErrorReply) or command.name != "session":
+    if inner[0].upper() != b"SESSION" or isinstance(command_for(inner), ErrorReply):
         return ()
     if isinstance(parse_session_numbers(inner), ErrorReply):
         return ()

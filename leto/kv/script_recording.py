@@ -18,7 +18,7 @@ from leto.kv.requests.envelope import unwrap_envelope
 from leto.kv.requests.sessions import apply_effects_in_session
 from leto.kv.requests.transactions import decode_requests
 from leto.kv.state import KeyValueState
-from leto.kv.storage.databases import Databases, ScriptRecord
+from leto.kv.storage.databases import Databases, ScriptRecord, request_size_bytes
 from leto.kv.storage.meter import ResourceMeter
 from leto.kv.storage.prng import Prng
 from leto.resp import ErrorReply, Reply, Request, decode_reply
@@ -75,11 +75,12 @@ class ScriptRecorder:
             return errors.DUMP_TOO_BIG_FOR_SCRIPT
         if command.name == "session":
             return self._execute_session(execute, db_index, request)
-        if not record.check_space_for(request):
+        size_bytes = request_size_bytes(request)
+        if not record.check_space_for(size_bytes):
             return errors.script_limit_exceeded(record.exceeded_reason)
         reply = execute(db_index, request)
         if not isinstance(reply, ErrorReply):
-            record.add(db_index, request)
+            record.add(db_index, request, size_bytes)
             meter.update_data_size(self._databases.memory_bytes)
         return reply
 
@@ -111,7 +112,7 @@ class ScriptRecorder:
         self._is_in_session = True
         reply = execute(db_index, request)
         self._is_in_session = False
-        self._record.add(db_index, request)
+        self._record.add(db_index, request, request_size_bytes(request))
         self._databases.meter.update_data_size(self._databases.memory_bytes)
         return reply
 

@@ -119,6 +119,8 @@ def _check_preconditions(state: KeyValueState, watched: bytes, requests: bytes) 
         slot = yield from slot_of_transaction(watched, requests)
         if rejection := state.shard_map.check_slot(slot):
             return rejection
+    if not watched:
+        return None
     for chunk in decode_request_chunks(watched):
         if not watch_tokens_match(state, chunk):
             return NULL_ARRAY

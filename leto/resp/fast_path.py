@@ -1,13 +1,15 @@
 """The fast path of the request parser, which handles nearly all requests that clients send.
 
 It parses *plain* requests: complete, well-formed arrays of bulk strings that are within the limits
-in `leto.resp.length_headers` and have no CRLF inside an argument. It stops at the first other
-request, and leaves that to the slow path.
+in `leto.resp.length_headers`. It stops at the first other request, and leaves that to the slow
+path.
 
 One call splits a window of the buffer at every CRLF, and each resulting line is compared with the
 length in the header before it. If the lengths match, the CRLF after an argument is its real
-terminator, so the result is exact. The compiled build scans byte by byte instead: see
-`tools/native/fast_path.py`.
+terminator, so the result is exact. From the first argument that contains CRLF, as transactions and
+the effects of scripts in the log do, the rest of the window is parsed by its length headers.
+
+The compiled build scans byte by byte instead: see `tools/native/fast_path.py`.
 """
 
 from leto.resp.length_headers import ARGUMENT_COUNT_BY_HEADER, BULK_LENGTH_BY_HEADER, WINDOW_BYTES
@@ -16,8 +18,8 @@ from leto.resp.length_headers import ARGUMENT_COUNT_BY_HEADER, BULK_LENGTH_BY_HE
 def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, ...]]) -> int:
     """Parse the plain requests that start at `offset`, and append them to `into`.
 
-    A plain request is a complete array of a few short bulk strings without CRLF in them. At most
-    `limit` requests are parsed, and only from the next `WINDOW_BYTES` of the buffer.
+    A plain request is a complete array of a few short bulk strings. At most `limit` requests are
+    parsed, and only from the next `WINDOW_BYTES` of the buffer.
 
     The window is split at each CRLF, and every argument's length is checked against its `$n`
     header. An unknown `*n` header gets the count `last_line`, which cannot fit and so ends the
@@ -65,4 +67,28 @@ def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, .
     unread_bytes = len(lines[last_line])
     if start_line < last_line:
         unread_bytes += sum(map(len, lines[start_line:last_line])) + 2 * (last_line - start_line)
+        return offset + _take_by_lengths(window, len(window) - unread_bytes, limit, into)
     return offset + len(window) - unread_bytes
+
+
+def _take_by_lengths(window: bytes, offset: int, limit: int, into: list[tuple[bytes, ...]]) -> int:
+    """Parse plain requests like `take_plain`, but find each argument's end from its header."""
+    for _ in range(limit):
+        line_end = window.find(b"\r\n", offset)
+        count = ARGUMENT_COUNT_BY_HEADER.get(window[offset:line_end])
+        if count is None or line_end < 0:
+            break
+        arguments: list[bytes] = []
+        for _ in range(count):
+            header_start = line_end + 2
+            header_end = window.find(b"\r\n", header_start)
+            length = BULK_LENGTH_BY_HEADER.get(window[header_start:header_end])
+            if length is None or header_end < 0:
+                return offset
+            line_end = header_end + 2 + length
+            if not window.startswith(b"\r\n", line_end):
+                return offset
+            arguments.append(window[header_end + 2 : line_end])
+        into.append(tuple(arguments))
+        offset = line_end + 2
+    return offset

@@ -14,8 +14,8 @@ Invariants:
        bytes that were fed: bytes are not scanned again each time that a new chunk arrives.
 
 Small, well-formed requests are parsed many at a time by `leto.resp.fast_path`. Everything else
-(long or malformed arguments, arguments that contain CRLF, inline commands and incomplete requests)
-takes the resumable slow path, which follows the length headers as Redis does.
+(long or malformed arguments, inline commands and incomplete requests) takes the resumable slow
+path, which follows the length headers as Redis does.
 """
 
 from collections.abc import Iterable, Sequence

@@ -7,7 +7,7 @@ as SET and DEL, so that the log can record these commands as the effects of a sc
 from typing import Final
 
 from leto.kv.commands.table import Command, command_for
-from leto.kv.storage.databases import Databases
+from leto.kv.storage.databases import Databases, request_size_bytes
 from leto.resp import Request
 
 
@@ -37,10 +37,9 @@ class SourceCache:
 
         To avoid a write on every use, do nothing while more than half of that duration remains.
         """
-        keyspace = self._databases[self._db_index]
         if self.has_half_of_ttl_left(duration_ms, name):
             return
-        expires_at_ms = b"%d" % (keyspace.stamp_ms + duration_ms)
+        expires_at_ms = b"%d" % (self._databases[self._db_index].stamp_ms + duration_ms)
         if self.get(name) is None:
             self._execute_and_record((b"SET", name, source, b"PXAT", expires_at_ms))
         else:
@@ -53,7 +52,7 @@ class SourceCache:
         lasts_long_enough = (
             expires_at_ms is None or expires_at_ms - keyspace.stamp_ms > duration_ms // 2
         )
-        return lasts_long_enough and self.get(name) is not None
+        return lasts_long_enough and keyspace.get(name) is not None
 
     def remove(self, name: bytes) -> bool:
         """Remove a source, and return whether it existed."""
@@ -81,4 +80,4 @@ class SourceCache:
             assert command.function is not None, request
             command.function(keyspace, request, keyspace.stamp_ms)
         if self._databases.script_record is not None:
-            self._databases.script_record.add(self._db_index, request)
+            self._databases.script_record.add(self._db_index, request, request_size_bytes(request))

@@ -384,16 +384,17 @@ class ScriptContext:
             return _wait_reply(command.name, request)
         if (rejection := self._check_command(command, request)) is not None:
             return rejection
-        if command.kind is Kind.WRITE and not self._may_write:
+        databases = self._databases
+        if command.kind is not Kind.WRITE:
+            databases.scripts_have_read = True
+        elif not self._may_write:
             return _READ_ONLY
-        if command.kind is Kind.WRITE and (rejection := self._admit(command, request)) is not None:
+        elif (rejection := self._admit(command, request)) is not None:
             return rejection
-        if command.kind is Kind.READ:
-            self._databases.scripts_have_read = True
-        self._databases.script_calls[command.name] += 1
-        if self._databases.on_script_call is not None:
-            self._databases.on_script_call(self._db_index, request)
-        keyspace = self._databases[self._db_index]
+        databases.script_calls[command.name] += 1
+        if databases.on_script_call is not None:
+            databases.on_script_call(self._db_index, request)
+        keyspace = databases[self._db_index]
         if is_legacy:
             return self._execute(self._db_index, request)
         if command.name == "dump" and dump_bytes_min(keyspace.get(request[1])) > MEMORY_BYTES_MAX:

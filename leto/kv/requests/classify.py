@@ -7,7 +7,7 @@ These functions also look inside requests that wrap another one, such as SESSION
 
 from typing import Final
 
-from leto.kv.commands.table import Command, command_for
+from leto.kv.commands.table import command_for, find_command
 from leto.kv.generic.dumps import level_of_dump
 from leto.kv.requests.envelope import AS_USER, unwrap_envelope
 from leto.levels import CONTROL_COMMANDS_LEVEL
@@ -51,21 +51,27 @@ def required_command_level(request: Request) -> int:
 def restore_payload_of(request: Request) -> bytes | None:
     """Return the payload of a RESTORE request, also inside SESSION PERFORM, or else None."""
     request = unwrap_envelope(request)
-    command = command_for(request)
-    if isinstance(command, ErrorReply):
+    command = find_command(request[0])
+    if command is None:
         return None
     if command.name == "session" and (inner_request := session_inner_request(request)):
         return restore_payload_of(inner_request)
-    return request[3] if command.name == "restore" else None
+    return (
+        request[3]
+        if command.name == "restore" and command.accepts_arg_count(len(request))
+        else None
+    )
 
 
 def runs_script(request: Request) -> bool:
     """Return whether a request is a scripting command, or a SESSION PERFORM of one."""
-    command = command_for(request)
-    if isinstance(command, Command) and command.name == "session":
+    command = find_command(request[0])
+    if command is None:
+        return False
+    if command.name == "session":
         inner_request = session_inner_request(request)
         return bool(inner_request) and runs_script(inner_request)
-    return isinstance(command, Command) and command.group == "scripting"
+    return command.group == "scripting" and command.accepts_arg_count(len(request))
 
 
 def may_grow(request: Request) -> bool:

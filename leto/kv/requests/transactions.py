@@ -8,7 +8,7 @@ transaction is applied, so it does not matter which node served WATCH, or whethe
 changed since.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from itertools import chain
 from typing import Final, TypeAlias
@@ -19,11 +19,17 @@ from leto.kv.storage.paged_string import (
     STRING_TYPES,
     iter_parts,
 )
-from leto.resp import Request, RequestParser, encode_request, encode_request_in_steps
+from leto.resp import (
+    Request,
+    RequestParser,
+    encode_request,
+    encode_request_in_steps,
+    encode_requests,
+)
 from leto.resp.fast_path import take_plain
 from leto.resp.length_headers import WINDOW_BYTES
 from leto.ropes import Body, Rope
-from leto.steps import ELEMENTS_AT_ONCE, Steps, run_steps
+from leto.steps import ELEMENTS_AT_ONCE, Steps
 
 TRANSACTION: Final = b"TRANSACTION"
 """The control command for a whole transaction: `DATABASE 0 TRANSACTION watched requests`."""
@@ -60,17 +66,20 @@ def encode_transaction(watched: WatchTokens, requests: Sequence[Request]) -> tup
 
     Each request must already have the envelope that it would have in the log on its own.
     """
-    return run_steps(encode_transaction_in_steps(watched, requests))
+    return encode_requests(_token_requests(watched)) if watched else b"", encode_requests(requests)
+
+
+def _token_requests(watched: WatchTokens) -> list[Request]:
+    """Return a (database, key, token) triple for each watched key."""
+    return [(b"%d" % db_index, key, token) for (db_index, key), token in watched.items()]
 
 
 def encode_transaction_in_steps(
     watched: WatchTokens, requests: Sequence[Request]
 ) -> Steps[tuple[bytes, bytes]]:
     """Encode the two arguments of TRANSACTION in steps, for a large transaction."""
-    tokens = [(b"%d" % db_index, key, token) for (db_index, key), token in watched.items()]
-    return (yield from _encode_requests_in_steps(tokens)), (
-        yield from _encode_requests_in_steps(requests)
-    )
+    tokens = yield from _encode_requests_in_steps(_token_requests(watched))
+    return tokens, (yield from _encode_requests_in_steps(requests))
 
 
 def _encode_requests_in_steps(requests: Sequence[Request]) -> Steps[bytes]:
@@ -91,19 +100,24 @@ def _encode_requests_in_steps(requests: Sequence[Request]) -> Steps[bytes]:
 
 def decode_requests(encoded: bytes) -> Iterator[Request]:
     """Iterate over the requests in an encoded pipeline, such as an argument of TRANSACTION."""
-    # Fast path without a parser, as for the writes of most scripts.
-    if len(encoded) <= WINDOW_BYTES:
-        requests: list[Request] = []
-        if take_plain(encoded, 0, _NO_LIMIT, requests) == len(encoded):
-            return iter(requests)
     return chain.from_iterable(decode_request_chunks(encoded))
 
 
-def decode_request_chunks(encoded: bytes) -> Iterator[list[Request]]:
-    """Decode an encoded pipeline chunk by chunk, and yield the requests that each completes.
+def decode_request_chunks(encoded: bytes) -> Iterable[list[Request]]:
+    """Decode an encoded pipeline chunk by chunk, into the requests that each chunk completes.
 
     A list may be empty, if a request is longer than a chunk.
     """
+    # Most transactions, and the writes of most scripts, are too short to need a parser.
+    if len(encoded) <= WINDOW_BYTES:
+        requests: list[Request] = []
+        if take_plain(encoded, 0, _NO_LIMIT, requests) == len(encoded):
+            return [requests]
+    return _parse_in_chunks(encoded)
+
+
+def _parse_in_chunks(encoded: bytes) -> Iterator[list[Request]]:
+    """Feed a pipeline to a parser in chunks, and yield the requests that each completes."""
     parser = RequestParser()
     for offset in range(0, len(encoded), CHUNK_BYTES):
         parser.feed(encoded[offset : offset + CHUNK_BYTES])

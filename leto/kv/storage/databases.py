@@ -82,14 +82,14 @@ class ScriptRecord:
         self.steps, self.exceeded_reason, self.is_open = 0, "", True
         self._requests, self._bytes_left = [], bytes_max
 
-    def check_space_for(self, request: Request) -> bool:
+    def check_space_for(self, size_bytes: int) -> bool:
         """Return whether a write fits in the log entry. If not, mark the limit as exceeded."""
-        if request_size_bytes(request) > self._bytes_left:
+        if size_bytes > self._bytes_left:
             self.set_exceeded(ENTRY_FULL_REASON)
         return not self.exceeded_reason
 
-    def add(self, db_index: int, request: Request) -> None:
-        """Record a write that was executed in this database, and count it against the size limit.
+    def add(self, db_index: int, request: Request, size_bytes: int) -> None:
+        """Record a write that was executed in this database, and deduct its size from the limit.
 
         Consecutive DEL and UNLINK commands in one database are merged into one DEL.
         """
@@ -105,7 +105,7 @@ class ScriptRecord:
             if self._pending_deletes:
                 self._flush_pending_deletes()
             self._requests.append(in_database(db_index, request))
-        self._bytes_left -= request_size_bytes(request)
+        self._bytes_left -= size_bytes
         if self._bytes_left < 0:
             self.set_exceeded(ENTRY_FULL_REASON)
 

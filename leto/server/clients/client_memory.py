@@ -33,7 +33,7 @@ _TRACKING_SHARE: Final = 0.5  # tracked keys can be evicted, so they give way to
 _UNLIMITED_BYTES: Final = 1 << 62
 
 
-class StateKind(enum.Enum):
+class StateKind(enum.IntEnum):  # as a dictionary key, an integer is hashed faster
     """A kind of state that a client keeps on the node."""
 
     TRANSACTION = enum.auto()

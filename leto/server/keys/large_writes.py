@@ -98,10 +98,9 @@ class LargeWrites:
 
         The estimate assumes that each command creates a key, and each argument becomes an element.
         """
-        growth_bytes = sum(
-            [_NEW_KEY_BYTES_MAX + _ARGUMENT_BYTES_MAX * len(request) for request in requests]
-        )
-        growth_bytes += sum(map(request_size_bytes, requests))
+        growth_bytes = _NEW_KEY_BYTES_MAX * len(requests)
+        for request in requests:
+            growth_bytes += _ARGUMENT_BYTES_MAX * len(request) + request_size_bytes(request)
         return growth_bytes > self._machine.memory_headroom().growth_bytes
 
     def _reserve_elements(self, request: Request, body_bytes: int) -> ErrorReply | None:

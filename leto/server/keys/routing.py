@@ -130,8 +130,10 @@ class Router(CommandDispatcher):
         self.statistics.calls[command.name] += len(requests)
         kind = command.kind
         if command.group == "scripting" and kind is Kind.WRITE:
-            kinds = {self._submitter.kind_of(connection, command, request) for request in requests}
-            kind = Kind.READ if kinds == {Kind.READ} else kind
+            for request in requests:
+                kind = self._submitter.kind_of(connection, command, request)
+                if kind is Kind.WRITE:
+                    break
         self._submitter.submit_run(connection, kind, requests)
 
     def _check_and_group_into_runs(

@@ -340,8 +340,9 @@ class Submitter:
         write = PendingWrite(connection, run, self._turn.now)
         command = command_for(unwrap_envelope(run[0]))  # all requests of a run are alike in this
         if isinstance(command, Command) and self.may_need_preparation(command):
-            write.has_scripts = any(map(has_script, run))
-            write.needs_trial = any(needs_trial(self._meter, request) for request in run)
+            write.has_scripts = command.group == "scripting" or any(map(has_script, run))
+            if not write.has_scripts:  # otherwise the leader prepares the whole batch anyway
+                write.needs_trial = any(needs_trial(self._meter, request) for request in run)
         if connection.tracking is not None:
             # A script may read keys.
             write.is_tracked = connection.tracking.consume_tracking_decision()

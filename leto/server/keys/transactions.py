@@ -284,18 +284,27 @@ class Transactions:
             transform = partial(self._resume_and_merge, connection, plan)
         tracking = connection.tracking
         is_tracked = tracking is not None and tracking.consume_tracking_decision()
-        submit = partial(self._submit, connection, plan, transform, is_tracked=is_tracked)
-        watched, requests = plan.watched, plan.requests + plan.config_commands
-
-        def encode_in_steps() -> Steps[None]:
-            arguments = yield from encode_transaction_in_steps(watched, requests)
-            if not connection.close_after_reply:  # otherwise the client is gone
-                submit(arguments)
-
         if is_large:
-            self._background.add(encode_in_steps())
+            self._background.add(
+                self._encode_in_steps_and_submit(connection, plan, transform, is_tracked=is_tracked)
+            )
         else:
-            submit(encode_transaction(watched, requests))
+            arguments = encode_transaction(plan.watched, plan.requests + plan.config_commands)
+            self._submit(connection, plan, transform, arguments, is_tracked=is_tracked)
+
+    def _encode_in_steps_and_submit(
+        self,
+        connection: ClientConnection,
+        plan: ExecPlan,
+        transform: ReplyTransform,
+        *,
+        is_tracked: bool,
+    ) -> Steps[None]:
+        """Encode a large transaction in steps, and submit it unless the client is gone."""
+        requests = plan.requests + plan.config_commands
+        arguments = yield from encode_transaction_in_steps(plan.watched, requests)
+        if not connection.close_after_reply:
+            self._submit(connection, plan, transform, arguments, is_tracked=is_tracked)
 
     def _submit(
         self,

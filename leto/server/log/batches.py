@@ -135,6 +135,14 @@ class Batch:
             if pending.has_scripts or pending.needs_trial:
                 self.needs_preparation = True
 
+    def write_requests(self) -> list[Request]:
+        """Return the requests that `bodies` encode, which saves parsing them again."""
+        requests: list[Request] = []
+        for pending in self.pending_replies:
+            if isinstance(pending, PendingWrite):
+                requests += pending.requests
+        return requests
+
     def split_off(self, bytes_max: int) -> "Batch":
         """Shorten this batch to about `bytes_max`, and return the excess runs as a new batch.
 

@@ -325,8 +325,9 @@ class Proposer:
             is_forwarded = index < len(draft.forwarded_batches)
             growth_error = self._admission.check_space() if is_forwarded else None
             data = batch.joined() if isinstance(batch, Rope) else batch
+            own_batch = None if is_forwarded else draft.own_batch
             requests = yield from preparation.rewrite_requests(
-                decode_requests(data),
+                decode_requests(data) if own_batch is None else own_batch.write_requests(),
                 growth_error,
                 may_reject=sender_expects_rewrite,
                 may_postpone=sender_expects_rewrite,

@@ -151,6 +151,18 @@ def test_requests_of_every_shape_are_read(way, argument_count, size):
     assert requests == read
 
 
+@each_way
+def test_arguments_with_line_breaks_stay_on_the_fast_path(way):
+    requests = [(b"GET", b"k"), (b"SET", b"\r\n", b"$1\r\na\r\n\r"), (b"PING",)]
+    encoded = encode_requests(requests)
+
+    for limit, end in itertools.product(range(4), range(len(encoded) + 1)):
+        taken = []
+        offset = way(encoded[:end], 0, limit, taken)
+        complete = [n for n in range(limit + 1) if len(encode_requests(requests[:n])) <= end]
+        assert (requests[: complete[-1]], len(encode_requests(taken))) == (taken, offset)
+
+
 def test_no_more_requests_are_taken_than_asked_for():
     parser = RequestParser()
     parser.feed(encode_requests([(b"GET", b"a"), (b"GET", b"b"), (b"GET", b"c")]))
