@@ -51,15 +51,19 @@ class Catalog:
     logs: tuple[ArchivedLog, ...]
 
     def logs_after(self, index: Index) -> tuple[ArchivedLog, ...]:
-        """Return the log files that may have entries after `index`."""
-        starting_count = sum([log.first_index <= index + 1 for log in self.logs])
-        return self.logs[max(starting_count - 1, 0) :]
+        """Return the log files that may have entries after `index`.
+
+        These are the last file that starts at or before the next entry, and all later files.
+        """
+        earlier_file_count = sum([log.first_index <= index + 1 for log in self.logs])
+        return self.logs[max(earlier_file_count - 1, 0) :]
 
     def is_backup_due(self, *, gap_end_index: Index, unix_ms: int, retention_ms: int) -> bool:
         """Return whether a new backup is needed at the time `unix_ms`.
 
-        `gap_end_index` is the last entry that the log files lack. An older backup cannot be
-        replayed up to the present.
+        It is if the newest backup is too old, or is followed by too much log to replay. It also is
+        if that backup precedes `gap_end_index`, the last entry that the log files lack, because it
+        then cannot be replayed up to the present.
         """
         if not self.backups or self.backups[-1].index < gap_end_index:
             return True
@@ -72,7 +76,10 @@ class Catalog:
         return log_bytes >= log_bytes_max or age_ms >= min(BACKUP_INTERVAL_MS, retention_ms)
 
     def expired_file_names(self, oldest_needed_ms: int) -> list[str]:
-        """Return the files that no restore of a moment from `oldest_needed_ms` on would read."""
+        """Return the files that no restore to the time `oldest_needed_ms` or later would read.
+
+        The newest backup before that time is kept, with the log files that follow it.
+        """
         old_backups = [backup for backup in self.backups if backup.unix_ms < oldest_needed_ms]
         if not old_backups:
             return []

@@ -1,12 +1,14 @@
-"""The format of an archive's log files.
+"""The format of an archive's log files, which hold checksummed batches of committed entries.
+
+A *run* is a sequence of files without a gap between them. A batch's *clock correction* is the
+offset from the entries' timestamps to Unix time.
 
     file:   "leto-archive 1 <first index of the run>" | newline | batch | batch | ...
     batch:  checksum (4 bytes) | size (8) | last index (8) | clock correction (8) | entries
 
-The entries of a file are consecutive. A *run* is a sequence of files without a gap between them.
-A file is only appended to, and never again after a failure or a restart. So a reader ignores
-everything from the first bad batch on: either that is a torn write and the next file repeats the
-entries, or the replay notices that they are missing.
+The entries of a file are consecutive. A file is only appended to, and never again after a failure
+or a restart. So a reader ignores everything from the first bad batch on: either that is a torn
+write and the next file repeats the entries, or the replay notices that they are missing.
 """
 
 import re

@@ -54,24 +54,28 @@ def replay(
     Raises:
         CannotApply: The machine has raised an exception.
     """
-    log_end = ReplayEnd.END_OF_LOG
+    end_reason = ReplayEnd.END_OF_LOG
     for entry in entries:
         index = entry.id.index
         if index <= applied_index:
             continue
         if index > applied_index + 1:
-            log_end = ReplayEnd.GAP
+            end_reason = ReplayEnd.GAP
             break
         if not cutoff.admits(index, _unix_ms_of(entry, machine)):
             return applied_index, ReplayEnd.CUTOFF
         if isinstance(entry.payload, Command):
             _apply_command(machine, index, entry.payload.data)
         applied_index = index
-    return applied_index, ReplayEnd.CUTOFF if cutoff.index == applied_index + 1 else log_end
+    return applied_index, ReplayEnd.CUTOFF if cutoff.index == applied_index + 1 else end_reason
 
 
 def correction_after(entry: Entry, correction_ms: int) -> int:
-    """Return the offset from timestamps to Unix time after `entry`, given the one before it."""
+    """Return the offset from timestamps to Unix time after `entry`, given the one before it.
+
+    The offset changes only if the entry has a `CLOCK` control command, whose last argument is the
+    new offset in milliseconds.
+    """
     if not isinstance(entry.payload, Command):
         return correction_ms
     clock_requests = find_requests(entry.payload.data, control_command(CLOCK))
@@ -79,7 +83,11 @@ def correction_after(entry: Entry, correction_ms: int) -> int:
 
 
 def _unix_ms_of(entry: Entry, machine: KeyValueMachine) -> int:
-    """Return the time of the entry that `machine` applies next. Only commands have their own."""
+    """Return the Unix time of the entry that `machine` applies next.
+
+    A command has a timestamp, which `correction_ms` converts to Unix time. Any other entry gets the
+    machine's current time.
+    """
     if isinstance(entry.payload, Command):
         return decode_stamp(entry.payload.data) + machine.correction_ms
     return machine.unix_ms

@@ -53,7 +53,12 @@ def check_restored(restored: Restored) -> None:
 
 
 def _check_applied(restored: Restored, log: Log) -> None:
-    """Raise `InvalidRestored` if the state machine's own files do not fit the snapshot and log."""
+    """Raise `InvalidRestored` if the state machine's own files do not fit the snapshot and log.
+
+    `restored.applied` is the last entry that an on-disk state machine has applied. It may be behind
+    an ordinary snapshot, which is then loaded, but not behind a checkpoint, which has no content to
+    load.
+    """
     applied, snapshot = restored.applied, restored.snapshot
     if snapshot is not None and applied.index < snapshot.last_included.index:
         if snapshot.is_checkpoint:

@@ -43,11 +43,15 @@ def apply_committed(state: State) -> None:
     It is busy while it applies an earlier batch (`applying_index` is that batch's last index, or
     else 0), or while it must load a snapshot. `applied_bytes` counts towards the next snapshot.
     """
-    until = min(state.commit_index, state.write_queue.durable_index)
-    if state.applying_index or state.snapshots.needs_restore or until <= state.last_applied:
+    last_applicable_index = min(state.commit_index, state.write_queue.durable_index)
+    if (
+        state.applying_index
+        or state.snapshots.needs_restore
+        or last_applicable_index <= state.last_applied
+    ):
         return
     entries = state.log.entries_from(
-        state.last_applied + 1, until=until, bytes_max=state.config.apply_bytes_max
+        state.last_applied + 1, until=last_applicable_index, bytes_max=state.config.apply_bytes_max
     )
     state.applying_index = entries[-1].id.index
     state.applied_bytes += state.log.size_of(state.last_applied + 1, until=state.applying_index)
@@ -64,10 +68,10 @@ def on_applied(state: State, index: Index) -> None:
     """
     if index != state.applying_index or not index:
         raise EventOutOfOrder(
-            f"applied {index}, but {state.applying_index or 'nothing'} was ordered"
+            f"Applied({index}) does not match the pending Apply: {state.applying_index or 'none'}"
         )
     state.applying_index = 0
-    assert index <= state.commit_index, f"§3.5: applied {index} beyond {state.commit_index}"
+    assert index <= state.commit_index, f"§3.5: applied the uncommitted entry {index}"
     state.last_applied = index
     if state.config.log_memory_bytes:
         state.log.release(index, bytes_max=state.config.log_memory_bytes)

@@ -183,9 +183,9 @@ class Configuration:
         """Precompute the derived fields, bypassing the immutability of the frozen class."""
         by_id = {member.node_id: member for member in (*self.outgoing, *self.members)}
         member_ids = {member.node_id for member in self.members}
-        leaving = (member for member in self.outgoing if member.node_id not in member_ids)
+        leaving_members = (member for member in self.outgoing if member.node_id not in member_ids)
         object.__setattr__(self, "voters", _voters_of(self.members))
-        object.__setattr__(self, "everyone", (*self.members, *leaving))
+        object.__setattr__(self, "everyone", (*self.members, *leaving_members))
         splitting_ids = [m.node_id for m in self.members if m.role is MemberRole.SPLITTING]
         object.__setattr__(self, "splitting", tuple(splitting_ids))
         object.__setattr__(self, "_outgoing_voters", _voters_of(self.outgoing))
@@ -248,10 +248,10 @@ class Configuration:
         """
         if not self.voters:
             return 0
-        reached = _majority_value(map(value_of, self.voters))
+        new_voters_value = _majority_value(map(value_of, self.voters))
         if not self.outgoing:
-            return reached
-        return min(reached, _majority_value(map(value_of, self._outgoing_voters)))
+            return new_voters_value
+        return min(new_voters_value, _majority_value(map(value_of, self._outgoing_voters)))
 
     def changed(self, changes: Iterable[ConfigurationChange]) -> "Configuration":
         """Return the configuration to propose for `changes`; it is joint if several voters change.
@@ -437,7 +437,7 @@ class ConfigurationHistory:
 
     def append(self, index: Index, configuration: Configuration) -> None:
         """Add the configuration that was appended to the log at `index`, and make it effective."""
-        assert index > self.effective_index, f"{index} <= {self.effective_index}"
+        assert index > self.effective_index, f"the configuration at {index} is out of order"
         self._history.append((index, configuration))
         self.effective = configuration
 

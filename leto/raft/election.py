@@ -156,8 +156,9 @@ def start_pre_vote(state: State) -> None:
 def start_disk_space_pre_vote(state: State, role: Follower) -> None:
     """Start a pre-vote while staying a follower, because the leader wants to hand over.
 
-    The leader requests this when full disks keep it from committing, or to hand back. Only voters
-    with free disk space grant the pre-vote. See `leto.raft.transfer`.
+    The leader requests this when full disks keep it from committing, or to return the leadership to
+    a voter with a higher priority. Only voters with free disk space grant the pre-vote. See
+    `leto.raft.transfer`.
     """
     role.pre_vote = PreVoteRound(round=state.new_id(), grants={state.node_id})
     role.pre_vote_deadline = state.now + state.config.election_timeout_min_us
@@ -246,8 +247,8 @@ def start_election(state: State, *, is_transfer: bool = False) -> None:
 
 def start_recovery(state: State, recovery: Recovery) -> None:
     """Become a candidate in a forced recovery, and request votes from the survivors only."""
-    others = [node_id for node_id in recovery.survivors if node_id != state.node_id]
-    _request_votes(state, become_candidate(state, recovery), others)
+    other_survivors = [node_id for node_id in recovery.survivors if node_id != state.node_id]
+    _request_votes(state, become_candidate(state, recovery), other_survivors)
 
 
 def _request_votes(
@@ -416,9 +417,9 @@ def _failover_rank(state: State, dead_leader: NodeId) -> int:
     """
     voters = [m for m in state.configuration.members if m.is_voter and m.node_id != dead_leader]
     ranked = sorted(voters, key=lambda member: (-member.priority, member.node_id))
-    ids = [member.node_id for member in ranked]
-    is_ready = state.node_id in ids and not state.has_unapplied_entries
-    return ids.index(state.node_id) if is_ready else len(ids)
+    ranked_ids = [member.node_id for member in ranked]
+    is_ready = state.node_id in ranked_ids and not state.has_unapplied_entries
+    return ranked_ids.index(state.node_id) if is_ready else len(ranked_ids)
 
 
 def _count_pre_votes(state: State, pre_vote: PreVoteRound, *, is_transfer: bool) -> None:

@@ -123,15 +123,19 @@ class Log:
     def append(self, entries: Iterable[Entry]) -> None:
         """Append entries, which must directly follow `last`. O(entries)."""
         for entry in entries:
-            assert entry.id.index == self.last.index + 1, f"gap: {entry.id} after {self.last}"
-            assert entry.id.term >= self.last.term, f"term fell: {entry.id} after {self.last}"
+            assert entry.id.index == self.last.index + 1, (
+                f"entry {entry.id} must directly follow {self.last}"
+            )
+            assert entry.id.term >= self.last.term, (
+                f"terms must not decrease: {entry.id} after {self.last}"
+            )
             self._cumulative_bytes.append(self._cumulative_bytes[-1] + entry.size_bytes)
             self._entries.append(entry)
             self.last = entry.id
 
     def truncate_from(self, index: Index) -> None:
         """Remove the entries at `index` and later. O(removed entries)."""
-        assert index > self.released_index, f"{index} is not in memory: {self.released_index}"
+        assert index > self.released_index, f"cannot truncate at {index}: it is not in memory"
         del self._entries[index - self.released_index - 1 :]
         del self._cumulative_bytes[index - self.before_log.index :]
         self.last = (
@@ -148,12 +152,15 @@ class Log:
         """
         if index <= self.released_index:
             return  # a snapshot replaced the log while the entries were being applied
-        totals, released_count = self._cumulative_bytes, self.released_index - self.before_log.index
+        prefix_sums, released_count = (
+            self._cumulative_bytes,
+            self.released_index - self.before_log.index,
+        )
         length = index - self.before_log.index
-        if totals[length] - totals[released_count] <= bytes_max + bytes_max // 8:
+        if prefix_sums[length] - prefix_sums[released_count] <= bytes_max + bytes_max // 8:
             return
         release_count = (
-            bisect_left(totals, totals[length] - bytes_max, lo=released_count, hi=length)
+            bisect_left(prefix_sums, prefix_sums[length] - bytes_max, lo=released_count, hi=length)
             - released_count
         )
         for entry in self._entries[:release_count]:
@@ -216,8 +223,8 @@ class Log:
     def _released_entry_id(self, index: Index) -> EntryId:
         """Return the id at `index`, which must be that of `before_log` or of an entry only on disk.
 
-        The term is looked up in `_term_starts`, which has the first id of each term of those
-        entries.
+        `before_log` is the last compacted entry. The term is looked up in `_term_starts`, which has
+        the first id of each term of the entries that are only on disk.
         """
         assert self.before_log.index <= index <= self.released_index, (
             f"no entry at {index}: {self.before_log}..{self.last}"
@@ -239,12 +246,13 @@ class Log:
     def _last_index_within(self, index: Index, *, until: Index, bytes_max: int) -> Index:
         """Return the last index, at most `until`, of a batch from `index` that fits in `bytes_max`.
 
-        The first entry is always included, even if it exceeds the limit.
+        The first entry is always included, even if it exceeds the limit. This is a binary search in
+        `_cumulative_bytes`, the prefix sums of the entry sizes.
         """
-        totals, before_log = self._cumulative_bytes, self.before_log.index
-        start, stop = index - before_log - 1, until - before_log
-        total_max = totals[start] + bytes_max
-        if start < stop and totals[stop] > total_max:
-            fitting_count = bisect_right(totals, total_max, lo=start, hi=stop) - 1
-            return before_log + max(fitting_count, start + 1)
+        prefix_sums, compacted_index = self._cumulative_bytes, self.before_log.index
+        start, stop = index - compacted_index - 1, until - compacted_index
+        prefix_sum_max = prefix_sums[start] + bytes_max
+        if start < stop and prefix_sums[stop] > prefix_sum_max:
+            fitting_count = bisect_right(prefix_sums, prefix_sum_max, lo=start, hi=stop) - 1
+            return compacted_index + max(fitting_count, start + 1)
         return until

@@ -143,7 +143,11 @@ def _propose_configuration(state: State, leader: Leader, configuration: Configur
 
 
 def _check_change_request(state: State, changes: tuple[ConfigurationChange, ...]) -> Refusal | None:
-    """Return why this node cannot propose `changes` now, or None if it can."""
+    """Return why this node cannot propose `changes` now, or None if it can.
+
+    A single node whose state machine did not start empty must first take a snapshot, from which new
+    members get that data.
+    """
     if not isinstance(state.role, Leader):
         return Refusal.NOT_LEADER
     if lacks_initial_snapshot(state):

@@ -214,8 +214,10 @@ class Node:
     def _start(self, event: Event, now: Micros) -> None:
         """Set the clock and the election timer when the first event arrives.
 
-        Also withhold this node's vote for one lease duration (`promised_until`), because it may
-        have promised that to a leader before the restart.
+        That event cannot be the completion of an action; `ReadFailed(0)` is allowed, because it
+        reports damage that the driver found by itself. Also withhold this node's vote for one lease
+        duration (`promised_until`), because it may have promised that to a leader before the
+        restart.
         """
         if isinstance(event, CompletionEvent) and event != ReadFailed(0):
             raise EventOutOfOrder(f"nothing has been ordered yet: {event}")
@@ -330,7 +332,11 @@ class Node:
             )
 
     def _on_heartbeat_timer(self, leader: Leader) -> None:
-        """Do the leader's periodic work: check-quorum, timeouts, promotions and heartbeats."""
+        """Do the leader's periodic work: check-quorum, timeouts, promotions and heartbeats.
+
+        It may also start a leadership transfer: away from a full disk, or back to a voter with a
+        higher priority (a hand-back).
+        """
         state = self._state
         disk_has_hung = replication.must_step_down_for_hung_disk(state)
         if disk_has_hung or replication.has_lost_quorum(state, leader):

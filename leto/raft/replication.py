@@ -92,8 +92,8 @@ def check_disk_space(state: State, leader: Leader) -> Refusal | None:
     """Return a refusal if the leader's disk is full or no quorum has space; otherwise None."""
     if state.disk_full_since is not None:
         return Refusal.DISK_FULL
-    is_lacking = leader.is_any_disk_full and quorum_lacks_space(state, leader)
-    return Refusal.DISKS_FULL if is_lacking else None
+    is_quorum_full = leader.is_any_disk_full and quorum_lacks_space(state, leader)
+    return Refusal.DISKS_FULL if is_quorum_full else None
 
 
 def _refresh_is_freeing_space(state: State, leader: Leader) -> bool:
@@ -129,8 +129,8 @@ def quorum_lacks_space(state: State, leader: Leader) -> bool:
 
 def _uncommitted_bytes(state: State) -> int:
     """Return the total size of the log entries after the commit index."""
-    first = max(state.commit_index, state.log.before_log.index) + 1
-    return state.log.size_of(first, until=state.log.last.index)
+    first_uncommitted_index = max(state.commit_index, state.log.before_log.index) + 1
+    return state.log.size_of(first_uncommitted_index, until=state.log.last.index)
 
 
 def replicate(state: State, leader: Leader) -> None:
@@ -273,14 +273,14 @@ def _is_next_entry_internal(state: State, progress: Progress) -> bool:
     return bool(entries) and not isinstance(entries[0].payload, Command)
 
 
-def send_heartbeats(state: State, leader: Leader, only: Collection[NodeId] = ()) -> None:
+def send_heartbeats(state: State, leader: Leader, recipients: Collection[NodeId] = ()) -> None:
     """Start a new round, and send a heartbeat to all followers, or to those in `only`.
 
     Heartbeats are not subject to flow control.
     """
     begin_round(state, leader)
     for progress in leader.progress.values():
-        if not only or progress.node_id in only:
+        if not recipients or progress.node_id in recipients:
             _send_heartbeat(state, leader, progress)
 
 
@@ -321,11 +321,11 @@ def _send_entries(
     last_index = index - 1 + len(entries)
     progress.commit_sent = min(state.commit_index, last_index)
     _send_append(state, leader, progress, state.log.id_at(index - 1), entries)
-    sent = last_index, state.log.size_of(index, until=last_index)
+    last_index_and_size = last_index, state.log.size_of(index, until=last_index)
     if progress.mode is _PROBE:
-        progress.probe = sent
+        progress.probe = last_index_and_size
     else:
-        progress.record_sent(*sent)
+        progress.record_sent(*last_index_and_size)
 
 
 def _send_append(
@@ -411,7 +411,11 @@ def _check_for_lost_entries(progress: Progress, rejected_round: int, conflict: C
 
 
 def _denies_match(progress: Progress, conflict: Conflict) -> bool:
-    """Return whether a rejection says that the follower lacks an entry that it has acknowledged."""
+    """Return whether a rejection says that the follower lacks an entry that it has acknowledged.
+
+    `conflict.hint` is the follower's last entry that may match the leader's log. The special value
+    `NO_SPACE` only reports a full disk.
+    """
     return conflict != NO_SPACE and conflict.hint.index < progress.match_index
 
 
@@ -612,11 +616,11 @@ def _entries_before_new_command(state: State, message: AppendEntries) -> tuple[E
     Entries that are compacted or already stored need no space. No-ops and configurations may use
     the disk space that is reserved for them.
     """
-    before_log = state.log.before_log.index
+    compacted_index = state.log.before_log.index
     return tuple(
         takewhile(
             lambda entry: (
-                entry.id.index <= before_log
+                entry.id.index <= compacted_index
                 or state.log.contains(entry.id)
                 or not isinstance(entry.payload, Command)
             ),

@@ -110,7 +110,7 @@ def _enter_role(state: State, role: Role) -> None:
     """Set the node's role, asserting that the transition is legal."""
     previous_role = state.role
     assert type(role) in LEGAL_TRANSITIONS[type(previous_role)], (
-        f"figure 3.3: {previous_role.name} -> {role.name}"
+        f"figure 3.3: illegal role change {previous_role.name} -> {role.name}"
     )
     state.role = role
 

@@ -72,22 +72,22 @@ def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) 
 
 def _start_receiving(state: State, snapshot: SnapshotMark) -> IncomingSnapshot:
     """Return the state for a new transfer, resuming one from before a restart if possible."""
-    part, state.snapshots.partial = state.snapshots.partial, None
-    if part is None or part.last_included != snapshot.last_included:
+    received_prefix, state.snapshots.partial = state.snapshots.partial, None
+    if received_prefix is None or received_prefix.last_included != snapshot.last_included:
         return IncomingSnapshot(snapshot)
-    if part.size_bytes >= snapshot.size_bytes:
+    if received_prefix.size_bytes >= snapshot.size_bytes:
         return IncomingSnapshot(snapshot)  # too long to be a prefix of this snapshot
-    return IncomingSnapshot(snapshot, part.size_bytes, part.checksum)
+    return IncomingSnapshot(snapshot, received_prefix.size_bytes, received_prefix.checksum)
 
 
 def _store_chunk(state: State, message: InstallSnapshot) -> bool:
     """Queue the chunk's write and update the checksum; return False if it overruns the snapshot."""
     receiving = state.snapshots.receiving
     assert receiving is not None, "a chunk belongs to a snapshot being received"
-    end = message.offset + len(message.data)
-    if end > receiving.snapshot.size_bytes:
+    end_offset = message.offset + len(message.data)
+    if end_offset > receiving.snapshot.size_bytes:
         return False
-    receiving.next_offset = end
+    receiving.next_offset = end_offset
     receiving.checksum = zlib.crc32(message.data, receiving.checksum)
     last_included = receiving.snapshot.last_included
     state.write_queue.record_chunk(

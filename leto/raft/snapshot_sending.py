@@ -25,7 +25,7 @@ BYTES_PER_HEARTBEAT = 64 * KIB
 
 def start_transfer(state: State, progress: Progress) -> None:
     """Start sending the current snapshot to a follower that needs compacted entries (§5.1)."""
-    assert state.snapshot is not None, "compacted entries are in a snapshot"
+    assert state.snapshot is not None, "a compacted log must have a snapshot"
     if state.snapshots.is_storage_damaged:
         return  # wait for the snapshot that replaces the damaged files
     if state.snapshot.is_checkpoint:
@@ -43,7 +43,7 @@ def start_transfer(state: State, progress: Progress) -> None:
 def _queue_chunk_read(state: State, progress: Progress) -> None:
     """Mark the follower's next chunk as waiting for capacity in the shared window."""
     transfer = progress.transfer
-    assert transfer is not None, "in snapshot mode there is a transfer"
+    assert transfer is not None, "a follower in snapshot mode must have a transfer"
     transfer.is_waiting, transfer.requested_at = True, state.now
 
 
@@ -97,7 +97,7 @@ def on_snapshot_chunk_read(state: State, event: SnapshotChunkRead) -> None:
         EventOutOfOrder: No `ReadSnapshotChunk` is pending for this transfer.
     """
     if state.snapshots.reading.pop(event.transfer, None) is None:
-        raise EventOutOfOrder(f"no chunk of the transfer {event.transfer} was ordered")
+        raise EventOutOfOrder(f"no ReadSnapshotChunk is pending for transfer {event.transfer}")
     if not isinstance(state.role, Leader):
         return
     for progress in state.role.progress.values():

@@ -63,7 +63,9 @@ def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
 def take_snapshot_if_needed(state: State) -> None:
     """Take a snapshot if the log has reached a threshold (§5.1.2), or if one is waited for.
 
-    This runs after `Applied` and before the next `Apply`, while the state machine is idle.
+    One is waited for after a request, after damage to the stored data (`needs_replacement`), and
+    possibly by a follower or a future member (`may_be_awaited`). This runs after `Applied` and
+    before the next `Apply`, while the state machine is idle.
     """
     snapshot, snapshot_state, config = state.snapshot, state.snapshots, state.config
     snapshot_index = snapshot.last_included.index if snapshot is not None else 0
@@ -86,9 +88,11 @@ def take_snapshot_if_needed(state: State) -> None:
 def _is_worth_compacting(state: State) -> bool:
     """Return whether to take a snapshot of a log that has reached one of its thresholds.
 
-    It is, once the log is larger than the last snapshot. Before that, a checkpoint waits for the
-    followers that are catching up from that snapshot. Otherwise a long transfer would end behind
-    the log, and the next one would begin.
+    The answer is yes once the entries applied since the last snapshot are larger than that
+    snapshot. Before that, an ordinary snapshot needs enough entries, and must not exceed the write
+    amplification limit. An on-disk state machine (`snapshots_on_demand`) instead waits until no
+    responsive follower needs the entries that would be compacted. Otherwise a long snapshot
+    transfer would end behind the log, and the next one would begin.
     """
     snapshot, config = state.snapshot, state.config
     if snapshot is None or state.applied_bytes >= snapshot.size_bytes:
@@ -99,8 +103,10 @@ def _is_worth_compacting(state: State) -> bool:
             0 < config.snapshot_amplification_max * state.applied_bytes < snapshot.size_bytes
         )
         return entry_count >= config.snapshot_after_entries and not is_too_costly
-    before_log = _trailing_start(state, state.log.id_at(state.last_applied))
-    return all(follower.match_index >= before_log.index for follower in _live_followers(state))
+    last_compacted_id = _trailing_start(state, state.log.id_at(state.last_applied))
+    return all(
+        follower.match_index >= last_compacted_id.index for follower in _live_followers(state)
+    )
 
 
 def take_snapshot_if_awaited(state: State) -> None:
@@ -118,7 +124,8 @@ def take_snapshot_if_awaited(state: State) -> None:
 def lacks_initial_snapshot(state: State) -> bool:
     """Return whether this node is alone, and a new member would miss the initial state.
 
-    It would as long as the log starts with entry 1, because it would then get no snapshot.
+    The initial state is data that the state machine had before the first log entry. A new member
+    gets it only in a snapshot, and none is sent while the log still starts with entry 1.
     """
     return (
         state.config.has_initial_state
@@ -128,7 +135,10 @@ def lacks_initial_snapshot(state: State) -> bool:
 
 
 def _is_content_awaited(state: State) -> bool:
-    """Return whether a responsive follower needs a snapshot, and there is only a checkpoint."""
+    """Return whether a responsive follower needs a snapshot, but there is only a checkpoint.
+
+    A checkpoint is the snapshot of an on-disk state machine, and has no content to send.
+    """
     if state.snapshot is None or not state.snapshot.is_checkpoint:
         return False
     return any(
@@ -169,7 +179,7 @@ def on_read_failed(state: State, event: ReadFailed) -> None:
 
 
 def _replace_damaged_data(state: State) -> None:
-    """Order the snapshot that replaces damaged data, if one is needed and can be taken now."""
+    """Take the snapshot that replaces a damaged snapshot or log, if needed and possible now."""
     is_machine_idle = state.last_applied > 0 and not state.applying_index
     if (
         state.snapshots.needs_replacement
@@ -233,7 +243,7 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
     snapshot_state = state.snapshots
     taking = snapshot_state.taking
     if taking is None or taking.last_included != event.last_included:
-        raise EventOutOfOrder(f"snapshot {event.last_included} was not ordered: {taking}")
+        raise EventOutOfOrder(f"no TakeSnapshot is pending for {event.last_included}: {taking}")
     snapshot_state.taking = None
     if snapshot_state.recording is not None:
         return  # a leader's snapshot is being recorded, and will answer the requests
@@ -252,7 +262,11 @@ def on_snapshot_taken(state: State, event: SnapshotTaken) -> None:
 
 
 def _trailing_start(state: State, last_included: EntryId) -> EntryId:
-    """Return the last entry that a snapshot at `last_included` removes from the log."""
+    """Return the last entry that a snapshot at `last_included` removes from the log.
+
+    Some trailing entries are normally kept for slow followers. None are kept if the disk is full or
+    damaged, or if new members must start from this snapshot.
+    """
     keeps_trailing_entries = (
         state.has_disk_space  # freeing space matters more than serving slow followers
         and not state.snapshots.is_storage_damaged
@@ -360,12 +374,12 @@ def compact_when_unused(state: State) -> None:
 def _snapshots_in_use(state: State) -> list[EntryId]:
     """Return the `last_included` of each snapshot that is being read, restored or sent."""
     snapshot_state = state.snapshots
-    restoring = [
+    restoring_ids = [
         snapshot.last_included
         for snapshot in (snapshot_state.restoring, snapshot_state.to_restore)
         if snapshot
     ]
-    return [*snapshot_state.reading.values(), *restoring, *_snapshots_being_sent(state)]
+    return [*snapshot_state.reading.values(), *restoring_ids, *_snapshots_being_sent(state)]
 
 
 def _snapshots_being_sent(state: State) -> list[EntryId]:

@@ -42,7 +42,7 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
     """
     index = event.index
     if not state.last_applied < index <= state.applying_index:
-        raise EventOutOfOrder(f"split at {index}, which was not ordered to be applied")
+        raise EventOutOfOrder(f"split at {index}, which is not in the pending Apply")
     old_configuration = state.configurations.as_of(index)
     if state.node_id not in old_configuration.splitting:
         raise EventOutOfOrder(f"split at {index}, where this node is not a splitting member")

@@ -286,8 +286,8 @@ class Status:
     def uncommitted_bytes(self) -> int:
         """The size of the entries that are not known to be committed."""
         state = self._state
-        first = max(state.commit_index, state.log.before_log.index) + 1
-        return state.log.size_of(first, until=state.log.last.index)
+        first_uncommitted_index = max(state.commit_index, state.log.before_log.index) + 1
+        return state.log.size_of(first_uncommitted_index, until=state.log.last.index)
 
     @property
     def proposals_outstanding(self) -> int:
@@ -310,7 +310,8 @@ class Status:
     def is_transferring_for_full_disk(self) -> bool:
         """True if the leader has started a leadership transfer because full disks block commits.
 
-        Like a hand-back, such a transfer has no request id.
+        A transfer that the leader starts by itself has no request id. Its only other reason is a
+        hand-back to a voter with a higher priority.
         """
         role = self._state.role
         transfer = role.leadership_transfer if isinstance(role, Leader) else None
@@ -387,7 +388,7 @@ class Status:
 
     @property
     def is_withdrawing(self) -> bool:
-        """An earlier name of `is_transferring_for_full_disk`."""
+        """True during a leadership transfer due to full disks; a compatibility alias."""
         return self.is_transferring_for_full_disk
 
     @property

@@ -80,15 +80,15 @@ def transfer_if_disk_full(state: State, leader: Leader) -> None:
 
 
 def hand_back_if_due(state: State, leader: Leader) -> None:
-    """Transfer the leadership to the highest priority that has kept up for long enough.
+    """Transfer the leadership to a voter with a higher priority that has kept up for long enough.
 
-    This runs at each heartbeat. A follower's wait starts anew whenever it fails to keep up, and in
-    each term. The wait doubles with each failed transfer, because an attempt stops writes for up to
-    an election timeout, and lease reads for the rest of the term.
+    This runs at each heartbeat. A follower's wait, which ends at `hand_back_at`, restarts whenever
+    it fails to keep up, and in each term. The wait doubles with each failed transfer, because an
+    attempt stops writes for up to an election timeout, and lease reads for the rest of the term.
     """
     now, config = state.now, state.config
     own_priority = _priority_of(state, state.node_id)
-    due_targets: list[tuple[int, int, NodeId]] = []
+    ready_targets: list[tuple[int, int, NodeId]] = []
     for node_id, progress in leader.progress.items():
         priority = _priority_of(state, node_id)
         if priority <= own_priority or not _is_ready_to_take_over(state, leader, progress):
@@ -101,12 +101,12 @@ def hand_back_if_due(state: State, leader: Leader) -> None:
             # Do not stop writes for a follower that may just have failed.
             and now - progress.last_ack_at <= 2 * config.heartbeat_interval_us
         ):
-            due_targets.append((priority, progress.match_index, node_id))
+            ready_targets.append((priority, progress.match_index, node_id))
     is_changing_members = (
         leader.is_changing_membership or state.configurations.effective_index > state.commit_index
     )
-    if due_targets and not is_changing_members and check_disk_space(state, leader) is None:
-        _, _, target = max(due_targets)
+    if ready_targets and not is_changing_members and check_disk_space(state, leader) is None:
+        _, _, target = max(ready_targets)
         _start_transfer(state, leader, None, target, is_hand_back=True)
 
 

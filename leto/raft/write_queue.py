@@ -126,17 +126,17 @@ class WriteQueue:
         while self._outstanding and self._outstanding[0].seq <= seq:
             self.durable_index = self._outstanding.popleft().last_index
         self.written_seq = seq
-        released: list[Action] = []
+        sendable_messages: list[Action] = []
         while self._delayed_messages and self._delayed_messages[0][0] <= seq:
-            released.append(self._delayed_messages.popleft()[1])
-        return released
+            sendable_messages.append(self._delayed_messages.popleft()[1])
+        return sendable_messages
 
     def delay_message(self, send: Send, after_seq: Seq) -> None:
         """Queue a message until the write `after_seq` is durable, preserving the message order."""
         if len(self._delayed_messages) >= DELAYED_MESSAGES_MAX:
             return  # Raft tolerates lost messages; a timer causes a retry
         assert after_seq <= self.latest_seq, (
-            f"write {after_seq} may never come: {self.latest_seq} is the latest"
+            f"a message waits for write {after_seq}, but the latest write is {self.latest_seq}"
         )
         previous_seq = self._delayed_messages[-1][0] if self._delayed_messages else 0
         self._delayed_messages.append((max(after_seq, previous_seq), send))

@@ -153,15 +153,17 @@ class CommandTable:
             name for name, entry in self._entries.items() if since is None or entry.since <= since
         ]
 
-    def parameters(self, name: str) -> Mapping[str, Type]:
+    def parameters(self, command_name: str) -> Mapping[str, Type]:
         """Return the type of each parameter of the command `name`."""
         return {
-            key: codec.kind
-            for key, codec in self._entries[name].codecs[CURRENT_LEVEL].by_name.items()
+            parameter_name: codec.kind
+            for parameter_name, codec in self._entries[command_name]
+            .codecs[CURRENT_LEVEL]
+            .by_name.items()
         }
 
     def build_call(
-        self, name: str, arguments: tuple[object, ...], keywords: Mapping[str, object]
+        self, command_name: str, arguments: tuple[object, ...], keywords: Mapping[str, object]
     ) -> Call:
         """Validate and encode a call to the command `name`.
 
@@ -169,7 +171,7 @@ class CommandTable:
             TypeError: The arguments do not match the command's signature.
             NotPlain: An argument cannot be encoded.
         """
-        entry = self._entries[name]
+        entry = self._entries[command_name]
         entry.check(arguments, keywords)
         codecs = entry.codecs[self._context.level]
         try:
@@ -178,11 +180,14 @@ class CommandTable:
                 for codec, value in zip(codecs.positional, arguments, strict=False)
             ]
             encoded_kwargs = {
-                key: codecs.by_name[key].encode(value) for key, value in keywords.items()
+                parameter_name: codecs.by_name[parameter_name].encode(value)
+                for parameter_name, value in keywords.items()
             }
         except NotPlain as error:
-            raise NotPlain(f"{name}: {error}") from error
-        return Call(name, entry.since, encode_call(name, encoded_args, encoded_kwargs))
+            raise NotPlain(f"{command_name}: {error}") from error
+        return Call(
+            command_name, entry.since, encode_call(command_name, encoded_args, encoded_kwargs)
+        )
 
     def perform(self, body: bytes, propagated_error: type[Exception] = UnknownCommand) -> bytes:
         """Execute an encoded call atomically, and return the encoded response.
@@ -213,35 +218,47 @@ class CommandTable:
         undo_log.commit()
         return response
 
-    def decode_result(self, name: str, response: bytes) -> Any:  # noqa: ANN401 - any result
+    def decode_result(self, command_name: str, response: bytes) -> Any:  # noqa: ANN401 - any result
         """Decode the response to the command `name`: return its result, or re-raise its exception.
 
         Raises:
             Exception: The exception that the command raised.
         """
-        return self._entries[name].codecs[CURRENT_LEVEL].result.decode(decode_response(response))
+        return (
+            self._entries[command_name]
+            .codecs[CURRENT_LEVEL]
+            .result.decode(decode_response(response))
+        )
 
     def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
         """Return the command's name and the passed arguments, by parameter name, of a call."""
-        name, encoded_args, *encoded_kwargs = from_bytes(body)
-        codecs = self._entries[name].codecs[CURRENT_LEVEL].by_name
+        command_name, encoded_args, *encoded_kwargs = from_bytes(body)
+        codecs = self._entries[command_name].codecs[CURRENT_LEVEL].by_name
         encoded = dict(zip(codecs, encoded_args, strict=False)) | dict(*encoded_kwargs)
-        return name, {key: codecs[key].decode(value) for key, value in encoded.items()}
+        return command_name, {
+            parameter_name: codecs[parameter_name].decode(value)
+            for parameter_name, value in encoded.items()
+        }
 
     def is_failure(self, response: bytes) -> bool:
-        """Return whether a response holds an exception, so that its command changed nothing."""
+        """Return whether a response holds an exception, so that its command changed nothing.
+
+        A result is encoded as a JSON array, and an exception as a JSON object.
+        """
         return not response.startswith(b"[")
 
     def _execute(self, body: bytes) -> bytes:
         """Decode a call, run its command, and return the encoded result.
 
-        Raise `ReadOnly` if the command changed a variable that is not replicated.
+        Raise `ReadOnly` if the command changed a variable that is not replicated. The command gets
+        working copies of stored values with mutable parts, so that changes inside them can be
+        rolled back.
         """
-        name, encoded_args, *encoded_kwargs = from_bytes(body)
-        entry = self._entries.get(name)
+        command_name, encoded_args, *encoded_kwargs = from_bytes(body)
+        entry = self._entries.get(command_name)
         if entry is None:
             raise UnknownCommand(
-                f"the log has the command {name!r}, which {self._class_name} does not know: start the"
+                f"the log has the command {command_name!r}, which {self._class_name} does not know: start the"
                 " version of the program that does. Marked @command(since=...), it would have"
                 " waited until every node knows it"
             )
@@ -251,7 +268,10 @@ class CommandTable:
             for codec, value in zip(codecs.positional, encoded_args, strict=False)
         ]
         keywords = (
-            {key: codecs.by_name[key].decode(value) for key, value in encoded_kwargs[0].items()}
+            {
+                parameter_name: codecs.by_name[parameter_name].decode(value)
+                for parameter_name, value in encoded_kwargs[0].items()
+            }
             if encoded_kwargs
             else {}
         )
@@ -268,8 +288,8 @@ class CommandTable:
             with working_copies:
                 result = entry.function(entry.owner, *arguments, **keywords)
         finally:
-            changed = side_effects.restore_values(saved_values)
-        side_effects.raise_if_changed(changed, type(entry.owner).__name__)
+            changed_variables = side_effects.restore_values(saved_values)
+        side_effects.raise_if_changed(changed_variables, type(entry.owner).__name__)
         working_copies.validate(self._is_stored)
         return to_bytes([codecs.result.encode(result)])
 

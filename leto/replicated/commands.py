@@ -78,7 +78,9 @@ class Command(Generic[S, P, R]):
                 f"{function.__qualname__} cannot wait: every node does a command at once"
             )
         if type(since) is not int or since < 1:
-            raise TypeError(f"since={since!r} is not a version of the program: they count from 1")
+            raise TypeError(
+                f"since={since!r} is not a version of the program: use an integer of at least 1"
+            )
         self.function = function
         self.since = since
         self.name = function.__name__
@@ -139,10 +141,10 @@ class BoundCommand(Generic[P, R]):
         Pass the index to `read(at_least=...)` on any node, to see the effect of this call. If the
         call had to be sent again after a failover, the index may be that of the repetition.
         """
-        caller, full_name = find_caller(self._machine, self._name)
+        caller, dotted_command_name = find_caller(self._machine, self._name)
         return cast(
             "Coroutine[Any, Any, tuple[R, int]]",
-            caller.submit_with_index(full_name, arguments, named),
+            caller.submit_with_index(dotted_command_name, arguments, named),
         )
 
     def outcome(self, call: str, /) -> Coroutine[Any, Any, R]:
@@ -171,7 +173,7 @@ class Signature:
         for name, parameter in list(self._signature.parameters.items())[1:]:
             if parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
                 raise TypeError(
-                    f"{function.__qualname__} takes any number of arguments: let it take a list"
+                    f"{function.__qualname__} must not take *args or **kwargs: use a list parameter"
                 )
             annotation = self.by_name[name] = hints.get(name, Any)
             if parameter.kind in _POSITIONAL_KINDS:

@@ -43,11 +43,11 @@ class SharedDict(dict[K, V]):
 
     def __setitem__(self, key: K, value: V) -> None:
         key, value = self._normalize_key(key), self._normalize_value(value)
-        old = dict.get(self, key, _MISSING)
-        if old is _MISSING:
+        old_value = dict.get(self, key, _MISSING)
+        if old_value is _MISSING:
             self._undo_log.record(dict.__delitem__, self, key)
         else:
-            self._undo_log.record(dict.__setitem__, self, key, old)
+            self._undo_log.record(dict.__setitem__, self, key, old_value)
         super().__setitem__(key, value)
 
     def __delitem__(self, key: K) -> None:

@@ -134,7 +134,11 @@ def _encode_state(error: Exception, enclosing: tuple[Exception, ...]) -> list[An
 
 
 def _encode_validation_error(error: Any) -> list[Any]:  # noqa: ANN401 - pydantic is optional
-    """Encode a `ValidationError` as [title, details]; see `_encode_or_repr` for their values."""
+    """Encode pydantic's `ValidationError` as [title, list of error details].
+
+    Each detail is a dict. A value in it that cannot be serialized is replaced by its `repr`; in the
+    nested dict "ctx", that is decided for each value separately.
+    """
 
     def encode_dict(entries: Mapping[str, object]) -> object:
         pairs = [
@@ -157,8 +161,8 @@ def _encode_value(value: Any, enclosing: tuple[Exception, ...]) -> Any:  # noqa:
     A reference to one of the `enclosing` exceptions is encoded as its index.
     """
     if isinstance(value, Exception):
-        for index, item in enumerate(enclosing):
-            if item is value:  # a cycle, as in Django's ValidationError
+        for index, element in enumerate(enclosing):
+            if element is value:  # a cycle, as in Django's ValidationError
                 return {_ENCLOSING: index}
         error_type = type(value)
         return {
@@ -171,14 +175,14 @@ def _encode_value(value: Any, enclosing: tuple[Exception, ...]) -> Any:  # noqa:
     if type(value) in (list, tuple):
         return {
             _LIST if type(value) is list else _TUPLE: [
-                _encode_value(item, enclosing) for item in value
+                _encode_value(element, enclosing) for element in value
             ]
         }
     if type(value) is dict:
         return {
             _DICT: [
-                [_encode_value(key, enclosing), _encode_value(item, enclosing)]
-                for key, item in value.items()
+                [_encode_value(key, enclosing), _encode_value(element, enclosing)]
+                for key, element in value.items()
             ]
         }
     try:

@@ -303,10 +303,10 @@ def type_variables_of(annotation: Type) -> dict[Any, Type]:
     origin = origin_of(annotation)
     if origin is not annotation:
         return dict(zip(getattr(origin, "__parameters__", ()), get_args(annotation), strict=False))
-    variables: dict[Any, Type] = {}
+    type_variables: dict[Any, Type] = {}
     for base in getattr(annotation, "__orig_bases__", ()):
-        variables |= type_variables_of(base)
-    return variables
+        type_variables |= type_variables_of(base)
+    return type_variables
 
 
 def _create_field(
@@ -323,7 +323,7 @@ def _create_field(
     origin, type_args = origin_of(annotation), get_args(annotation)
     if isinstance(origin, type) and issubclass(origin, machine_base):
         if default is not _NO_DEFAULT:
-            raise NotPlain("a machine in a machine begins as a new one: leave the default out")
+            raise NotPlain("a nested machine cannot have a default: leave the default out")
         return NestedMachine(name, origin, type_variables_of(annotation))
     if origin not in _COLLECTION_FIELDS:
         if origin in _SUGGESTED_TYPES:
@@ -352,7 +352,11 @@ def _create_field(
 
 
 def _normalize_default(default: object, codec: Codec) -> object:
-    """Normalize a default. It may need a higher command level, since every log starts lower."""
+    """Validate a field's default, and return it in the form that a snapshot would restore.
+
+    Every log starts at an old version of the encoding. If `codec` is too old for the default, the
+    current version's codec is used.
+    """
     try:
         return codec.normalize(default)
     except NotPlain:
@@ -390,8 +394,8 @@ def _implicit_default(annotation: Type) -> object:
     raise NotPlain("it needs a default")
 
 
-def _require_instance(value: Any, expected_type: Any, name: str) -> Any:  # noqa: ANN401 - any
+def _require_instance(value: Any, expected_type: Any, field_name: str) -> Any:  # noqa: ANN401 - any
     """Return `value` if it is an instance of `expected_type`, otherwise raise `NotPlain`."""
     if not isinstance(value, expected_type):
-        raise NotPlain(f"{name} cannot become {value!r:.100}")
+        raise NotPlain(f"{field_name} cannot become {value!r:.100}")
     return value

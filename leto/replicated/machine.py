@@ -94,7 +94,7 @@ MachineT = TypeVar("MachineT", bound=Machine)
 
 
 class _CopyingAttribute:
-    """The descriptor of a single-value field that is read through `read_stored`.
+    """The descriptor of a field whose value has mutable parts, so that readers must get a copy.
 
     It takes the place of the field's default in the class, and still returns that for the class.
     """
@@ -104,6 +104,7 @@ class _CopyingAttribute:
         self._default = getattr(machine_class, name, _NO_DEFAULT)
 
     def __get__(self, machine: Machine | None, _owner: type[Machine]) -> object:
+        """Return the field's default for the class; for an instance, its value or a safe copy."""
         if machine is None:
             if self._default is _NO_DEFAULT:
                 raise AttributeError(f"the field {self._name} has no default")
@@ -115,6 +116,7 @@ class _CopyingAttribute:
         return read_stored(stored, field.codec, undo_log, partial(self.__set__, machine))
 
     def __set__(self, machine: Machine, value: object) -> None:
+        """Store a value directly. `Machine.__setattr__` validates it and records the undo."""
         machine.__dict__[self._name] = value
 
 
@@ -128,7 +130,7 @@ def context_of(machine: Machine) -> MachineContext:
 
 def submit_command(
     machine: Machine,
-    name: str,
+    command_name: str,
     arguments: tuple[object, ...] | None,
     keywords: Mapping[str, object],
     idempotency_key: str | None = None,
@@ -140,18 +142,24 @@ def submit_command(
     Raises:
         TypeError: The machine is not replicated yet, or another command is running.
     """
-    caller, full_name = find_caller(machine, name)
-    return caller.submit(full_name, arguments, keywords, idempotency_key)
+    caller, dotted_name = find_caller(machine, command_name)
+    return caller.submit(dotted_name, arguments, keywords, idempotency_key)
 
 
-def find_caller(machine: Machine, name: str) -> tuple["Caller", str]:
-    """Return the machine's caller and the dotted name of its command, or raise `TypeError`."""
+def find_caller(machine: Machine, command_name: str) -> tuple["Caller", str]:
+    """Return the object that submits a machine's calls for replication, and a command's full name.
+
+    That name has the dotted path of a nested machine as its prefix.
+
+    Raises:
+        TypeError: The machine is not replicated yet, or another command is running.
+    """
     caller, path = context_of(machine).caller, machine.__dict__["_path"]
     if caller is None:
         raise TypeError(
-            f"{name} is a command: call it once the machine is replicated, and in no other command"
+            f"{command_name} is a command: call it once the machine is replicated, and in no other command"
         )
-    return caller, path + name
+    return caller, path + command_name
 
 
 def clone_machine(machine: MachineT) -> MachineT:
@@ -220,35 +228,37 @@ def convert_to_level(machine: Machine, level: int) -> None:
         _raw_setattr(owner, "_fields", fields)
 
 
-def restore_field(machine: Machine, name: str, value: object) -> None:
+def restore_field(machine: Machine, field_name: str, value: object) -> None:
     """Set a field to a value from a snapshot, bypassing validation and the undo log."""
-    _raw_setattr(machine, name, value)
+    _raw_setattr(machine, field_name, value)
 
 
 def _initialize(
-    machine: Machine, context: MachineContext, path: str, variables: Mapping[Any, Any]
+    machine: Machine, context: MachineContext, path: str, type_variables: Mapping[Any, Any]
 ) -> None:
     """Set up a machine's bookkeeping and initial field values, and build its nested machines.
+
+    A field whose value may have mutable parts gets a descriptor that copies it for readers.
 
     Args:
         machine: The machine to initialize.
         context: The state that it shares with its nested machines, stored as "_common".
         path: The dotted prefix of its field and command names; empty for the outermost machine.
-        variables: The types that the type variables of its class stand for.
+        type_variables: The types that the type variables of its class stand for.
     """
-    fields = fields_of(type(machine), Machine, variables, context.level)
+    fields = fields_of(type(machine), Machine, type_variables, context.level)
     _raw_setattr(machine, "_common", context)
     _raw_setattr(machine, "_path", path)
     _raw_setattr(machine, "_fields", fields)
-    _raw_setattr(machine, "_variables", variables)
-    for name, field in fields.items():
+    _raw_setattr(machine, "_variables", type_variables)
+    for field_name, field in fields.items():
         if isinstance(field, NestedMachine):
             nested = cast("Machine", object.__new__(field.kind))
-            _initialize(nested, context, f"{path}{name}.", field.variables)
+            _initialize(nested, context, f"{path}{field_name}.", field.variables)
             nested.__init__()  # type: ignore[misc]  # `object.__new__` did not call it
-            _raw_setattr(machine, name, nested)
+            _raw_setattr(machine, field_name, nested)
             continue
-        is_installed = isinstance(vars(type(machine)).get(name), _CopyingAttribute)
-        if type(field) is Field and field.copies_on_read and not is_installed:
-            setattr(type(machine), name, _CopyingAttribute(type(machine), name))
-        _raw_setattr(machine, name, field.initial_value(context.undo_log))
+        has_copying_descriptor = isinstance(vars(type(machine)).get(field_name), _CopyingAttribute)
+        if type(field) is Field and field.copies_on_read and not has_copying_descriptor:
+            setattr(type(machine), field_name, _CopyingAttribute(type(machine), field_name))
+        _raw_setattr(machine, field_name, field.initial_value(context.undo_log))

@@ -55,7 +55,11 @@ def may_have_mutable_part(annotation: Type, enclosing: tuple[Type, ...] = ()) ->
 
 @cache
 def _is_mutable_class(cls: Type) -> bool:
-    """Return whether the instances of a class can be changed, whatever they contain."""
+    """Return whether the instances of a class can be changed, whatever they contain.
+
+    That is true of a pydantic model that allows extra attributes, of a record (such as a dataclass)
+    that is not frozen, and of any collection other than a string or a tuple.
+    """
     if is_pydantic_model(cls) and cls.model_config.get("extra") == "allow":
         return True
     if _is_record(cls):
@@ -64,7 +68,7 @@ def _is_mutable_class(cls: Type) -> bool:
 
 
 def _is_record(cls: Type) -> bool:
-    """Return whether a class has annotated attributes that are replicated one by one."""
+    """Return whether a class is a named tuple, an attrs class, a dataclass or a pydantic model."""
     is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
     return is_named_tuple or attrs.has(cls) or is_dataclass(cls) or is_pydantic_model(cls)
 
@@ -74,13 +78,15 @@ def _attribute_types(annotation: Type) -> list[Type]:
     cls = origin_of(annotation)
     if is_pydantic_model(cls):
         return [field.annotation for field in cls.model_fields.values()]
-    variables = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))
+    type_variables = dict(
+        zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False)
+    )
     hints = typing.get_type_hints(cls)
-    names = getattr(cls, "_fields", None) or hints
+    attribute_names = getattr(cls, "_fields", None) or hints
     if attrs.has(cls):
-        names = attrs.fields_dict(cls)
+        attribute_names = attrs.fields_dict(cls)
     return [
-        substitute_type_variables(hints.get(name, Any), variables)
-        for name in names
-        if origin_of(hints.get(name)) is not typing.ClassVar
+        substitute_type_variables(hints.get(attribute_name, Any), type_variables)
+        for attribute_name in attribute_names
+        if origin_of(hints.get(attribute_name)) is not typing.ClassVar
     ]

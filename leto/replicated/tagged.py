@@ -143,11 +143,11 @@ class _TagHooks:
             if type(value) in member_types and type(value) in SCALARS:
                 return self._codec_of(type(value)).encode(value)
             rejection = NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
-            for index, item in enumerate(member_types):
+            for index, member_type in enumerate(member_types):
                 try:
-                    return {str(index): self._codec_of(item).encode(value)}
+                    return {str(index): self._codec_of(member_type).encode(value)}
                 except NotPlain as error:
-                    if is_instance_of(value, item):
+                    if is_instance_of(value, member_type):
                         rejection = error
             raise rejection
 
@@ -168,7 +168,9 @@ class _TagHooks:
             if isinstance(plain, dict) and len(plain) == 1 and next(iter(plain)).isdecimal():
                 ((index, content),) = plain.items()
                 return self._codec_of(member_types[int(index)]).decode(content)
-            non_null_types = [item for item in member_types if item is not NoneType]
+            non_null_types = [
+                member_type for member_type in member_types if member_type is not NoneType
+            ]
             return (
                 self._codec_of(non_null_types[0]).decode(plain)
                 if len(non_null_types) == 1
@@ -178,18 +180,18 @@ class _TagHooks:
         return read_member
 
 
-def find_class(module: str, name: str) -> type[Any]:
+def find_class(module: str, qualified_name: str) -> type[Any]:
     """Return the class with a qualified name in a module that is already imported.
 
     Raises:
         NotPlain: There is no such class.
     """
     target: object = sys.modules.get(module)
-    for part in name.split("."):
+    for part in qualified_name.split("."):
         target = getattr(target, part, None)
     if not isinstance(target, type):
         raise NotPlain(
-            f"the class {name} is not at the top of the module {module}: define it there"
+            f"the class {qualified_name} is not at the top of the module {module}: define it there"
         )
     return target
 

@@ -321,19 +321,20 @@ def parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
 # --- types that need extra cattrs hooks --------------------------------------------------------
 
 
-def _register_type(annotation: Type, visited_ids: set[object], attribute: str = "") -> None:
+def _register_type(annotation: Type, visited_ids: set[object], error_prefix: str = "") -> None:
     """Register hooks for the enums and scalar subclasses in a type, recursively.
 
-    Raise `TypeError` for a set or a secret. Its message starts with `attribute`, which says where.
+    Raise `TypeError` for a set or one of pydantic's secret types. The message starts with
+    `error_prefix`, which names the attribute that has this type.
     """
     origin = origin_of(annotation)
     if id(annotation) in visited_ids:
         return
     visited_ids.add(id(annotation))
     if origin in (set, frozenset):
-        raise TypeError(f"{attribute}a set's order differs from node to node: let it be a tuple")
+        raise TypeError(f"{error_prefix}a set's order differs from node to node: let it be a tuple")
     if hasattr(origin, "get_secret_value") and hasattr(origin, "_inner_schema"):
-        raise TypeError(f"{attribute}pydantic hides a {origin.__name__} when it serializes it")
+        raise TypeError(f"{error_prefix}pydantic hides a {origin.__name__} when it serializes it")
     if isinstance(annotation, type) and issubclass(annotation, Enum):
         for converter in _TAGGING_CONVERTERS.values():
             register_enum(converter, annotation)
@@ -345,14 +346,15 @@ def _register_type(annotation: Type, visited_ids: set[object], attribute: str = 
         for converter in _TAGGING_CONVERTERS.values():
             register_scalar_subclass(converter, annotation)
     if isinstance(origin, type) and (_has_fields(origin) or hasattr(origin, "__annotations__")):
-        for name, inner_type in typing.get_type_hints(origin).items():
-            _register_type(inner_type, visited_ids, f"in {origin.__name__}.{name}, ")
+        for attribute_name, inner_type in typing.get_type_hints(origin).items():
+            _register_type(inner_type, visited_ids, f"in {origin.__name__}.{attribute_name}, ")
     for inner_type in get_args(annotation):
         if origin is not typing.Literal and inner_type is not Ellipsis:
-            _register_type(inner_type, visited_ids, attribute)
+            _register_type(inner_type, visited_ids, error_prefix)
 
 
 def _has_fields(cls: Type) -> bool:
+    """Return whether a type is an attrs class or a dataclass."""
     return isinstance(cls, type) and (attrs.has(cls) or is_dataclass(cls))
 
 

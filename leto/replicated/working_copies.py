@@ -1,8 +1,8 @@
 """Copy-on-read for stored values with a mutable part, such as a list in a frozen dataclass.
 
-A change inside such a value bypasses the field, so the undo log cannot see it. Therefore a field
-never hands out the stored value. A command gets a *working copy*, which takes the original's place
-until a rollback puts the original back. Any other reader gets a copy of its own.
+The undo log cannot see a change inside such a value, so a field never hands out the stored value. A
+command gets a *working copy*, which takes the original's place until a rollback puts the original
+back. Any other reader gets a copy of its own.
 
 Invariants:
     1. Once a command has ended, no value that it stored changes. So a snapshot may be written late.
@@ -39,6 +39,7 @@ class WorkingCopies:
         self._copies: dict[int, tuple[object, Codec]] = {}  # by the identity of the copy
 
     def __enter__(self) -> None:
+        """Mark this command as the running one, so that reads of fields get its working copies."""
         self._token = _RUNNING_COMMAND.set(self)
 
     def __exit__(self, *_: object) -> None:
@@ -87,7 +88,11 @@ def _copy_by_encoding(value: object, codec: Codec) -> Any:  # noqa: ANN401 - any
 
 
 def read_stored(stored: T, codec: Codec, undo_log: UndoLog, replace: Callable[[T], object]) -> T:
-    """Return what a reader gets for a stored value. `replace` stores a value in its place."""
+    """Return the value that a reader of a field gets in place of `stored`.
+
+    That is `stored` itself if it is immutable, a working copy inside one of this machine's
+    commands, and otherwise a deep copy. `replace` puts another value in the place of `stored`.
+    """
     if undo_log.is_under_construction or not has_mutable_part(stored):
         return stored
     working_copies = _RUNNING_COMMAND.get()
@@ -97,7 +102,7 @@ def read_stored(stored: T, codec: Codec, undo_log: UndoLog, replace: Callable[[T
 
 
 class CopyingDict(SharedDict[K, V]):
-    """A dict field whose values may have mutable parts, and are read through `read_stored`."""
+    """A dict field whose values may have mutable parts, so that each read returns a copy."""
 
     __slots__ = ("_codec",)
 
@@ -123,6 +128,7 @@ class CopyingDict(SharedDict[K, V]):
         return _ReversibleItems(self)
 
     def stored_entries(self) -> dict[K, V]:
+        """Return an ordinary dict with the stored values themselves, without copying them."""
         return dict(super().items())
 
 
@@ -141,7 +147,7 @@ class _ReversibleItems(ItemsView[K, V]):
 
 
 class CopyingList(SharedList[T]):
-    """A list field whose elements may have mutable parts, and are read through `read_stored`."""
+    """A list field whose elements may have mutable parts, so that each read returns a copy."""
 
     __slots__ = ("_codec",)
 
@@ -156,6 +162,7 @@ class CopyingList(SharedList[T]):
         return read_stored(super().__getitem__(index), self._codec, self._undo_log, replace)
 
     def __iter__(self) -> Iterator[T]:
+        """Yield each element through `__getitem__`, which copies it if necessary."""
         return (self[index] for index, _ in enumerate(super().__iter__()))
 
     def __reversed__(self) -> Iterator[T]:
@@ -165,6 +172,7 @@ class CopyingList(SharedList[T]):
         return self.copy() + other
 
     def __radd__(self, other: Iterable[T]) -> Any:  # noqa: ANN401 - same as `list`
+        """Return `other + self` with copies of the elements, unless none of them needs a copy."""
         elements = self.copy()
         if all(map(operator.is_, elements, super().__iter__())):
             return NotImplemented  # `list` may use the stored elements, and `+=` works in place

@@ -90,28 +90,32 @@ def merge_logs(scans: Sequence[LogScan], intact_snapshots: Sequence[SnapshotMark
             "the directories belong to different clusters or shards: name only those of one shard"
         )
     pool = _EntryPool(scans, intact_snapshots)
-    mentioned_ids = [snapshot.last_included for scan in scans for snapshot in scan.snapshots]
-    last_ids = sorted([*pool.entries, *mentioned_ids, _EMPTY_STATE.last_included], reverse=True)
-    merged = pool.walk_back(last_ids[0])
+    snapshot_ids = [snapshot.last_included for scan in scans for snapshot in scan.snapshots]
+    candidate_last_ids = sorted(
+        [*pool.entries, *snapshot_ids, _EMPTY_STATE.last_included], reverse=True
+    )
+    merged = pool.walk_back(candidate_last_ids[0])
     if not isinstance(merged, MergedLog):
-        merged = _merge_before_gap(pool, last_ids, merged)
+        merged = _merge_before_gap(pool, candidate_last_ids, merged)
     if merged.configuration.splitting:
         raise CannotSalvage("the shard was being split, which cannot be repaired: restore a backup")
     return merged
 
 
 def _merge_before_gap(
-    pool: "_EntryPool", last_ids: Sequence[EntryId], gap_id: EntryId
+    pool: "_EntryPool", candidate_last_ids: Sequence[EntryId], gap_id: EntryId
 ) -> MergedLog:
-    """Return the log with the greatest of `last_ids` that is complete and ends before the gap.
+    """Return the latest complete log that ends before a missing entry, marked with that gap.
 
-    `gap_id` is the greatest id that the missing entry can have.
+    `candidate_last_ids` has the ids at which a log may end, in descending order. `gap_id` is the
+    greatest id that the missing entry can have. `walk_back` returns either a complete log, or the
+    id of an even earlier gap.
     """
-    for last_id in last_ids:
+    for last_id in candidate_last_ids:
         if last_id.index <= gap_id.index and last_id.term <= gap_id.term:
             merged = pool.walk_back(last_id)
             if isinstance(merged, MergedLog):
-                return attrs.evolve(merged, gap=Gap(gap_id.index, last_ids[0].index))
+                return attrs.evolve(merged, gap=Gap(gap_id.index, candidate_last_ids[0].index))
             gap_id = merged
     raise CannotSalvage("no directory has an intact snapshot: restore a backup")
 
@@ -139,9 +143,10 @@ class _EntryPool:
             self._snapshots[0] = _EMPTY_STATE
 
     def walk_back(self, last_id: EntryId) -> MergedLog | EntryId:
-        """Return the log that ends with `last_id`, or the greatest id that its gap can have.
+        """Collect the log that ends with `last_id`, by following predecessors back to a snapshot.
 
-        A snapshot covers only committed entries, so its index suffices to end the walk.
+        If an entry on the way is missing, return the greatest id that it can have instead. A
+        snapshot covers only committed entries, so its index suffices to end the walk.
         """
         entries: list[Entry] = []
         entry_id = last_id
@@ -157,8 +162,8 @@ class _EntryPool:
 def find_missing_voters(merged: MergedLog, scans: Sequence[LogScan]) -> list[Member]:
     """Return the voters for which there is no scan; an acknowledged write may be only on them.
 
-    A log whose segment heads are all damaged does not name its node. If there are as many of those
-    as there are voters without a log, none is missing.
+    A log does not name its node (`owner`) if the first record of every segment is damaged. If there
+    are as many of those logs as there are voters without a log, none is missing.
     """
     configuration = merged.configuration
     voters = {
@@ -168,5 +173,5 @@ def find_missing_voters(merged: MergedLog, scans: Sequence[LogScan]) -> list[Mem
     }
     scanned_ids = {scan.owner.node_id for scan in scans if scan.owner is not None}
     missing = [member for node_id, member in voters.items() if node_id not in scanned_ids]
-    unnamed_count = sum([scan.owner is None and bool(scan.entries) for scan in scans])
-    return missing if len(missing) > unnamed_count else []
+    unidentified_log_count = sum([scan.owner is None and bool(scan.entries) for scan in scans])
+    return missing if len(missing) > unidentified_log_count else []

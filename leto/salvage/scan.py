@@ -1,4 +1,7 @@
-"""A scan of one node's log that continues behind damaged frames.
+"""A scan of one node's write-ahead log that continues past damaged frames.
+
+The log consists of segment files, and each of those of checksummed *frames* with one record each. A
+segment's first record, its *head*, names the node and says where the previous segment ended.
 
 Besides the entries, the scan records which entry precedes which. An index alone does not say that:
 in `5@1, damaged frame, 6@3` nothing seems to be missing, but the damaged frame may have replaced
@@ -47,17 +50,17 @@ class LogScan:
     _current_ids: dict[Index, EntryId] = attrs.field(factory=dict[Index, EntryId])
     _segments: list["_Segment"] = attrs.field(factory=list["_Segment"])
 
-    def add_segment(self, number: int, content: bytes) -> None:
+    def add_segment(self, segment_number: int, content: bytes) -> None:
         """Find the intact frames of a segment file. Add the segments in ascending order.
 
         Raises:
             CannotSalvage: A newer release has written the segment.
         """
-        self._segments.append(_read_segment(number, content))
+        self._segments.append(_read_segment(segment_number, content))
 
     def finish(self) -> None:
         """Replay the intact frames of all segments, which sets the public attributes."""
-        segment_ends = {
+        end_offset_by_segment = {
             frame.record.previous.segment: frame.record.previous.offset
             for segment in self._segments
             for frame, _ in segment.frames[:1]
@@ -66,7 +69,7 @@ class LogScan:
         previous_end: Position | None = None
         for segment in self._segments:
             previous_end = self._replay_segment(
-                segment, segment_ends.get(segment.number), previous_end
+                segment, end_offset_by_segment.get(segment.number), previous_end
             )
         self._segments.clear()
 
@@ -117,7 +120,11 @@ class LogScan:
             self._note_snapshot(record.snapshot)
 
     def _replay_write(self, write: Write) -> None:
-        """Record a write's entries with their predecessors, and its snapshot metadata."""
+        """Record a write's entries with their predecessors, and its snapshot metadata.
+
+        `_current_ids` maps each index to the entry that the log is known to hold there at this
+        point of the scan. A write with a cluster id moves the node to a new shard.
+        """
         if write.cluster_id is not None:
             self.cluster_id = write.cluster_id
             self._forget_old_shard(write.entries[0].id)
@@ -146,7 +153,11 @@ class LogScan:
                 self.predecessors.pop(entry_id, None)
 
     def _note_snapshot(self, snapshot: SnapshotMark | None) -> None:
-        """Record a snapshot's metadata, which also proves the ids of two entries of the log."""
+        """Record a snapshot's metadata, which also proves the ids of two entries of the log.
+
+        These are the last compacted entry (`before_log`) and the last entry that the snapshot
+        covers.
+        """
         if snapshot is None:
             return
         if snapshot not in self.snapshots[-1:]:
@@ -164,11 +175,11 @@ class _Segment:
     ends_with_damage: bool = False
 
 
-def _read_segment(number: int, content: bytes) -> _Segment:
+def _read_segment(segment_number: int, content: bytes) -> _Segment:
     """Parse a segment file, and resume at the next intact frame after each damaged one."""
-    segment = _Segment(number, [])
+    segment = _Segment(segment_number, [])
     for start_offset in _offsets_to_resume_at(segment, content):
-        reader, offset = SegmentReader(number, begin=start_offset), start_offset
+        reader, offset = SegmentReader(segment_number, begin=start_offset), start_offset
         frames: list[Frame] = []
         while reader.error is None and offset < len(content):
             frames += reader.feed(content[offset : offset + LOG_READ_BYTES])
@@ -185,10 +196,10 @@ def _read_segment(number: int, content: bytes) -> _Segment:
 
 
 def _offsets_to_resume_at(segment: _Segment, content: bytes) -> Iterator[int]:
-    """Yield 0, then the offset of each intact header behind the frames that `segment` has so far.
+    """Yield 0, then the offset of each intact header after the frames that `segment` has so far.
 
-    The record behind an intact header is skipped by its size, because a client's value in it may
-    look like a frame.
+    The caller adds frames to `segment` between two offsets. The record after an intact header is
+    skipped by its size, because a client's value in it may look like a frame.
     """
     yield 0
     offset = 0
@@ -197,9 +208,9 @@ def _offsets_to_resume_at(segment: _Segment, content: bytes) -> Iterator[int]:
         offset = content.find(FRAME_MAGIC, max(offset, parsed_bytes))
         if offset < 0 or offset + HEADER_BYTES > len(content):
             return
-        probe = SegmentReader(segment.number, begin=offset)
-        probe.feed(content[offset : offset + HEADER_BYTES])
-        if probe.error is not None:
+        header_reader = SegmentReader(segment.number, begin=offset)
+        header_reader.feed(content[offset : offset + HEADER_BYTES])
+        if header_reader.error is not None:
             offset += 1
             continue
         yield offset

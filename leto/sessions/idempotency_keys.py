@@ -88,9 +88,9 @@ class NamedAnswers:
 
     # --- snapshots -----------------------------------------------------------------------
 
-    def entry_of(self, name: str) -> tuple[int, bytes | None] | None:
+    def entry_of(self, idempotency_key: str) -> tuple[int, bytes | None] | None:
         """Return the timestamp and the result of one key, or None if it is not cached."""
-        return self._results.get(name)
+        return self._results.get(idempotency_key)
 
     def freeze(self) -> Sequence[tuple[str, tuple[int, bytes | None]]]:
         """Return a copy of the cache for a snapshot: `(key, (timestamp, result))`, oldest first."""

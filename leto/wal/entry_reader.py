@@ -100,14 +100,16 @@ def _index_of(point: _IndexPoint) -> Index:
     return point.index
 
 
-def extract_entries(data: bytes, step: ReadAt, request: ReadEntries) -> tuple[Entry, ...] | Corrupt:
+def extract_entries(
+    data: bytes, disk_read: ReadAt, request: ReadEntries
+) -> tuple[Entry, ...] | Corrupt:
     """Parse the requested entries from `data`, the result of the disk read `step`.
 
     Return as many consecutive ones as `data` contains, or `Corrupt` if even the first is missing.
     """
-    segment = segment_number(step.file)
-    assert segment is not None, "entries are in segments"
-    reader = SegmentReader(segment, begin=step.offset)
+    segment = segment_number(disk_read.file)
+    assert segment is not None, "entries must be read from a segment file"
+    reader = SegmentReader(segment, begin=disk_read.offset)
     entries_by_index: dict[Index, Entry] = {}
     for frame in reader.feed(data):
         if isinstance(frame.record, Write):
@@ -121,5 +123,5 @@ def extract_entries(data: bytes, step: ReadAt, request: ReadEntries) -> tuple[En
         entries.append(entries_by_index[index])
     if not entries:
         reason = reader.error or f"entry {request.first} is missing"
-        return Corrupt(step.file, reader.end.offset, f"the log is damaged: {reason}")
+        return Corrupt(disk_read.file, reader.end.offset, f"the log is damaged: {reason}")
     return tuple(entries)

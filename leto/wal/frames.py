@@ -60,13 +60,13 @@ SPARE_NAME: Final = "wal-spare"
 
 
 @lru_cache(maxsize=1024)
-def segment_number(name: str) -> int | None:
+def segment_number(file_name: str) -> int | None:
     """Return the segment number in a file name, or None if it is not the name of a segment."""
-    digits = name.removeprefix(_PREFIX).removesuffix(_SUFFIX)
+    digits = file_name.removeprefix(_PREFIX).removesuffix(_SUFFIX)
     if len(digits) != _NUMBER_DIGITS or not set(digits) <= set("0123456789abcdef"):
         return None
     segment = int(digits, 16)
-    return segment if name == segment_name(segment) else None
+    return segment if file_name == segment_name(segment) else None
 
 
 def encode_frame(

@@ -159,17 +159,23 @@ class WriteAheadLog:
     def segment_ends(self) -> list[Position]:
         """The end of the frames in each segment, once all steps returned so far are complete."""
         closed_segments = list(self._segments)[:-1]
-        return [*[Position(each.number, each.end_offset) for each in closed_segments], self._end]
+        return [
+            *[Position(segment.number, segment.end_offset) for segment in closed_segments],
+            self._end,
+        ]
 
-    def uses_segment(self, number: int) -> bool:
-        """Return whether a segment is still a part of the log, and has not been abandoned."""
-        return number >= self._segments[0].number and number > self._abandoned_until_segment
+    def uses_segment(self, segment_number: int) -> bool:
+        """Return whether a segment is still in the log, and was not abandoned after damage."""
+        return (
+            segment_number >= self._segments[0].number
+            and segment_number > self._abandoned_until_segment
+        )
 
     @property
     def abandoned_until_index(self) -> Index | None:
-        """The index up to which compaction must go to delete all abandoned segments, if any exist.
+        """The index up to which compaction must go to delete all abandoned segments, or None.
 
-        See `steps_to_abandon_segments`.
+        Segments are abandoned when damage is found in them; see `steps_to_abandon_segments`.
         """
         return max([segment.highest_index for segment in self._abandoned_segments()], default=None)
 
@@ -281,16 +287,16 @@ class WriteAheadLog:
         These steps delay later writes, so they are started earlier if the disk `is_idle`. They are
         skipped after a large frame, for which writing zeros costs more than growing the file.
         """
-        start = self._file_bytes
+        preallocated_end = self._file_bytes
         if (
-            start - self._end.offset >= chunk_bytes // (2 if is_idle else 4)
-            or start >= self._segment_bytes
+            preallocated_end - self._end.offset >= chunk_bytes // (2 if is_idle else 4)
+            or preallocated_end >= self._segment_bytes
             or self._last_frame_bytes > chunk_bytes // 4
         ):
             return ()
         self._file_bytes += chunk_bytes
         file = segment_name(self._end.segment)
-        return WriteAt(file, start, bytes(chunk_bytes)), SyncFile(file)
+        return WriteAt(file, preallocated_end, bytes(chunk_bytes)), SyncFile(file)
 
     def steps_to_stop(self) -> tuple[Step, ...]:
         """Return the steps for a clean shutdown. Nothing may be written after them.
@@ -307,18 +313,24 @@ class WriteAheadLog:
         self._durable_position = max(self._durable_position, end)
 
     def _abandoned_segments(self) -> list[Segment]:
-        """Return the abandoned segments that have not been deleted yet."""
-        return [each for each in self._segments if each.number <= self._abandoned_until_segment]
+        """Return the segments that were abandoned after damage, and have not been deleted yet."""
+        return [
+            segment for segment in self._segments if segment.number <= self._abandoned_until_segment
+        ]
 
     def _forget_truncated_entries(self) -> None:
-        """Let abandoned segments be deleted although they held entries that were truncated."""
+        """Lower the highest index of each abandoned (possibly damaged) segment to the log's end.
+
+        Compaction can then delete such a segment although it held entries that were truncated.
+        """
         for segment in self._abandoned_segments():
             segment.highest_index = min(segment.highest_index, self._last_index)
 
-    def _is_superseded(self, segment: Segment, before_log: Index) -> bool:
+    def _is_superseded(self, segment: Segment, compacted_index: Index) -> bool:
         """Return whether a segment can be deleted: it is compacted, and a later one is durable."""
         return (
-            segment.number < self._durable_position.segment and segment.highest_index <= before_log
+            segment.number < self._durable_position.segment
+            and segment.highest_index <= compacted_index
         )
 
     def _append(self, record: Record) -> tuple[Step, ...]:
@@ -341,9 +353,9 @@ class WriteAheadLog:
         The frames must end with `END_MARKER`.
         """
         writes: list[WriteAt] = []
-        for data in join_short(frames):
-            writes.append(WriteAt(file, offset, data))
-            offset += len(data)
+        for chunk in join_short(frames):
+            writes.append(WriteAt(file, offset, chunk))
+            offset += len(chunk)
         self._file_bytes = max(self._file_bytes, offset)
         return writes
 
@@ -387,12 +399,12 @@ class WriteAheadLog:
     def _encode_next_frame(self, record: Record, suffix: bytes = b"") -> Body:
         """Encode a record as the next frame, followed by `suffix`, and advance `end`."""
         self._sequence += 1
-        data = encode_frame(
+        frame = encode_frame(
             self._end.segment, self._sequence, self._durable_position, record, suffix
         )
-        self._last_frame_bytes = len(data) - len(suffix)
+        self._last_frame_bytes = len(frame) - len(suffix)
         self._end = Position(self._end.segment, self._end.offset + self._last_frame_bytes)
-        return data
+        return frame
 
     def _track_write(self, write: Write) -> None:
         """Update the entry index, and the state for the next segment's head, from `write`."""

@@ -204,8 +204,10 @@ class Recovery:
         if reader.step is not None:
             return
         part = reader.part
-        kept = () if part is None else (received_name(part.last_included),)
-        leftovers = tuple(name for name in recovered.leftovers if name not in kept)
+        kept_files = () if part is None else (received_name(part.last_included),)
+        leftovers = tuple(
+            file_name for file_name in recovered.leftovers if file_name not in kept_files
+        )
         self.outcome = attrs.evolve(recovered, part=part, leftovers=leftovers)
 
     def _close_segment(self) -> None:
@@ -302,13 +304,13 @@ class Recovery:
         """Return `Corrupt` if the current snapshot's file is missing or has the wrong size."""
         if snapshot is None or not has_file(snapshot):
             return None
-        name = snapshot_name(snapshot.last_included)
-        if name not in self._files:
-            return Corrupt(name, 0, "the log names this snapshot, but there is no such file")
-        size_bytes = self._files[name]
+        file_name = snapshot_name(snapshot.last_included)
+        if file_name not in self._files:
+            return Corrupt(file_name, 0, "the log names this snapshot, but there is no such file")
+        size_bytes = self._files[file_name]
         if size_bytes != snapshot.size_bytes:
             reason = f"it has {size_bytes} bytes where the log says {snapshot.size_bytes}"
-            return Corrupt(name, min(size_bytes, snapshot.size_bytes), reason)
+            return Corrupt(file_name, min(size_bytes, snapshot.size_bytes), reason)
         return None
 
     def _find_leftovers(self, snapshot: SnapshotMark | None, next_segment: int) -> tuple[str, ...]:
@@ -319,11 +321,17 @@ class Recovery:
             in_use.add(snapshot_name(snapshot.last_included))
         return tuple(
             sorted(
-                name for name in self._files if is_wal_or_snapshot_file(name) and name not in in_use
+                file_name
+                for file_name in self._files
+                if is_wal_or_snapshot_file(file_name) and file_name not in in_use
             )
         )
 
 
-def is_wal_or_snapshot_file(name: str) -> bool:
+def is_wal_or_snapshot_file(file_name: str) -> bool:
     """Return whether a file in the data directory belongs to the log or to a snapshot."""
-    return segment_number(name) is not None or is_snapshot_file(name) or name == SPARE_NAME
+    return (
+        segment_number(file_name) is not None
+        or is_snapshot_file(file_name)
+        or file_name == SPARE_NAME
+    )

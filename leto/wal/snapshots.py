@@ -57,20 +57,20 @@ def received_name(last_included: EntryId) -> str:
     return _file_name(last_included, _RECEIVED_SUFFIX)
 
 
-def parse_received_name(name: str) -> EntryId | None:
+def parse_received_name(file_name: str) -> EntryId | None:
     """Return the `last_included` in a name from `received_name`, or None for any other name."""
-    match = _RECEIVED_NAME.fullmatch(name)
+    match = _RECEIVED_NAME.fullmatch(file_name)
     return None if match is None else EntryId(term=int(match[2]), index=int(match[1]))
 
 
-def is_snapshot_file(name: str) -> bool:
+def is_snapshot_file(file_name: str) -> bool:
     """Return whether this is the name of a snapshot file, finished or temporary."""
-    return name.startswith(_PREFIX) and name.endswith((_FINISHED_SUFFIX, _PARTIAL_SUFFIX))
+    return file_name.startswith(_PREFIX) and file_name.endswith((_FINISHED_SUFFIX, _PARTIAL_SUFFIX))
 
 
-def is_finished_snapshot(name: str) -> bool:
+def is_finished_snapshot(file_name: str) -> bool:
     """Return whether this is the final name of a snapshot file, not a temporary one."""
-    return name.startswith(_PREFIX) and name.endswith(_FINISHED_SUFFIX)
+    return file_name.startswith(_PREFIX) and file_name.endswith(_FINISHED_SUFFIX)
 
 
 def has_file(snapshot: SnapshotMark) -> bool:
@@ -237,18 +237,22 @@ class SnapshotFiles:
         finished. A newer finished snapshot is kept, because its metadata is about to be written.
         """
         superseded = [snapshot_id for snapshot_id in self._finished if snapshot_id < last_included]
-        names = [snapshot_name(snapshot_id) for snapshot_id in superseded]
+        file_names = [snapshot_name(snapshot_id) for snapshot_id in superseded]
         for snapshot_id in superseded:
             del self._finished[snapshot_id]
         if self._receiving is not None and self._receiving <= last_included:
-            names.append(received_name(self._receiving))
+            file_names.append(received_name(self._receiving))
             self._receiving = None
         if self._writer is not None and self._writer.last_included <= last_included:
-            names.append(self._writer.file)
+            file_names.append(self._writer.file)
             self._writer = None
-        names += [old.file for old in self._abandoned if old.last_included <= last_included]
-        self._abandoned = [old for old in self._abandoned if old.last_included > last_included]
-        return tuple(map(Delete, names))
+        file_names += [
+            writer.file for writer in self._abandoned if writer.last_included <= last_included
+        ]
+        self._abandoned = [
+            writer for writer in self._abandoned if writer.last_included > last_included
+        ]
+        return tuple(map(Delete, file_names))
 
 
 class SnapshotReader:

@@ -44,7 +44,7 @@ def read_check_message(reader: Reader) -> CheckMessage:
     """Decode a `CheckMessage` from a frame body; an unknown subject is malformed."""
     subject, check_id, index = reader.unpack(_HEAD)
     if subject not in _SUBJECTS:
-        raise MalformedError(f"a comparison has no subject {subject}")
+        raise MalformedError(f"unknown consistency check subject {subject}")
     return CheckMessage(Subject(subject), check_id, index, read_blob(reader))
 
 

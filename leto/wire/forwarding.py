@@ -88,7 +88,11 @@ class AdminCommandResponse:
 
 
 def put_batch(batch: ForwardedBatch) -> Parts:
-    """Encode a `ForwardedBatch` as a frame body."""
+    """Encode a `ForwardedBatch` as a frame body.
+
+    The flags say whether some write may add data (`may_grow`), whether the batch has scripts, and
+    whether the message cancels an earlier batch (`is_withdrawn`).
+    """
     flags = _MAY_GROW * batch.may_grow | _HAS_SCRIPTS * batch.has_scripts
     flags |= _IS_WITHDRAWN * batch.is_withdrawn
     fixed_fields = _BATCH.pack(
@@ -100,7 +104,8 @@ def put_batch(batch: ForwardedBatch) -> Parts:
 def read_batch(reader: Reader) -> ForwardedBatch:
     """Decode a `ForwardedBatch` from a frame body.
 
-    Older nodes omit `until_ms`, the batch's deadline; 0 means that it has none.
+    `may_grow` means that some write may add data, and `is_withdrawn` that the message cancels an
+    earlier batch. Older nodes omit `until_ms`, the batch's deadline; 0 means that it has none.
     """
     term, incarnation, batch_id, acl_fingerprint, flags = reader.unpack(_BATCH)
     return ForwardedBatch(

@@ -67,12 +67,12 @@ def decode_stored(data: bytes | bytearray | memoryview) -> Entry | HardState | S
     return value
 
 
-def _read_value(kind: bytes, reader: Reader) -> Entry | HardState | SnapshotMark:
-    """Decode a value of the given kind, or raise `MalformedError`."""
-    if kind == _ENTRY:
+def _read_value(type_tag: bytes, reader: Reader) -> Entry | HardState | SnapshotMark:
+    """Decode the type of value that the one-byte `type_tag` names, or raise `MalformedError`."""
+    if type_tag == _ENTRY:
         return values.read_entries(reader)[0]
-    if kind == _HARD_STATE:
+    if type_tag == _HARD_STATE:
         return values.read_hard_state(reader)
-    if kind == _SNAPSHOT_MARK:
+    if type_tag == _SNAPSHOT_MARK:
         return values.read_snapshot_mark(reader)
-    raise MalformedError(f"the kind {kind!r} is unknown")
+    raise MalformedError(f"the kind {type_tag!r} is unknown")

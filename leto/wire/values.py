@@ -237,22 +237,22 @@ def _encode_payload(payload: Payload) -> tuple[int, Part]:
 
 
 def _read_entry(reader: Reader) -> Entry:
-    term, index, kind, size_bytes = reader.unpack(_ENTRY)
-    data = reader.part(size_bytes)
+    term, index, payload_kind, size_bytes = reader.unpack(_ENTRY)
+    encoded_payload = reader.part(size_bytes)
     validate_counter(term | index)  # the OR checks both at once
-    return Entry(EntryId(term, index), _decode_payload(kind, data))
+    return Entry(EntryId(term, index), _decode_payload(payload_kind, encoded_payload))
 
 
-def _decode_payload(kind: int, data: Part) -> Payload:
+def _decode_payload(kind: int, encoded: Part) -> Payload:
     """Decode an entry's payload of the given kind, keeping a command's checksum if it is known."""
-    if isinstance(data, Checksummed):
+    if isinstance(encoded, Checksummed):
         if kind == _COMMAND:
-            return Command(data.data, data.checksum)
-        data = data.data
+            return Command(encoded.data, encoded.checksum)
+        encoded = encoded.data
     if kind == _COMMAND:
-        return Command(data)
+        return Command(encoded)
     if kind == _CONFIGURATION:
-        return read_configuration(Reader(data))
+        return read_configuration(Reader(encoded))
     if kind == _NOOP:
         return Noop()
     raise MalformedError(f"entries of kind {kind} are unknown here")
@@ -296,7 +296,7 @@ def _read_members(reader: Reader) -> tuple[Member, ...]:
 def _read_member(reader: Reader) -> Member:
     node_id, role, priority = reader.unpack(_MEMBER)
     if role >= len(_ROLES):
-        raise MalformedError(f"role {role} is unknown here")
+        raise MalformedError(f"unknown member role {role}")
     name, address = reader.text(), reader.text()
     return Member(
         node_id=NodeId(node_id),
