@@ -141,6 +141,10 @@ _FEW_MEMBERS: Final = 16
 _COPIED_CHUNK_BYTES_MAX: Final = 2 * LONG_BYTES  # the members of one step, with their headers
 # A constant, because a union would be rebuilt for each reply.
 _SCALAR_TYPES: Final = (bytes, Simple, int)
+_PAIRED_TYPES: Final = (MapReply, PairsReply)
+_AGGREGATE_TYPES: Final = (tuple, MapReply, PairsReply, SetReply, Push)
+# The header of a short bulk string, by its length. Looking it up is faster than formatting it.
+_BULK_HEADERS: Final = [b"$%d\r\n" % length for length in range(256)]
 
 OK: Final = Simple("OK")
 PONG: Final = Simple("PONG")
@@ -160,6 +164,11 @@ def encode_reply(reply: Reply, protocol: Protocol) -> bytes:
         return b"$-1\r\n" if protocol == RESP2 else b"_\r\n"
     if isinstance(reply, int):
         return b":%d\r\n" % reply
+    if isinstance(reply, Double):
+        text = reply.text or format_double(reply.number)
+        return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == RESP2 else b",%b\r\n" % text
+    if isinstance(reply, _AGGREGATE_TYPES):
+        return _encode_aggregate(reply, protocol)
     match reply:
         case ErrorReply(message=message):
             return b"-%b\r\n" % message.encode("utf-8", "surrogateescape")
@@ -172,12 +181,22 @@ def encode_reply(reply: Reply, protocol: Protocol) -> bytes:
             return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == RESP2 else b"(%b\r\n" % text
         case NullArray():
             return b"*-1\r\n" if protocol == RESP2 else b"_\r\n"
-        case Double(number=number, text=digits_text):
-            text = digits_text or format_double(number)
-            return b"$%d\r\n%b\r\n" % (len(text), text) if protocol == RESP2 else b",%b\r\n" % text
         case _:
-            header, members = _header_and_members(reply, protocol)
-            return header + b"".join([encode_reply(member, protocol) for member in members])
+            assert_never(reply)
+
+
+def _encode_aggregate(reply: _Aggregate, protocol: Protocol) -> bytes:
+    """Encode an array, map, set or push message with all of its members."""
+    header, members = _header_and_members(reply, protocol)
+    pieces = [header]
+    for member in members:
+        if isinstance(member, bytes) and len(member) < len(_BULK_HEADERS):
+            pieces.append(_BULK_HEADERS[len(member)])
+            pieces.append(member)
+            pieces.append(b"\r\n")
+        else:
+            pieces.append(encode_reply(member, protocol))
+    return b"".join(pieces)
 
 
 def reply_size_bytes(reply: Reply) -> int:
@@ -186,7 +205,7 @@ def reply_size_bytes(reply: Reply) -> int:
         return len(reply)
     if isinstance(reply, tuple):
         return sum(map(reply_size_bytes, reply))
-    if isinstance(reply, MapReply | PairsReply):
+    if isinstance(reply, _PAIRED_TYPES):
         return sum([reply_size_bytes(key) + reply_size_bytes(value) for key, value in reply.pairs])
     return sum(map(reply_size_bytes, reply.members)) if isinstance(reply, SetReply) else 0
 
