@@ -119,7 +119,8 @@ def _sort(
         case Set():
             elements = yield from collect(value.members)
         case SortedSet():
-            elements = yield from collect(member for _, member in value.order)
+            entries = value.scores.ranked_entries(0, len(value))
+            elements = yield from collect(member for _, member in entries)
     yield  # copying, slicing or freeing a million elements each deserves its own step
     by_pattern, is_descending = options.get_bytes("BY"), "DESC" in options
     if by_pattern is None or b"*" in by_pattern:  # a BY pattern without a star disables sorting

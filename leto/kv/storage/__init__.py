@@ -9,8 +9,11 @@ Reading order:
 - `databases`: all databases of a machine.
 - `collection`: the base class of values that have elements.
 - `buckets`: the container for hashes and sets.
+- `packed_dict`: the compact form of small hashes and sets.
 - `chunked_list`: the container for lists.
-- `cow_sorted_list`: the container for sorted sets and expiry times.
+- `cow_sorted_list`: the container for the order of sorted sets, and for expiry times.
+- `indexed_scores`: the container for sorted sets.
+- `packed_scores`: the compact form of small sorted sets.
 - `paged_string`: the container for long strings that are edited.
 - `meter`: counts the work of commands, and limits the memory that they allocate.
 - `undo`: an undo log.

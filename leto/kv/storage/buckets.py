@@ -17,8 +17,9 @@ Invariants:
        if different nodes serve its calls.
 """
 
-from collections.abc import Iterator
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import chain, islice, repeat
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
@@ -27,6 +28,7 @@ from leto.steps import ELEMENTS_PER_STEP, Steps, collect, iter_chunks
 
 BUCKET_SIZE: Final = 64  # the average number of elements in a bucket
 _CHECKSUM_BITS: Final = 32
+CURSOR_END: Final = 1 << _CHECKSUM_BITS  # a scan from this cursor on finds nothing
 _CAPACITY_FACTOR: Final = 4  # in practice, no bucket exceeds this multiple of `BUCKET_SIZE`
 _DRAWS_MAX: Final = 100  # each draw succeeds with a probability of about 1/4
 _RANDOM_PICK_COST: Final = 4  # one random pick costs as much as iterating over this many keys
@@ -104,28 +106,9 @@ class BucketedDict(Generic[Value]):
         """Choose random keys in steps, with the `count` semantics of SRANDMEMBER.
 
         A positive count gives that many distinct keys, or all keys if there are fewer. A negative
-        count gives `-count` keys, which may repeat. A small sample is drawn key by key, and a large
-        one with a partial Fisher-Yates shuffle.
+        count gives `-count` keys, which may repeat.
         """
-        if count < 0:
-            draw_count = -count if self._count else 0
-            return (yield from collect(self.random_key(prng) for _ in range(draw_count)))
-        if count * _RANDOM_PICK_COST < self._count:
-            chosen: dict[bytes, None] = {}
-            while len(chosen) < count:
-                chosen[self.random_key(prng)] = None
-                if len(chosen) % ELEMENTS_PER_STEP == 0:
-                    yield
-            return list(chosen)
-        keys = yield from collect(iter(self))
-        if count < self._count:
-            for positions in iter_chunks(range(count)):
-                for position in positions:
-                    other = position + prng.randrange(self._count - position)
-                    keys[position], keys[other] = keys[other], keys[position]
-                yield
-            del keys[count:]
-        return keys
+        return _sample(self, self._count, self.random_key, count, prng)
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Value]]]:
         """Return whole buckets from `cursor` on, until there are at least `count` elements.
@@ -138,7 +121,7 @@ class BucketedDict(Generic[Value]):
             checksum that has not been visited, so it stays valid when buckets are split or merged.
         """
         elements: list[tuple[bytes, Value]] = []
-        while cursor < 1 << _CHECKSUM_BITS:
+        while cursor < CURSOR_END:
             bucket_index = self._bucket_index_of_checksum(cursor)
             elements += self._buckets[bucket_index].items()
             # Move to the lowest checksum of the next bucket. A split bucket covers half as many.
@@ -147,7 +130,7 @@ class BucketedDict(Generic[Value]):
             else:
                 cursor = bucket_index + 1 - self._split_count << self._shift
             if len(elements) >= count:
-                return cursor % (1 << _CHECKSUM_BITS), elements
+                return cursor % CURSOR_END, elements
         return 0, elements
 
     def copy(self) -> "BucketedDict[Value]":
@@ -225,3 +208,45 @@ class BucketedDict(Generic[Value]):
         self._is_unshared = b"%b%b%b" % (flags_before, b"\1" * len(new_buckets), flags_after)
         bits = len(self._buckets).bit_length() - 1
         self._shift, self._split_count = _CHECKSUM_BITS - bits, len(self._buckets) - (1 << bits)
+
+
+def fits_one_bucket(count: int) -> bool:
+    """Return whether a dictionary with this many elements is a single bucket."""
+    return count < 2 * BUCKET_SIZE
+
+
+def sample_list(keys: list[bytes], count: int, prng: Prng) -> Steps[list[bytes]]:
+    """Choose the same random keys that a dictionary would, if these were its only bucket."""
+    return _sample(keys, len(keys), partial(_pick_from_list, keys), count, prng)
+
+
+def _pick_from_list(keys: list[bytes], prng: Prng) -> bytes:
+    return keys[prng.randrange(len(keys))]
+
+
+def _sample(
+    keys: Iterable[bytes], key_count: int, pick_key: Callable[[Prng], bytes], count: int, prng: Prng
+) -> Steps[list[bytes]]:
+    """Choose `count` of the `key_count` keys in steps; see `BucketedDict.sample`.
+
+    A small sample is drawn key by key with `pick_key`, and a large one with a partial Fisher-Yates
+    shuffle.
+    """
+    if count < 0:
+        return (yield from collect(map(pick_key, repeat(prng, -count if key_count else 0))))
+    if count * _RANDOM_PICK_COST < key_count:
+        chosen: dict[bytes, None] = {}
+        while len(chosen) < count:
+            chosen[pick_key(prng)] = None
+            if len(chosen) % ELEMENTS_PER_STEP == 0:
+                yield
+        return list(chosen)
+    shuffled = yield from collect(keys)
+    if count < key_count:
+        for positions in iter_chunks(range(count)):
+            for position in positions:
+                other = position + prng.randrange(key_count - position)
+                shuffled[position], shuffled[other] = shuffled[other], shuffled[position]
+            yield
+        del shuffled[count:]
+    return shuffled

@@ -8,7 +8,7 @@ Each type must change its elements only through its own primitive methods, which
 up to date.
 """
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeAlias
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 ELEMENT_OVERHEAD_BYTES: Final = 90  # a bytes object, and its references in a dict and a list
 
 
-class Collection(ABC):
+class Collection:  # not an `ABC`: its compiled subclasses would share one cache for `isinstance`
     """The abstract base class of values that have elements.
     A *dump* is a value serialized as a flat sequence of byte strings.
 

@@ -883,7 +883,7 @@ class Keyspace:
         if old is None:
             self._key_count += 1
             self._stored_bytes += len(key)
-        elif isinstance(old, STRING_TYPES):  # testing for the abstract class `Collection` is slow
+        elif isinstance(old, STRING_TYPES):
             self._stored_bytes -= len(old)
         else:
             self._stored_bytes -= old.counted_bytes

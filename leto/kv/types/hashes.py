@@ -1,7 +1,9 @@
 """The hash type, which maps fields to values, and its commands."""
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import chain
+from operator import itemgetter
 from typing import ClassVar, Self
 
 from leto.kv import errors
@@ -17,6 +19,7 @@ from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.packed_dict import PackedDict, StringDict, pack_dict, unpack_if_needed
 from leto.kv.storage.prng import Prng, read_sample_size
 from leto.kv.types.floats import INFINITE, add_long_doubles, parse_long_double
 from leto.resp import (
@@ -47,7 +50,7 @@ class Hash(Scannable):
 
     def __init__(self) -> None:
         super().__init__()
-        self.fields: BucketedDict[bytes] = BucketedDict()  # read-only outside this class
+        self.fields: StringDict = PackedDict()  # read-only outside this class
 
     def __len__(self) -> int:
         """Return the number of fields."""
@@ -55,12 +58,27 @@ class Hash(Scannable):
 
     def set(self, field: bytes, value: bytes) -> bool:
         """Set the field's value, and return whether the field is new."""
+        self.fields = unpack_if_needed(self.fields, field, value)
         old = self.fields.set(field, value)
         if old is None:
             self.size_bytes += len(field) + len(value) + ELEMENT_OVERHEAD_BYTES
         else:
             self.size_bytes += len(value) - len(old)
         return old is None
+
+    def set_all(self, strings: Sequence[bytes]) -> int:
+        """Set alternating fields and values, and return how many of the fields are new."""
+        if len(strings) > 2 and not len(self.fields):  # noqa: PLR2004 - one field and its value
+            packed = pack_dict(strings[::2], strings[1::2])
+            if packed is not None:
+                self.fields = packed
+                self.size_bytes += sum(map(len, strings)) + len(packed) * ELEMENT_OVERHEAD_BYTES
+                return len(packed)
+            self.fields = BucketedDict()
+        added_count = 0
+        for index in range(0, len(strings), 2):
+            added_count += self.set(strings[index], strings[index + 1])
+        return added_count
 
     def replace(self, field: bytes, value: bytes) -> None:
         """Set the field's value. Unlike `set`, this keeps its expiry in an `ExpiringHash`."""
@@ -87,8 +105,7 @@ class Hash(Scannable):
 
     def load(self, strings: Sequence[bytes]) -> None:
         """Add fields from alternating fields and values."""
-        for field, value in zip(strings[::2], strings[1::2], strict=True):
-            self.set(field, value)
+        self.set_all(strings)
 
     @classmethod
     def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
@@ -123,8 +140,7 @@ def _set_all(keyspace: Keyspace, arguments: Request, command_name: str) -> int:
         raise CommandError(errors.wrong_arity(command_name))
     key = arguments[1]
     hash_ = keyspace.get_for_update(key, Hash)
-    pairs = zip(arguments[2::2], arguments[3::2], strict=True)
-    added = sum([hash_.set(field, value) for field, value in pairs])
+    added = hash_.set_all(arguments[2:])
     keyspace.save_collection(key, hash_)
     return added
 
@@ -183,17 +199,17 @@ def hdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return removed
 
 
-def _get_fields(keyspace: Keyspace, key: bytes) -> BucketedDict[bytes]:
+def _get_fields(keyspace: Keyspace, key: bytes) -> StringDict:
     """Return the fields of the hash at `key` for reading; they are empty if the key is missing."""
     hash_ = keyspace.get_collection(key, Hash)
-    return BucketedDict() if hash_ is None else hash_.fields
+    return PackedDict() if hash_ is None else hash_.fields
 
 
 @command("HGET key field", "readonly fast; 2.0.0", "Return the value of a field")
 def hget(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     """Return the field's value, or None if the field or the key is missing."""
     hash_ = keyspace.get_collection(arguments[1], Hash)
-    return hash_.fields.get(arguments[2]) if isinstance(hash_, Hash) else hash_
+    return None if hash_ is None else hash_.fields.get(arguments[2])
 
 
 @command("HMGET key field ...", "readonly fast; 2.0.0", "Return the values of several fields")
@@ -226,7 +242,7 @@ def hkeys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
 @command("HVALS key", "readonly; 2.0.0", "Return all values of a hash")
 def hvals(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     fields = _get_fields(keyspace, arguments[1])
-    return build_reply(keyspace, (value for _, value in fields.items()), len(fields), tuple)
+    return build_reply(keyspace, map(itemgetter(1), fields.items()), len(fields), tuple)
 
 
 @command("HGETALL key", "readonly; 2.0.0", "Return all fields and values of a hash")
@@ -264,6 +280,10 @@ def hrandfield(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | In
     if not options:
         return next(chain.from_iterable(sampled_chunks), None)
     if with_values:
-        pairs = ([(field, fields.get(field)) for field in chunk] for chunk in sampled_chunks)
+        pairs = map(partial(_pair_with_values, fields), sampled_chunks)
         return build_reply_from_parts(keyspace, pairs, size, PairsReply)
     return build_reply_from_parts(keyspace, sampled_chunks, size, tuple)
+
+
+def _pair_with_values(fields: StringDict, names: list[bytes]) -> list[tuple[bytes, bytes | None]]:
+    return [(name, fields.get(name)) for name in names]

@@ -194,9 +194,8 @@ def _pop_many(keyspace: Keyspace, key: bytes, count: int, *, left: bool) -> Step
 
     def pop_in_steps() -> "Steps[Reply]":
         list_ = keyspace.get_for_update(key, List)
-        popped = yield from collect(
-            list_.remove(0 if left else -1) for _ in range(min(count, len(list_)))
-        )
+        indices = repeat(0 if left else -1, min(count, len(list_)))
+        popped = yield from collect(map(list_.remove, indices))
         keyspace.save_collection(key, list_)
         reply = tuple(popped)
         # Copying a million elements is slow, and so is freeing the list; do them in separate steps.
@@ -321,7 +320,7 @@ def _normalize_range(first: int, last: int, length: int) -> tuple[int, int]:
 
     An empty range becomes (0, 0).
     """
-    start, stop = (max(0, index + length) if index < 0 else index for index in (first, last + 1))
+    start, stop = [max(0, index + length) if index < 0 else index for index in (first, last + 1)]
     if last == -1:
         stop = length
     return (start, min(stop, length)) if start < stop and start < length else (0, 0)
@@ -435,24 +434,27 @@ def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     if existing is None:
         return 0
     keyspace.charge_work(len(existing))
+    return run_or_defer(_remove_matches(keyspace, key, existing, element, count), len(existing))
+
+
+def _remove_matches(
+    keyspace: Keyspace, key: bytes, existing: List, element: bytes, count: int
+) -> Steps[Reply]:
+    """Remove occurrences of `element` from the list at `key`, and return how many.
+
+    As in LREM, a negative `count` starts at the tail, and 0 removes all.
+    """
     removed_max = min(abs(count), len(existing)) or len(existing)
-
-    def find_and_remove() -> "Steps[Reply]":
-        indices = yield from _find_indices(existing, element, removed_max, backwards=count < 0)
-        if not indices:
-            return 0
-        if len(indices) > 1:
-            return (
-                yield from _replace_elements(
-                    keyspace, key, _chunks_without_indices(existing, indices), len(indices)
-                )
-            )
-        list_ = keyspace.get_for_update(key, List)
-        list_.remove(indices[0])
-        keyspace.save_collection(key, list_)
-        return 1
-
-    return run_or_defer(find_and_remove(), len(existing))
+    indices = yield from _find_indices(existing, element, removed_max, backwards=count < 0)
+    if not indices:
+        return 0
+    if len(indices) > 1:
+        kept_chunks = _chunks_without_indices(existing, indices)
+        return (yield from _replace_elements(keyspace, key, kept_chunks, len(indices)))
+    list_ = keyspace.get_for_update(key, List)
+    list_.remove(indices[0])
+    keyspace.save_collection(key, list_)
+    return 1
 
 
 def _chunks_without_indices(list_: List, indices: list[int]) -> Iterator[list[bytes]]:

@@ -21,6 +21,7 @@ from leto.kv.generic.scan import scan_elements
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.packed_dict import PackedDict, StringDict, pack_dict, unpack_if_needed
 from leto.kv.storage.prng import Prng, read_sample_size
 from leto.resp import Reply, Request, SetReply, Simple, parse_integer
 from leto.steps import (
@@ -42,8 +43,8 @@ INTSET_MEMBERS_MAX: Final = 512
 _INTEGER_BYTES_MAX: Final = 20
 _SEEN_MEMBER_BYTES: Final = 64  # a member in the temporary dictionary of a union
 
-Members: TypeAlias = BucketedDict[bytes]
-"""The members of a set, stored as a dictionary that maps each member to itself."""
+Members: TypeAlias = StringDict
+"""The members of a set, stored as a dictionary that maps each member to the empty string."""
 
 
 class Set(Scannable):
@@ -58,19 +59,28 @@ class Set(Scannable):
 
     def __init__(self) -> None:
         super().__init__()
-        self.members: Members = BucketedDict()  # read-only outside this class
+        self.members: Members = PackedDict()  # read-only outside this class
 
     def __len__(self) -> int:
         """Return the number of members."""
         return len(self.members)
 
-    def add(self, member: bytes) -> bool:
-        """Add a member, and return whether it is new."""
-        if member in self.members:
-            return False
-        self.members.set(member, member)
-        self.size_bytes += len(member) + ELEMENT_OVERHEAD_BYTES
-        return True
+    def add_all(self, members: Sequence[bytes]) -> int:
+        """Add members, and return how many of them are new."""
+        if len(members) > 1 and not len(self.members):
+            packed = pack_dict(members, [b""] * len(members))
+            if packed is not None:
+                self.members = packed
+                self.size_bytes += sum(map(len, members)) + len(members) * ELEMENT_OVERHEAD_BYTES
+                return len(members)
+            self.members = BucketedDict()
+        added_count = 0
+        for member in members:
+            self.members = unpack_if_needed(self.members, member, b"")
+            if self.members.set(member, b"") is None:
+                self.size_bytes += len(member) + ELEMENT_OVERHEAD_BYTES
+                added_count += 1
+        return added_count
 
     def remove(self, member: bytes) -> bool:
         """Remove a member, and return whether it existed."""
@@ -92,9 +102,7 @@ class Set(Scannable):
 
     def load(self, strings: Sequence[bytes]) -> None:
         """Add the strings as members, ignoring duplicates."""
-        for member in strings:
-            if self.members.set(member, member) is None:
-                self.size_bytes += len(member) + ELEMENT_OVERHEAD_BYTES
+        self.add_all(strings)
 
     @classmethod
     def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
@@ -128,7 +136,7 @@ class Set(Scannable):
 def sadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     key = arguments[1]
     set_ = keyspace.get_for_update(key, Set)
-    added = sum([set_.add(member) for member in arguments[2:]])
+    added = set_.add_all(arguments[2:])
     if added:
         keyspace.save_collection(key, set_)
     return added
@@ -174,34 +182,36 @@ def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         return errors.SYNTAX
     count = read_integer_in_range(options[0], 0, errors.NOT_POSITIVE) if options else 1
     existing = keyspace.get_collection(key, Set)
-
-    def pop_in_steps() -> "Steps[Reply]":
-        set_ = keyspace.get_for_update(key, Set)
-        popped = yield from set_.members.sample(count, keyspace.next_prng())
-        if len(popped) == len(set_):
-            keyspace.remove(key)  # a removed key is freed incrementally
-        elif popped:
-            for members in iter_small_chunks(popped):
-                for member in members:
-                    set_.remove(member)
-                yield
-            keyspace.save_collection(key, set_)
-        if not options:
-            return popped[0] if popped else None
-        reply = SetReply(tuple(popped))
-        # Copying a million members is slow, and so is freeing the list; do them in separate steps.
-        yield
-        return reply
-
+    popped_count = min(count, 0 if existing is None else len(existing))
     return run_stepwise(
-        keyspace, pop_in_steps(), min(count, 0 if existing is None else len(existing))
+        keyspace, _pop_random(keyspace, key, count, has_count=bool(options)), popped_count
     )
+
+
+def _pop_random(keyspace: Keyspace, key: bytes, count: int, *, has_count: bool) -> Steps[Reply]:
+    """Remove up to `count` random members, and return SPOP's reply: a set only if `has_count`."""
+    set_ = keyspace.get_for_update(key, Set)
+    popped = yield from set_.members.sample(count, keyspace.next_prng())
+    if len(popped) == len(set_):
+        keyspace.remove(key)  # a removed key is freed incrementally
+    elif popped:
+        for members in iter_small_chunks(popped):
+            for member in members:
+                set_.remove(member)
+            yield
+        keyspace.save_collection(key, set_)
+    if not has_count:
+        return popped[0] if popped else None
+    reply = SetReply(tuple(popped))
+    # Copying a million members is slow, and so is freeing the list; do them in separate steps.
+    yield
+    return reply
 
 
 def _get_members(keyspace: Keyspace, key: bytes) -> Members:
     """Return the members of the set at `key` for reading; they are empty if the key is missing."""
     set_ = keyspace.get_collection(key, Set)
-    return BucketedDict() if set_ is None else set_.members
+    return PackedDict() if set_ is None else set_.members
 
 
 @command("SISMEMBER key member", "readonly fast; RO; 1.0.0", "Tell if a set has a member")
@@ -287,12 +297,22 @@ _Combine: TypeAlias = Callable[[Sequence[Members]], Iterator[list[bytes]]]
 """A set operation. It yields the members of the result in chunks, one for each step of work."""
 
 
+def _index_for_lookups(members: Members, lookup_count: int) -> Members | dict[bytes, None]:
+    """Return a container in which `lookup_count` members can be looked up quickly.
+
+    Hashing all members of a packed set takes as long as a search for every fourth of them.
+    """
+    is_worth_hashing = isinstance(members, PackedDict) and 4 * lookup_count > len(members)
+    return dict.fromkeys(members) if is_worth_hashing else members
+
+
 def _intersection(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     """Yield the members that are in every set, in chunks."""
     smallest, *others = sorted(sets, key=len)
     for members in iter_small_chunks(smallest):
         for other in others:
-            members = [member for member in members if member in other]  # noqa: PLW2901 - narrows the chunk
+            index = _index_for_lookups(other, len(members))
+            members = [member for member in members if member in index]  # noqa: PLW2901 - narrows the chunk
         yield members
 
 
@@ -304,7 +324,8 @@ def _union(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     if sum(map(len, sets)) <= ELEMENTS_AT_ONCE:
         yield list(dict.fromkeys(chain.from_iterable(sets)))
         return
-    seen: Members = BucketedDict()  # a plain dict with a million keys would stall on each resize
+    # A plain dict with a million keys would stall on each resize.
+    seen: BucketedDict[bytes] = BucketedDict()
     for members in iter_small_chunks(chain.from_iterable(sets)):
         yield [member for member in members if seen.set(member, member) is None]
     while len(seen):
@@ -322,7 +343,8 @@ def _difference(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     first, *others = sets
     for members in iter_small_chunks(first):
         for other in others:
-            members = [member for member in members if member not in other]  # noqa: PLW2901 - narrows the chunk
+            index = _index_for_lookups(other, len(members))
+            members = [member for member in members if member not in index]  # noqa: PLW2901 - narrows the chunk
         yield members
 
 

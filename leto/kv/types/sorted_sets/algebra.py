@@ -5,7 +5,8 @@ served in between.
 
 import math
 from collections.abc import Callable, Iterable, Iterator
-from itertools import pairwise
+from itertools import compress, pairwise, repeat
+from operator import itemgetter
 from typing import Final, TypeAlias
 
 import attrs
@@ -17,10 +18,11 @@ from leto.kv.commands.stepwise import reserve_elements, run_stepwise
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.buckets import BucketedDict
+from leto.kv.storage.indexed_scores import Entry
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.packed_scores import PackedScores
 from leto.kv.types.sets import Set
 from leto.kv.types.sorted_sets.commands import (
-    Entry,
     SortedSet,
     members_reply_from_parts,
     split_options,
@@ -82,18 +84,31 @@ class _Input:
         """Return the unweighted `(score, member)` pairs. In a plain set, each score is 1."""
         if isinstance(self.value, SortedSet):
             if self.ignores_scores:
-                return ((1.0, member) for member, _ in self.value.entries.items())
-            return (entry for _, entry in self.value.entries.items())
-        return ((1.0, member) for member in self.value.members)
+                return zip(repeat(1.0), map(itemgetter(1), self.value.scores.entries()))
+            return self.value.scores.entries()
+        return zip(repeat(1.0), self.value.members)
 
-    def weighted_score(self, member: bytes) -> float | None:
-        """Return the member's score times the weight, or None if this input lacks the member."""
-        if isinstance(self.value, Set):
-            return self.weight if member in self.value.members else None
-        score = self.value.score(member)
-        if score is not None and self.ignores_scores:
-            return self.weight
-        return None if score is None else score * self.weight
+    def weighted_scores(self, members: list[bytes]) -> list[float | None]:
+        """Return each member's score times the weight, or None where this input lacks it."""
+        value, weight = self.value, self.weight
+        if isinstance(value, Set):
+            return [weight if member in value.members else None for member in members]
+        scores = _look_up_scores(value, members)
+        if self.ignores_scores:
+            return [None if score is None else weight for score in scores]
+        return [None if score is None else score * weight for score in scores]
+
+
+def _look_up_scores(sorted_set: SortedSet, members: list[bytes]) -> list[float | None]:
+    """Return the score of each member, or None where it is missing.
+
+    Hashing all members of a packed set takes as long as a search for every eighth of them.
+    """
+    scores = sorted_set.scores
+    if isinstance(scores, PackedScores) and 8 * len(members) > len(scores):
+        score_by_member = {member: score for score, member in scores.entries()}
+        return [score_by_member.get(member) for member in members]
+    return [scores.score(member) for member in members]
 
 
 @attrs.define
@@ -184,9 +199,10 @@ def _union(operation: _Operation) -> Iterator[list[Entry]]:
             yield []
     # Yield these members first. The order matters, because snapshots keep insertion order.
     for accumulated in iter_small_chunks(scores.items()):
+        other_scores = largest.weighted_scores([member for member, _ in accumulated])
         yield [
-            (_aggregate_scores(operation, score, largest.weighted_score(member)), member)
-            for member, score in accumulated
+            (_aggregate_scores(operation, score, other_score), member)
+            for (member, score), other_score in zip(accumulated, other_scores, strict=True)
         ]
     for entries in iter_small_chunks(largest.entries()):
         if scores:
@@ -209,7 +225,7 @@ def _intersect(operation: _Operation) -> Iterator[list[Entry]]:
     smallest, *others = operation.inputs_by_size()
     count = 0
     for entries in iter_small_chunks(smallest.entries()):
-        common = list(_intersect_entries(operation, smallest, others, entries))
+        common = _intersect_entries(operation, smallest, others, entries)
         yield common
         count += len(common)
         if operation.limit and count >= operation.limit:
@@ -218,17 +234,19 @@ def _intersect(operation: _Operation) -> Iterator[list[Entry]]:
 
 def _intersect_entries(
     operation: _Operation, smallest: _Input, others: list[_Input], entries: list[Entry]
-) -> Iterator[Entry]:
-    """Yield the `entries` of the smallest input that are in all others, with merged scores."""
-    for score, member in entries:
-        total = _nan_to_zero(score * smallest.weight)
-        for source in others:
-            other_score = source.weighted_score(member)
-            if other_score is None:
-                break
-            total = operation.aggregate(total, other_score)
-        else:
-            yield total, member
+) -> list[Entry]:
+    """Return the `entries` of the smallest input that are in all others, with merged scores."""
+    common = [(_nan_to_zero(score * smallest.weight), member) for score, member in entries]
+    for source in others:
+        if not common:
+            break
+        other_scores = source.weighted_scores([member for _, member in common])
+        common = [
+            (operation.aggregate(total, other_score), member)
+            for (total, member), other_score in zip(common, other_scores, strict=True)
+            if other_score is not None
+        ]
+    return common
 
 
 def _subtract(operation: _Operation) -> Iterator[list[Entry]]:
@@ -236,7 +254,8 @@ def _subtract(operation: _Operation) -> Iterator[list[Entry]]:
     first, *others = operation.inputs
     for entries in iter_small_chunks(first.entries()):
         for source in others:
-            entries = [entry for entry in entries if source.weighted_score(entry[1]) is None]  # noqa: PLW2901 - narrows the chunk
+            other_scores = source.weighted_scores([member for _, member in entries])
+            entries = list(compress(entries, [score is None for score in other_scores]))  # noqa: PLW2901 - narrows the chunk
         yield entries
 
 

@@ -8,9 +8,10 @@ clients are served. `release` iterates over a list while it frees it.
 import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import chain, takewhile
 from operator import itemgetter
-from typing import ClassVar, Final, Self, TypeAlias
+from typing import ClassVar, Final, Self
 
 from leto.kv import errors
 from leto.kv.commands.options import read_integer_in_range, read_multi_pop
@@ -22,10 +23,11 @@ from leto.kv.commands.stepwise import (
 )
 from leto.kv.commands.table import CommandGroup
 from leto.kv.generic.scan import scan_elements
-from leto.kv.storage.buckets import BucketedDict
+from leto.kv.storage.buckets import fits_one_bucket
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Scannable
-from leto.kv.storage.cow_sorted_list import CowSortedList
+from leto.kv.storage.indexed_scores import Entry, IndexedScores
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.packed_scores import PackedScores, pack_scores
 from leto.kv.storage.prng import Prng, read_sample_size
 from leto.resp import (
     NULL_ARRAY,
@@ -38,32 +40,29 @@ from leto.resp import (
     parse_double,
 )
 from leto.steps import (
+    ELEMENTS_PER_STEP,
     Incremental,
     Steps,
     collect,
     iter_chunks,
     iter_result_chunks,
-    iter_small_chunks,
     release,
     sort_chunks,
-    untrack_gc,
 )
 
 command = CommandGroup("sorted-set")
 
-Entry: TypeAlias = tuple[float, bytes]
-"""A `(score, member)` pair. Tuple comparison gives Redis's order: by score, then by member."""
-
 SCORE: Final = struct.Struct(">d")  # the format of a score in `SortedSet.dump`
-# The tuple, its float and its slot in `order`.
+# The tuple, its float and its slot in `IndexedScores`. Entries depend on this estimate, so a packed
+# member counts the same.
 _ENTRY_OVERHEAD_BYTES: Final = ELEMENT_OVERHEAD_BYTES + 96
 _LISTPACK_MEMBERS_MAX: Final = 128  # Redis's default for `zset-max-listpack-entries`
 
 
 class SortedSet(Scannable):
-    """A set of members with scores, indexed both by member and in score order."""
+    """A set of members with scores, which is packed while it is small."""
 
-    __slots__ = ("entries", "order")
+    __slots__ = ("scores",)
 
     type_name: ClassVar[Simple] = Simple("zset")
     code: ClassVar[int] = 4
@@ -72,64 +71,56 @@ class SortedSet(Scannable):
 
     def __init__(self) -> None:
         super().__init__()
-        # Both indexes are read-only outside this class.
-        self.entries: BucketedDict[Entry] = BucketedDict()
-        self.order: CowSortedList[Entry] = CowSortedList()  # ascending
+        self.scores: PackedScores | IndexedScores = PackedScores()  # read-only outside this module
 
     def __len__(self) -> int:
         """Return the number of members."""
-        return len(self.entries)
+        return len(self.scores)
 
     def score(self, member: bytes) -> float | None:
         """Return the member's score, or None if it is not in the set."""
-        entry = self.entries.get(member)
-        return None if entry is None else entry[0]
+        return self.scores.score(member)
 
     def set(self, member: bytes, score: float) -> bool:
         """Add a member or change its score; return whether the member is new."""
-        old = self.entries.get(member)
-        if old is None:
+        scores = self.scores
+        if isinstance(scores, PackedScores) and not scores.can_hold(member):
+            self.scores = scores.unpack()
+        is_new = self.scores.set(member, score)
+        if is_new:
             self.size_bytes += len(member) + _ENTRY_OVERHEAD_BYTES
-        else:
-            self.order.remove(old)
-            member = old[1]  # keep the stored object, not a second copy of its bytes
-        entry = untrack_gc((score, member))
-        self.entries.set(member, entry)
-        self.order.add(entry)
-        return old is None
+        return is_new
 
     def extend(self, entries: list[Entry]) -> None:
         """Add entries whose members are all new. This is faster than calling `set` for each."""
-        self.order.update(self.add_unordered(entries))
-
-    def add_unordered(self, entries: list[Entry]) -> list[Entry]:
-        """Add new entries to the member index only, and return them.
-
-        The caller must add them to `order` later.
-        """
-        for entry in entries:
-            self.entries.set(entry[1], untrack_gc(entry))
-            self.size_bytes += len(entry[1]) + _ENTRY_OVERHEAD_BYTES
-        return entries
+        self.size_bytes += _size_bytes_of(entries)
+        scores = self.scores
+        if isinstance(scores, IndexedScores):
+            scores.extend(entries)
+            return
+        all_entries = list(scores.entries()) + entries if len(scores) else entries
+        packed = pack_scores(all_entries)
+        if packed is None:
+            indexed = IndexedScores()
+            indexed.extend(all_entries)
+            self.scores = indexed
+        else:
+            self.scores = packed
 
     def remove(self, member: bytes) -> bool:
         """Remove a member, and return whether it existed."""
-        entry = self.entries.pop(member)
-        if entry is None:
-            return False
-        self.order.remove(entry)
-        self.size_bytes -= len(member) + _ENTRY_OVERHEAD_BYTES
-        return True
+        existed = self.scores.remove(member)
+        if existed:
+            self.size_bytes -= len(member) + _ENTRY_OVERHEAD_BYTES
+        return existed
 
     def pop_rank_range(self, start: int, stop: int) -> Steps[list[Entry]]:
         """Remove and return the entries with ranks in `[start, stop)`, in batches."""
         popped: list[Entry] = []
-        for ranks in iter_small_chunks(range(start, stop)):
-            entries = list(self.order.islice(start, start + len(ranks)))
-            del self.order[start : start + len(ranks)]
-            for _, member in entries:
-                self.entries.pop(member)
-                self.size_bytes -= len(member) + _ENTRY_OVERHEAD_BYTES
+        for batch_start in range(start, stop, ELEMENTS_PER_STEP):
+            batch_count = min(stop - batch_start, ELEMENTS_PER_STEP)
+            entries = self.scores.pop_ranks(start, start + batch_count)
+            self.size_bytes -= _size_bytes_of(entries)
             popped += entries
             yield
         return popped
@@ -137,14 +128,13 @@ class SortedSet(Scannable):
     def copy(self) -> Self:
         """Return an independent copy."""
         copy = type(self)()
-        copy.entries = self.entries.copy()
-        copy.order = self.order.copy()
+        copy.scores = self.scores.copy()
         copy.size_bytes = self.size_bytes
         return copy
 
     def dump(self) -> Iterator[bytes]:
         """Yield each member, followed by its score packed with `SCORE`."""
-        for member, (score, _) in self.entries.items():
+        for score, member in self.scores.entries():
             yield member
             yield SCORE.pack(score)
 
@@ -176,24 +166,28 @@ class SortedSet(Scannable):
         `count` is the size of the batch in simple elements, such as those of a list. A member takes
         about four times as long to free.
         """
-        member_count = max(count // 4, 1)
-        self.entries.shrink(member_count)
-        self.order.shrink(member_count)
+        self.scores.shrink(max(count // 4, 1))
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:
         """Return the next cursor and about `count` members with their scores, for ZSCAN."""
-        cursor, items = self.entries.scan(cursor, count)
-        return cursor, [(member, format_double(score)) for member, (score, _) in items]
+        cursor, entries = self.scores.scan(cursor, count)
+        return cursor, [(member, format_double(score)) for score, member in entries]
 
     def scan_sorted(self) -> Sequence[tuple[bytes, ...]] | None:
         """Return all members with their scores in ascending order, or None if there are many."""
         if len(self) > _LISTPACK_MEMBERS_MAX:
             return None
-        return [(member, format_double(score)) for score, member in self.order]
+        entries = self.scores.ranked_entries(0, len(self))
+        return [(member, format_double(score)) for score, member in entries]
 
 
 _member_of_entry: Final = itemgetter(1)  # returns the member of an entry
 _EMPTY_SORTED_SET: Final = SortedSet()  # stands in for a missing key; never modified
+
+
+def _size_bytes_of(entries: list[Entry]) -> int:
+    """Return what these entries add to the `size_bytes` of a sorted set."""
+    return sum([len(entry[1]) for entry in entries]) + len(entries) * _ENTRY_OVERHEAD_BYTES
 
 
 def get_sorted_set(keyspace: Keyspace, key: bytes) -> SortedSet:
@@ -216,11 +210,16 @@ def members_reply_from_parts(
 ) -> Reply | Incremental[Reply]:
     """Build a reply like `members_reply`, from entries that arrive in one chunk per step."""
     if with_scores:
-        pairs = (list(map(_member_and_score, entries)) for entries in chunks)
-        return build_reply_from_parts(keyspace, pairs, count, PairsReply)
-    return build_reply_from_parts(
-        keyspace, (list(map(_member_of_entry, chunk)) for chunk in chunks), count, tuple
-    )
+        return build_reply_from_parts(keyspace, map(_members_and_scores, chunks), count, PairsReply)
+    return build_reply_from_parts(keyspace, map(_members_of_entries, chunks), count, tuple)
+
+
+def _members_of_entries(entries: list[Entry]) -> list[bytes]:
+    return [member for _, member in entries]
+
+
+def _members_and_scores(entries: list[Entry]) -> list[tuple[bytes, Double]]:
+    return [_member_and_score(entry) for entry in entries]
 
 
 def _member_and_score(entry: Entry) -> tuple[bytes, Double]:
@@ -231,27 +230,36 @@ def _member_and_score(entry: Entry) -> tuple[bytes, Double]:
 def store_sorted_set(keyspace: Keyspace, key: bytes, chunks: Iterable[list[Entry]]) -> Steps[Reply]:
     """Replace `key` with a sorted set built from `chunks`, and return its size.
 
-    The members must be unique. If there are none, the key is deleted. `add` fills the index by
-    member and reserves memory, chunk by chunk. The index by score (`order`) is filled afterwards,
-    from the sorted entries.
+    The members must be unique. If there are none, the key is deleted. The index by member is filled
+    chunk by chunk, and the ranks afterwards, from the sorted entries. A small result is packed.
     """
-    sorted_set = SortedSet()
-
-    def add(entries: list[Entry]) -> list[Entry]:
-        old_size_bytes = sorted_set.size_bytes
-        sorted_set.add_unordered(entries)
-        keyspace.reserve_collection(sorted_set.size_bytes - old_size_bytes)
-        return entries
-
-    sorted_entries = yield from sort_chunks(map(add, chunks))
+    sorted_set, indexed = SortedSet(), IndexedScores()
+    add_unranked = partial(_reserve_and_add_unranked, keyspace, sorted_set, indexed)
+    sorted_entries = yield from sort_chunks(map(add_unranked, chunks))
     for entries in iter_chunks(release(sorted_entries)):
-        sorted_set.order.extend_sorted(entries)
+        indexed.append_ranks(entries)
         yield
+    packed = pack_scores(list(indexed.entries())) if fits_one_bucket(len(indexed)) else None
+    sorted_set.scores = indexed if packed is None else packed
     if sorted_set:
         keyspace.put(key, sorted_set)
     else:
         keyspace.remove(key)
     return len(sorted_set)
+
+
+def _reserve_and_add_unranked(
+    keyspace: Keyspace, sorted_set: SortedSet, indexed: IndexedScores, entries: list[Entry]
+) -> list[Entry]:
+    """Reserve memory for entries, add them to `indexed` by member, and return them.
+
+    Their size is counted in `sorted_set`, to which `indexed` will belong.
+    """
+    size_bytes = _size_bytes_of(entries)
+    keyspace.reserve_collection(size_bytes)
+    sorted_set.size_bytes += size_bytes
+    indexed.add_unranked(entries)
+    return entries
 
 
 def split_options(
@@ -315,16 +323,20 @@ def _add_members(keyspace: Keyspace, key: bytes, options: list[bytes], pairs: Re
     Reply with the new score for INCR, the number of changed members for CH, and otherwise the
     number of added members.
     """
-    scores = [parse_double(text) for text in pairs[::2]]
-    if None in scores:
+    scores = [number for number in map(parse_double, pairs[::2]) if number is not None]
+    members = pairs[1::2]
+    if len(scores) < len(members):
         return errors.NOT_A_FLOAT
     sorted_set = keyspace.get_for_update(key, SortedSet)
+    if not (options or len(sorted_set)) and 1 < len(members) == len(dict.fromkeys(members)):
+        sorted_set.extend(list(zip(scores, members, strict=True)))  # all members are new
+        keyspace.save_collection(key, sorted_set)
+        return len(members)
     added = changed = 0
-    score = None
-    for given_score, member in zip(scores, pairs[1::2], strict=True):
-        assert given_score is not None, "invalid scores were rejected above"
+    score: float | None = None
+    for index, member in enumerate(members):
         old_score = sorted_set.score(member)
-        score = _new_score(options, old_score, given_score)
+        score = _new_score(options, old_score, scores[index])
         if score is None or score == old_score:
             continue
         if math.isnan(score):  # only with INCR, which has one member, so nothing has changed yet
@@ -408,13 +420,12 @@ def _rank_reply(keyspace: Keyspace, arguments: Request, *, highest_first: bool) 
     if options and options[0].upper() != b"WITHSCORE":
         return errors.SYNTAX
     sorted_set = get_sorted_set(keyspace, key)
-    entry = sorted_set.entries.get(member)
-    if entry is None:
+    rank = sorted_set.scores.rank(member)
+    if rank is None:
         return NULL_ARRAY if options else None
-    rank = sorted_set.order.bisect_left(entry)
     if highest_first:
         rank = len(sorted_set) - 1 - rank
-    return (rank, Double(entry[0])) if options else rank
+    return (rank, _score_reply(sorted_set.score(member))) if options else rank
 
 
 @command(
@@ -435,14 +446,19 @@ def _pop(keyspace: Keyspace, arguments: Request, *, highest: bool) -> Reply | In
     if len(count_args) > 1:
         return errors.SYNTAX
     count = read_integer_in_range(count_args[0], 0, errors.NOT_POSITIVE) if count_args else 1
-    sorted_set = get_sorted_set(keyspace, key)
+    popped_count = min(count, len(get_sorted_set(keyspace, key)))
+    steps = _pop_pairs(keyspace, key, count, highest=highest, has_count=bool(count_args))
+    return run_stepwise(keyspace, steps, popped_count)
 
-    def pop_in_steps() -> "Steps[Reply]":
-        entries = yield from pop_members(keyspace, key, count, highest=highest)
-        pairs = yield from collect(map(_member_and_score, release(entries)))
-        return PairsReply(tuple(pairs)) if count_args or not pairs else pairs[0]
 
-    return run_stepwise(keyspace, pop_in_steps(), min(count, len(sorted_set)))
+def _pop_pairs(
+    keyspace: Keyspace, key: bytes, count: int, *, highest: bool, has_count: bool
+) -> Steps[Reply]:
+    """Pop up to `count` members, and return them with their scores: as pairs if `has_count`."""
+    entries = yield from pop_members(keyspace, key, count, highest=highest)
+    if not has_count and entries:
+        return _member_and_score(entries[0])
+    return PairsReply(tuple((yield from collect(map(_member_and_score, release(entries))))))
 
 
 def pop_members(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) -> Steps[list[Entry]]:
@@ -500,15 +516,18 @@ def zrandmember(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | I
     with_scores = [arg.upper() for arg in options[1:]] == [b"WITHSCORES"]
     if options[1:] and not with_scores:
         return errors.SYNTAX
-    entries = get_sorted_set(keyspace, key).entries
-    size = reserve_sample(keyspace, count, len(entries))
-    sampled_chunks = iter_result_chunks(entries.sample(count, prng))
+    sorted_set = get_sorted_set(keyspace, key)
+    size = reserve_sample(keyspace, count, len(sorted_set))
+    sampled_chunks = iter_result_chunks(sorted_set.scores.sample(count, prng))
     if not options:
         return next(chain.from_iterable(sampled_chunks), None)
     if not with_scores:
         return build_reply_from_parts(keyspace, sampled_chunks, size, tuple)
-    entry_chunks = (
-        [entry for entry in map(entries.get, chunk) if entry is not None]
-        for chunk in sampled_chunks
-    )
-    return members_reply_from_parts(keyspace, entry_chunks, size, with_scores=True)
+    pairs = map(partial(_pair_with_scores, sorted_set), sampled_chunks)
+    return build_reply_from_parts(keyspace, pairs, size, PairsReply)
+
+
+def _pair_with_scores(
+    sorted_set: SortedSet, members: list[bytes]
+) -> list[tuple[bytes, Double | None]]:
+    return [(member, _score_reply(sorted_set.score(member))) for member in members]

@@ -19,9 +19,9 @@ from leto.kv.commands.options import option_arg_counts, read_at_least, read_inte
 from leto.kv.commands.stepwise import reserve_elements, run_stepwise
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
+from leto.kv.storage.indexed_scores import Entry
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sorted_sets.commands import (
-    Entry,
     SortedSet,
     get_sorted_set,
     split_options,
@@ -246,13 +246,18 @@ class _Search:
         possible, so that unsorted results come in the same order. `reach_m` is the distance from
         the center to the area's farthest point.
         """
-        order, area = self.sorted_set.order, (self.center, self.east_m, self.north_m)
+        scores, area = self.sorted_set.scores, (self.center, self.east_m, self.north_m)
         reach_m = math.hypot(self.east_m, self.north_m) if self.shape == b"BYBOX" else self.east_m
         uses_redis_order = self.command_level >= REDIS_GEO_ORDER_LEVEL and self.polygon is None
         redis_cells = redis_search_cells(*area, reach_m) if uses_redis_order else None
-        ranges = [((low, b""), (high, b"")) for low, high in redis_cells or covering_cells(*area)]
-        count = sum([order.bisect_left(high) - order.bisect_left(low) for low, high in ranges])
-        entries = [order.irange(*bounds, (True, False)) for bounds in ranges]
+        rank_ranges = [
+            (scores.count_below(low), scores.count_below(high))
+            for low, high in redis_cells or covering_cells(*area)
+        ]
+        count = sum([stop - start for start, stop in rank_ranges])
+        entries = [
+            scores.ranked_entries(start, stop) for start, stop in rank_ranges if start < stop
+        ]
         return chain.from_iterable(entries), count
 
     def find_matches(self, candidates: Iterator[Entry]) -> Steps[list[_GeoMatch]]:

@@ -6,10 +6,8 @@ The members of every kind of range have consecutive ranks, so a selector returns
 """
 
 import math
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from operator import itemgetter
 from typing import Final, TypeAlias
 
 import attrs
@@ -19,9 +17,9 @@ from leto.kv.commands.options import read_integer
 from leto.kv.commands.stepwise import run_stepwise
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
+from leto.kv.storage.indexed_scores import Entry
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sorted_sets.commands import (
-    Entry,
     SortedSet,
     get_sorted_set,
     members_reply,
@@ -42,25 +40,36 @@ _RangeParser: TypeAlias = Callable[[bytes, bytes], _RankSelector]
 def _read_rank_range(low: bytes, high: bytes) -> _RankSelector:
     """Parse two inclusive ranks into a selector. Negative ranks count from the end."""
     first, last = read_integer(low), read_integer(high)
-    return lambda sorted_set: range(len(sorted_set))[first : last + 1 if last != -1 else None]
+    return partial(_select_by_rank, first, last)
+
+
+def _select_by_rank(first: int, last: int, sorted_set: SortedSet) -> range:
+    return range(len(sorted_set))[first : last + 1 if last != -1 else None]
 
 
 def _read_score_range(low: bytes, high: bytes) -> _RankSelector:
     """Parse two score bounds into a selector. A bound is inclusive unless it starts with `(`.
 
-    Each bound becomes the `(score, member)` pair at which to bisect the set. An inclusive low or
-    exclusive high bound lies before all members with its score, at `(score, b"")`. The other two
-    kinds lie before the next greater float. None means the end of the set.
+    Each bound becomes the score at which to bisect the set. An inclusive low or exclusive high
+    bound lies before all members with its score. The other two kinds lie before the next greater
+    float. None means the end of the set.
     """
-    bounds: list[Entry | None] = []
+    bounds: list[float | None] = []
     for text, is_low in ((low, True), (high, False)):
         is_excluded = text.startswith(b"(")
-        score = required(parse_double(text[is_excluded:] or b"0"), errors.INVALID_SCORE_RANGE)
+        score = required(parse_double(text.removeprefix(b"(") or b"0"), errors.INVALID_SCORE_RANGE)
         if is_excluded != is_low:
-            bounds.append((score, b""))
+            bounds.append(score)
         else:  # the boundary lies after all members with this score
-            bounds.append(None if score == math.inf else (math.nextafter(score, math.inf), b""))
-    return lambda sorted_set: _ranks_between(sorted_set, *bounds)
+            bounds.append(None if score == math.inf else math.nextafter(score, math.inf))
+    return partial(_select_by_score, bounds[0], bounds[1])
+
+
+def _select_by_score(low: float | None, high: float | None, sorted_set: SortedSet) -> range:
+    """Return the ranks of the scores in `[low, high)`. None means the end of the set."""
+    start = len(sorted_set) if low is None else sorted_set.scores.count_below(low)
+    stop = len(sorted_set) if high is None else sorted_set.scores.count_below(high)
+    return range(start, max(start, stop))
 
 
 def _read_lex_range(low: bytes, high: bytes) -> _RankSelector:
@@ -77,31 +86,21 @@ def _read_lex_range(low: bytes, high: bytes) -> _RankSelector:
                 bounds.append(b"")
             case (b"+", b""):
                 bounds.append(None)
-            case (b"[" | b"(" as prefix, member):
-                is_excluded = prefix == b"("
+            case (b"[" | b"(", member):
+                is_excluded = text.startswith(b"(")
                 bounds.append(member if is_excluded != is_low else member + b"\0")
             case _:
                 raise CommandError(errors.INVALID_LEX_RANGE)
-
-    def select_ranks(sorted_set: SortedSet) -> range:
-        # Lexicographic ranges assume equal scores. Like Redis, compare only members regardless.
-        low, high = [
-            len(sorted_set)
-            if bound is None
-            else bisect_left(sorted_set.order, bound, key=itemgetter(1))
-            for bound in bounds
-        ]
-        return range(low, max(low, high))
-
-    return select_ranks
+    return partial(_select_by_member, bounds[0], bounds[1])
 
 
-def _ranks_between(sorted_set: SortedSet, lower: Entry | None, upper: Entry | None) -> range:
-    """Return the ranks of the entries in `[lower, upper)`. None means the end of the set."""
-    start, stop = (
-        len(sorted_set) if bound is None else sorted_set.order.bisect_left(bound)
-        for bound in (lower, upper)
-    )
+def _select_by_member(low: bytes | None, high: bytes | None, sorted_set: SortedSet) -> range:
+    """Return the ranks of the members in `[low, high)`. None means the end of the set.
+
+    Lexicographic ranges assume equal scores. Like Redis, compare only members regardless.
+    """
+    start = len(sorted_set) if low is None else sorted_set.scores.bisect_member(low)
+    stop = len(sorted_set) if high is None else sorted_set.scores.bisect_member(high)
     return range(start, max(start, stop))
 
 
@@ -173,7 +172,7 @@ class _Options:
         if not ranks:
             return iter(()), 0
         low, high = sorted((ranks[0], ranks[-1]))
-        return sorted_set.order.islice(low, high + 1, reverse=self.is_reverse), len(ranks)
+        return sorted_set.scores.ranked_entries(low, high + 1, reverse=self.is_reverse), len(ranks)
 
 
 _ZRANGE_OPTIONS: Final = {b"BYSCORE": 0, b"BYLEX": 0, b"REV": 0, b"LIMIT": 2}
@@ -284,11 +283,12 @@ def remove_range(
     if len(ranks) == len(existing):  # deleting the whole key takes constant time
         keyspace.remove(key)
         return len(ranks)
+    return run_stepwise(keyspace, _remove_ranks(keyspace, key, ranks), len(ranks)) if ranks else 0
 
-    def remove() -> "Steps[Reply]":
-        sorted_set = keyspace.get_for_update(key, SortedSet)
-        yield from sorted_set.pop_rank_range(ranks.start, ranks.stop)
-        keyspace.save_collection(key, sorted_set)
-        return len(ranks)
 
-    return run_stepwise(keyspace, remove(), len(ranks)) if ranks else 0
+def _remove_ranks(keyspace: Keyspace, key: bytes, ranks: range) -> Steps[Reply]:
+    """Remove the members with these ranks from the sorted set at `key`, and return how many."""
+    sorted_set = keyspace.get_for_update(key, SortedSet)
+    yield from sorted_set.pop_rank_range(ranks.start, ranks.stop)
+    keyspace.save_collection(key, sorted_set)
+    return len(ranks)

@@ -58,6 +58,8 @@ class KeyValueWalk(Walk):
         "ELEMENTS_PER_STEP": (2, 4),
         "_SORTED_AT_ONCE": (None, 2),
         "BUCKET_SIZE": (None, 1, 2),
+        "PACKED_DICT_BYTES_MAX": (None, 0, 12),
+        "PACKED_MEMBERS_BYTES_MAX": (None, 0, 8),
         "CHUNK_LENGTH": (None, 2, 4),
         "_BLOCK_RECORDS": (None, 2),
         "_POPPED_MAX": (None, 1),

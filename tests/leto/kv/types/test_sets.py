@@ -16,7 +16,7 @@ def members(machine, request):
 def test_a_few_integers_come_sorted(request_):
     """Redis keeps them so, and programs have come to rely on that."""
     machine = KeyValueMachine()
-    machine.apply(b"SADD s 5 3 100 -7 4".split(), 0)
+    machine.apply(tuple(b"SADD s 5 3 100 -7 4".split()), 0)
 
     assert SORTED == members(machine, request_)
 
