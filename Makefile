@@ -99,6 +99,8 @@ imports:
 ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
 	tests/leto/kv/lua/test_numbers.py tests/leto/kv/lua/test_sandbox.py \
+	tests/leto/kv/storage/test_packed_dict.py tests/leto/kv/storage/test_packed_scores.py \
+	tests/leto/kv/types/test_expiring_hashes.py tests/properties/test_redis_packed_values.py \
 	tests/leto/resp/test_requests.py \
 	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
 	tests/leto_sim/hosts/test_services.py::test_the_nodes_of_replicate_are_checked \

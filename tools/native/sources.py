@@ -50,6 +50,9 @@ _COMPILED: Final = (
     "kv/storage/meter.py",
     "kv/storage/paged_string.py",
     "kv/storage/chunked_list.py",
+    "kv/storage/collection.py",  # so all of its subclasses must be compiled, too
+    "kv/storage/indexed_scores.py",
+    "kv/storage/packed_*.py",
     "kv/state.py",
     "kv/generic/commands.py",
     "kv/lua/compiler.py",
@@ -68,8 +71,16 @@ _COMPILED: Final = (
     "kv/script_recording.py",
     "kv/transactions.py",
     "kv/memory_guard.py",
+    "kv/types/expiring_hashes.py",
+    "kv/types/hashes.py",
+    "kv/types/lists.py",
+    "kv/types/sets.py",
+    "kv/types/sorted_sets/algebra.py",
+    "kv/types/sorted_sets/commands.py",
+    "kv/types/sorted_sets/ranges.py",
     "kv/types/streams/commands.py",
     "kv/types/streams/records.py",
+    "kv/types/streams/value.py",
     "kv/types/strings.py",
 )
 # The modules of `leto_adapters` that all traffic runs through.
