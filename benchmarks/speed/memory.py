@@ -1,79 +1,161 @@
-"""How much resident memory a key takes in each of three nodes, beside redis-server.
+"""The resident memory that a key of each type takes in a node, beside redis-server.
 
-The keys have 12 bytes and the values 100. A client writes them with SET, in pipelines.
+Keys have 12 bytes, strings 100 bytes, and fields, values and members 16 bytes. A row is the growth
+of the process while its keys are added. Before the first row, the node's cache of the log and its
+table of keys are filled, so that their fixed sizes count towards no row.
 """
 
 import sys
-import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 
 import attrs
 
-from benchmarks.support.client import Client
-from benchmarks.support.cluster import redis_server, scratch_directory, three_nodes
+from benchmarks.support.client import Client, number
+from benchmarks.support.cluster import one_node, redis_server, scratch_directory
+from benchmarks.support.processes import Program
 from benchmarks.support.report import parser, run, table
 
-WITHIN_S = 1800
-VALUE = "v" * 100
-PER_PIPELINE = 1_000
-CALM_S = 5.0  # for followers, and for a snapshot that is being written
+WITHIN_S: Final = 3600
+_ELEMENTS_PER_PIPELINE: Final = 1_000
+_WARM_UP_KEYS: Final = 100_000
+_WARM_UP_LOG_BYTES: Final = 40_000_000
+_WARM_UP_VALUE: Final = "w" * 20_000
+_COMMANDS: Final = {"hash": "HSET", "list": "RPUSH", "set": "SADD", "sorted set": "ZADD"}
+_ELEMENT_COUNTS: Final = (3, 100, 1_000)
+
+
+@attrs.frozen
+class Shape:
+    """The type and the size of the values in one row."""
+
+    type_name: str
+    element_count: int
+
+    def write_command(self, key_number: int) -> list[str]:
+        """Return the command that creates the key with this number."""
+        key = f"key:{key_number:08}"
+        if self.type_name == "string":
+            return ["SET", key, "v" * 100]
+        command = [_COMMANDS[self.type_name], key]
+        for index in range(self.element_count):
+            element = f"{key_number:08}:{index:07}"
+            prefixes = {"hash": [f"field:{index:010}"], "sorted set": [str(index)]}
+            command += [*prefixes.get(self.type_name, []), element]
+        return command
+
+    def __str__(self) -> str:
+        """Return the label of the row."""
+        is_string = self.type_name == "string"
+        return "string" if is_string else f"{self.type_name} of {self.element_count:,}"
+
+
+@attrs.frozen(kw_only=True)
+class Row:
+    """The bytes per key for one shape of value."""
+
+    shape: str
+    key_count: int
+    leto_bytes: int
+    counted_bytes: int  # Leto's estimate, which counts against `maxmemory`
+    redis_bytes: int
 
 
 @attrs.frozen(kw_only=True)
 class Memory:
-    """The resident memory of each process, empty and with the keys."""
+    """The result of the benchmark."""
 
-    keys: int
-    empty_bytes: Mapping[str, int]
-    full_bytes: Mapping[str, int]
+    rows: Sequence[Row]
+    empty_node_bytes: int
+    warm_node_bytes: int
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A row for each process."""
-        rows = [
-            (name, f"{empty / 1e6:.0f}", f"{full / 1e6:.0f}", f"{(full - empty) / self.keys:.0f}")
-            for (name, empty), full in zip(
-                self.empty_bytes.items(), self.full_bytes.values(), strict=True
-            )
+        """Return a table with a row for each shape, and the node's size before the first row."""
+        header = ("bytes per key", "keys", "Leto", "redis-server", "counted by Leto")
+        cells: list[list[str]] = []
+        for row in self.rows:
+            figures = (row.key_count, row.leto_bytes, row.redis_bytes, row.counted_bytes)
+            cells.append([row.shape, *[f"{figure:,}" for figure in figures]])
+        return [
+            *table(header, cells),
+            f"empty node: {self.empty_node_bytes / 1e6:.0f} MB",
+            f"after the warm-up: {self.warm_node_bytes / 1e6:.0f} MB",
         ]
-        return table((f"{self.keys:,} keys", "empty, MB", "full, MB", "bytes a key"), rows)
 
 
-def measure(parent: Path | None, *, keys: int, leto: Path | None) -> Memory:
-    """Write the keys to both systems."""
+def measure(parent: Path | None, *, element_count: int, leto: Path | None) -> Memory:
+    """Write about `element_count` elements of each shape to both servers."""
+    shapes = [Shape("string", 1)]
+    shapes += [Shape(type_name, count) for type_name in _COMMANDS for count in _ELEMENT_COUNTS]
+    rows: list[Row] = []
     with (
         scratch_directory(parent) as scratch,
-        three_nodes(scratch, leto=leto) as cluster,
-        redis_server(scratch) as redis,
+        one_node(scratch, leto) as node,
+        redis_server(scratch, syncs=False) as redis,
     ):
-        programs = {node.program.name: node.program for node in cluster.nodes}
-        programs["redis-server"] = redis.program
-        empty_bytes = {name: program.memory_bytes() for name, program in programs.items()}
-        _fill(cluster.leader.port, keys)
-        _fill(redis.port, keys)
-        time.sleep(CALM_S)
-        full_bytes = {name: program.memory_bytes() for name, program in programs.items()}
-    return Memory(keys=keys, empty_bytes=empty_bytes, full_bytes=full_bytes)
+        empty_node_bytes = node.program.memory_bytes()
+        _warm_up(node.port)
+        _warm_up(redis.port)
+        warm_node_bytes = node.program.memory_bytes()
+        keys = range(0)
+        for shape in shapes:
+            keys = range(keys.stop, keys.stop + max(element_count // shape.element_count, 1))
+            counted_bytes_before = _read_counted_bytes(node.port)
+            row = Row(
+                shape=str(shape),
+                key_count=len(keys),
+                leto_bytes=_measure_bytes_per_key(node.program, node.port, shape, keys),
+                counted_bytes=(_read_counted_bytes(node.port) - counted_bytes_before) // len(keys),
+                redis_bytes=_measure_bytes_per_key(redis.program, redis.port, shape, keys),
+            )
+            rows.append(row)
+    return Memory(rows=rows, empty_node_bytes=empty_node_bytes, warm_node_bytes=warm_node_bytes)
 
 
-def _fill(port: int, keys: int) -> None:
+def _warm_up(port: int) -> None:
+    """Fill the table of keys, and the part of the log that a node keeps in memory."""
     with Client(port) as client:
-        for first in range(0, keys, PER_PIPELINE):
-            numbers = range(first, min(first + PER_PIPELINE, keys))
-            client.call_many([["SET", f"key:{number:08}", VALUE] for number in numbers])
+        for first in range(0, _WARM_UP_KEYS, _ELEMENTS_PER_PIPELINE):
+            keys = [f"warm:{first + offset}" for offset in range(_ELEMENTS_PER_PIPELINE)]
+            client.call("MSET", *[word for key in keys for word in (key, "w")])
+        for _ in range(_WARM_UP_LOG_BYTES // len(_WARM_UP_VALUE)):
+            client.call("SET", "warm", _WARM_UP_VALUE)
+
+
+def _measure_bytes_per_key(server: Program, port: int, shape: Shape, key_numbers: range) -> int:
+    """Create keys of one shape, and return the growth of the server's memory for each of them."""
+    keys_per_pipeline = max(_ELEMENTS_PER_PIPELINE // shape.element_count, 1)
+    bytes_before = server.memory_bytes()
+    with Client(port) as client:
+        for start in range(0, len(key_numbers), keys_per_pipeline):
+            numbers = key_numbers[start : start + keys_per_pipeline]
+            client.call_many(list(map(shape.write_command, numbers)))
+    return (server.memory_bytes() - bytes_before) // len(key_numbers)
+
+
+def _read_counted_bytes(port: int) -> int:
+    """Return a node's estimate of the size of its data."""
+    with Client(port) as client:
+        return number(client.information("memory").get("used_memory_dataset"))
 
 
 def main() -> int:
     """Parse the flags and measure."""
     flags = parser(__doc__)
     flags.add_argument(
-        "--keys", type=int, default=1_000_000, metavar="N", help="default: a million"
+        "--elements",
+        "--keys",
+        type=int,
+        default=1_000_000,
+        metavar="N",
+        help="the strings or elements of each row (default: a million)",
     )
     flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program instead")
     arguments = flags.parse_args()
     return run(
-        lambda: measure(arguments.directory, keys=arguments.keys, leto=arguments.leto),
+        lambda: measure(arguments.directory, element_count=arguments.elements, leto=arguments.leto),
         as_json=arguments.json,
         within_s=WITHIN_S,
     )
