@@ -33,7 +33,8 @@ _LIST: Final = lists.List.type_name
 _SORTED_SET: Final = sorted_sets.SortedSet.type_name
 _SECOND_MS: Final = 1000
 _TIMEOUT_MS_MAX: Final = 2**63
-_UNLIMITED: Final = 2**63
+_COUNT_MAX: Final = 2**63  # more than any COUNT
+_UNLIMITED: Final = 2**127  # more than any number of clients can take
 
 _POPS: Final[Mapping[bytes, tuple[bytes, Simple, bytes]]] = {
     b"BLPOP": (b"LMPOP", _LIST, b"LEFT"),
@@ -240,7 +241,7 @@ def _parse_blocking_xread(arguments: Request) -> tuple[BlockingCommand, int]:
         group=options.group,
         args=arguments[1:],
         is_stream_read=True,
-        takes_at_most=0 if options.group is None else options.count or _UNLIMITED,
+        takes_at_most=0 if options.group is None else options.count or _COUNT_MAX,
     )
     return blocking, options.block_ms or 0
 

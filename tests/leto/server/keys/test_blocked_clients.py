@@ -99,6 +99,17 @@ def test_new_entries_wake_only_the_consumers_that_get_some(world, clients, optio
     assert commands_before + 3 + len(taken_counts) == count_applied(producer)[1]
 
 
+def test_all_consumers_learn_in_one_entry_that_their_stream_is_gone(world, clients):
+    clients[0].send("XGROUP CREATE s g $ MKSTREAM")
+    waiting = waiting_clients(world, ["XREADGROUP GROUP g me BLOCK 0 STREAMS s >"] * 5)
+    entries_before, _ = count_applied(clients[0])
+
+    clients[0].send("DEL s")
+
+    assert all(client.received()[0].message.startswith("NOGROUP") for client in waiting)
+    assert entries_before + 2 == count_applied(clients[0])[0]
+
+
 def test_a_consumer_that_claims_an_old_entry_leaves_the_new_one_to_the_next(world, clients):
     claiming, next_, other, _ = clients
     other.send("XGROUP CREATE s g $ MKSTREAM", "XADD s 1-1 f v", "XREADGROUP GROUP g x STREAMS s >")
