@@ -13,9 +13,11 @@ import resource
 import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import TypeAlias, assert_never
 
+from leto.server import server_loop
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import (
     KEEPALIVE_S,
@@ -325,4 +327,5 @@ def process_use() -> ProcessUsage:
         ),
         own_user_us=int(thread_usage.ru_utime * 1_000_000),
         own_system_us=int(thread_usage.ru_stime * 1_000_000),
+        is_compiled=server_loop.__file__.endswith(tuple(EXTENSION_SUFFIXES)),
     )

@@ -210,6 +210,7 @@ class ProcessUsage:
     peak_bytes: int = 0  # the peak resident size
     own_user_us: Micros = 0  # CPU time of the node's thread
     own_system_us: Micros = 0
+    is_compiled: bool = False  # the process runs the compiled build of Leto
 
 
 Fact: TypeAlias = (

@@ -1,7 +1,8 @@
 """`leto status`: report the health of a cluster.
 
 The command gets the shards and members from one node (the seed), and then fetches each member's
-INFO. A *problem* makes the exit code non-zero; a *warning* is only printed.
+INFO. A *problem* makes the exit code non-zero; a *warning* is only printed. A *note* is advice
+about a cluster in which nothing is wrong.
 """
 
 import json
@@ -374,6 +375,21 @@ def _find_warnings(members: Sequence[Member]) -> Iterator[str]:
             yield f"{member.name} has no password: everybody who can reach {member.address} can read and change all data"
 
 
+def _find_notes(shard_reports: Sequence[Report]) -> Iterator[str]:
+    """Yield a message that names the members that run as plain Python, if there are any."""
+    plain_names = [
+        member.name
+        for shard in shard_reports
+        for member in shard.members
+        if member.info.get("leto_compiled") == "0"  # older releases do not report it
+    ]
+    if plain_names:
+        yield (
+            f"Leto is not compiled on {', '.join(plain_names)}; a compiled node is faster"
+            ' (see "Compile Leto" in the manual)'
+        )
+
+
 # --- output ------------------------------------------------------------------------------
 
 
@@ -415,6 +431,7 @@ def _shard_to_json(report: Report) -> Mapping[str, object]:
                 "memory_bytes": _int_field(member, "used_memory_rss"),
                 "memory_max_bytes": _int_field(member, "total_system_memory"),
                 "version": member.info.get("leto_version"),
+                "compiled": {"1": True, "0": False}.get(member.info.get("leto_compiled", "")),
             }
             for member in report.members
         ],
@@ -437,6 +454,7 @@ def format_report(report: Report, shard_reports: Sequence[Report]) -> str:
             lines.append(f"content{slots_text}: {shard.check_result}")
     lines += [f"problem: {problem}" for problem in report.problems]
     lines += [f"warning: {warning}" for warning in report.warnings]
+    lines += [f"note: {note}" for note in _find_notes(shard_reports)]
     return "\n".join(map(escape_unprintable, lines))  # older nodes report key names unescaped
 
 

@@ -229,7 +229,9 @@ def _server_fields(server: ServerStatus) -> InfoFields:
         identity = server.cluster_view.identity
         yield "run_id", f"{identity.node_id:016x}{identity.incarnation:024x}"
     if server.process_usage is not None:
-        yield "process_id", server.process_usage().process_id
+        usage = server.process_usage()
+        yield "process_id", usage.process_id
+        yield "leto_compiled", int(usage.is_compiled)
     yield "server_time_usec", server.turn.unix_ms * 1000
     yield "uptime_in_seconds", uptime_s
     yield "uptime_in_days", uptime_s // 86_400

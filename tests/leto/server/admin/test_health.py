@@ -1,5 +1,8 @@
 """The health conditions of a node, from which `/readyz`, INFO and the metrics derive."""
 
+import json
+from functools import partial
+
 import pytest
 
 from leto.resp import OK
@@ -64,6 +67,22 @@ def test_leto_status_fails_while_a_disk_hangs(world, monkeypatch, capsys):
 
     assert 1 == status.main([str(leader.settings.listen_address.port)])
     assert "problem: the disk of id2 hangs" in capsys.readouterr().out
+
+
+def test_leto_status_notes_the_nodes_that_are_not_compiled(world, monkeypatch, capsys):
+    compiled, plain, _ = machines = world.cluster()  # the third does not report its build
+    usage = partial(ProcessUsage, process_id=1, resident_bytes=1, user_us=0, system_us=0)
+    compiled.server.status.process_usage = partial(usage, is_compiled=True)
+    plain.server.status.process_usage = usage
+    infos = {m.settings.listen_address.port: info_fields(m, "everything") for m in machines}
+    monkeypatch.setattr(subcommand, "fetch_info_at", lambda address, *_: infos[address.port])
+    port = str(plain.settings.listen_address.port)
+
+    assert 0 == status.main([port])
+    assert "\nnote: Leto is not compiled on id2;" in capsys.readouterr().out
+    assert 0 == status.main([port, "--json"])
+    members = json.loads(capsys.readouterr().out)["members"]
+    assert [True, False, None] == [member["compiled"] for member in members]
 
 
 def test_a_single_node_whose_disk_hangs_is_not_ready(world):
