@@ -128,7 +128,10 @@ class MemoryAccount:
         pool.connection_bytes += self._connection_bytes
 
     def try_add(self, kind: StateKind, size_bytes: int) -> bool:
-        """Count more state if there is memory for it, and return whether there was."""
+        """Count `size_bytes` more state of one kind if the limits allow; return whether they do.
+
+        A total of up to `_SMALL_STATE_BYTES` per kind is always allowed.
+        """
         is_small = self._state_bytes.get(kind, 0) + size_bytes <= _SMALL_STATE_BYTES
         if size_bytes > 0 and not is_small and not self.pool.has_space_for_state(size_bytes):
             return False

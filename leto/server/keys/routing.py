@@ -59,7 +59,7 @@ class _RunBuilder:
         self._kind = Kind.READ
         # Runs are also split by these two properties: a full disk rejects only runs that may add
         # data, and the leader executes scripts and memory-hungry writes before it proposes them.
-        self._may_grow = False
+        self._may_add_data = False
         self._needs_preparation = False
 
     def add(self, command: Command, request: Request) -> None:
@@ -71,17 +71,21 @@ class _RunBuilder:
         """
         kind = self._submitter.kind_of(self._connection, command, request)
         is_write = kind is Kind.WRITE
-        grows = is_write and may_grow(request)
+        may_add_data = is_write and may_grow(request)
         needs_preparation = command.group == "scripting" or (
             is_write and self._submitter.may_need_preparation(command)
         )
         if (
             kind is not self._kind
-            or grows != self._may_grow
+            or may_add_data != self._may_add_data
             or needs_preparation != self._needs_preparation
         ):
             self.submit()
-            self._kind, self._may_grow, self._needs_preparation = kind, grows, needs_preparation
+            self._kind, self._may_add_data, self._needs_preparation = (
+                kind,
+                may_add_data,
+                needs_preparation,
+            )
         self._requests.append(request)
 
     def submit(self) -> None:
@@ -197,9 +201,11 @@ class Router(CommandDispatcher):
         request: Request,
         pipeline: list[Request],
     ) -> None:
-        """Send a request on its detour, and defer the rest of the pipeline that it begins.
+        """Handle a request that cannot be served here and now, and defer the client's later ones.
 
-        `request` is the first request of `pipeline` as the checks have rewritten it.
+        `detour` says whether it must wait for a read barrier, be executed by several shards, or be
+        proxied to one other shard, together with the following requests for that shard. `pipeline`
+        has all unserved requests, and `request` is its first one as the checks have rewritten it.
         """
         if detour is Detour.READ_BARRIER:
             self._checks.retry_after_barrier(connection, pipeline)
@@ -207,16 +213,16 @@ class Router(CommandDispatcher):
             self._shard_router.submit_to_several_shards(connection, request)
             connection.defer(pipeline[1:])
         else:
-            followers = self._admit_while_proxied(connection, islice(pipeline, 1, None))
-            follower_count = self._proxy.submit(
-                connection, in_database(connection.db_index, request), followers
+            next_proxied_requests = self._admit_while_proxied(connection, islice(pipeline, 1, None))
+            batched_count = self._proxy.submit(
+                connection, in_database(connection.db_index, request), next_proxied_requests
             )
-            connection.defer(pipeline[1 + follower_count :])
+            connection.defer(pipeline[1 + batched_count :])
 
     def _admit_while_proxied(
         self, connection: ClientConnection, requests: Iterator[Request]
     ) -> Iterator[Request]:
-        """Check requests, and yield them for as long as they must be proxied too."""
+        """Run the admission checks on `requests`, and yield each until one need not be proxied."""
         connection.has_passed_barrier = False  # a denied request will be checked again
         for original in requests:
             verdict, request = self._checks.admit(connection, original)

@@ -151,17 +151,17 @@ class Batch:
         A run is a group of consecutive requests of one client. This batch is emptied and refilled,
         so that `append` recomputes its totals and flags.
         """
-        rest = Batch()
+        excess = Batch()
         if self.size_bytes <= bytes_max:
-            return rest
+            return excess
         all_pending, bodies = self.pending_replies, self.bodies
         self.pending_replies, self.bodies, self.size_bytes, self.command_count = [], [], 0, 0
         self.may_grow = self.needs_preparation = False
         self.closed_loop_count = 0
         for pending, body in zip(all_pending, bodies, strict=True):
-            batch = self if self.size_bytes < bytes_max and not rest.pending_replies else rest
+            batch = self if self.size_bytes < bytes_max and not excess.pending_replies else excess
             batch.append(pending, body)
-        return rest
+        return excess
 
     def split_at(self, command_count: int) -> "tuple[Batch, Batch]":
         """Split this batch after `command_count` writes; return the first part and the remainder.
@@ -170,18 +170,18 @@ class Batch:
         of requests that spans the boundary is split too. The first part is only used to deliver
         replies, so that group needs no encoded bytes there.
         """
-        first, rest = Batch(), Batch()
-        rest.unpacked_bytes_max = self.unpacked_bytes_max
+        first_part, remainder = Batch(), Batch()
+        remainder.unpacked_bytes_max = self.unpacked_bytes_max
         for pending, body in zip(self.pending_replies, self.bodies, strict=True):
-            missing_count = command_count - first.command_count
+            missing_count = command_count - first_part.command_count
             if not missing_count:
-                rest.append(pending, body)
+                remainder.append(pending, body)
             elif isinstance(pending, PendingWrite) and len(pending.requests) > missing_count:
-                first.append(pending.take_first(missing_count), b"")
-                rest.append(pending, encode_long_requests(pending.requests))
+                first_part.append(pending.take_first(missing_count), b"")
+                remainder.append(pending, encode_long_requests(pending.requests))
             else:
-                first.append(pending, body)
-        return first, rest
+                first_part.append(pending, body)
+        return first_part, remainder
 
 
 class WriteBatcher:
@@ -355,10 +355,10 @@ class WriteBatcher:
         """
         batch = self._in_flight.pop(batch_id, None)
         if batch is not None and partial_count is not None:
-            batch, rest = batch.split_at(partial_count)
+            batch, remainder = batch.split_at(partial_count)
             is_acl_current = batch_id > self._last_id_before_acl_change
             check: WriteCheck = _accept_all if is_acl_current else check_current_permissions
-            self._rebuild_open_batch(check, rest, self.open_batch)
+            self._rebuild_open_batch(check, remainder, self.open_batch)
         if batch is not None:
             self._linger.on_replies_sent(
                 [pending.connection for pending in batch.pending_replies], self._turn.now

@@ -95,9 +95,7 @@ class Proposer:
         storage: Storage,
         links: Links,
     ) -> None:
-        """Start with no queued batches. `_forwarded_queue` queues the followers' batches for an
-        entry.
-        """
+        """Start with no queued batches and no entry under construction."""
         self._turn = host.turn
         self._machine = log.machine
         self._limits = host.settings.limits
@@ -324,15 +322,17 @@ class Proposer:
             batch = batches[index]
             is_forwarded = index < len(draft.forwarded_batches)
             growth_error = self._admission.check_space() if is_forwarded else None
-            data = batch.joined() if isinstance(batch, Rope) else batch
+            encoded_batch = batch.joined() if isinstance(batch, Rope) else batch
             own_batch = None if is_forwarded else draft.own_batch
             requests = yield from preparation.rewrite_requests(
-                decode_requests(data) if own_batch is None else own_batch.write_requests(),
+                decode_requests(encoded_batch) if own_batch is None else own_batch.write_requests(),
                 growth_error,
                 may_reject=sender_expects_rewrite,
                 may_postpone=sender_expects_rewrite,
             )
-            rewritten.append(replace_requests(data, requests, is_partial=preparation.is_partial))
+            rewritten.append(
+                replace_requests(encoded_batch, requests, is_partial=preparation.is_partial)
+            )
             self._is_own_batch_partial = preparation.is_partial and not is_forwarded
 
     def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
@@ -340,9 +340,9 @@ class Proposer:
 
         For a long entry, this generator yields between chunks to let the node do other work.
         """
-        data = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
+        encoded_entry = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
         if not self._requeue_if_overdue(draft, stamp_ms):
-            self._submit_to_raft(draft, data, stamp_ms)
+            self._submit_to_raft(draft, encoded_entry, stamp_ms)
 
     def _requeue_if_overdue(self, draft: EntryDraft, stamp_ms: int) -> bool:
         """Give up on an entry if one of its batches is past its deadline; return whether it is.
@@ -363,22 +363,22 @@ class Proposer:
         `_build_steps` is a generator, and a step is its work up to the next yield. A turn is one
         iteration of the event loop.
         """
-        assert self._build_steps is not None, "an entry is being built"
+        assert self._build_steps is not None, "no log entry is being built"
         for _ in self._build_steps:
             self._step_timer.set_in(0)
             return
         self._build_steps = None
 
-    def _submit_to_raft(self, draft: EntryDraft, data: Part, stamp_ms: int) -> None:
+    def _submit_to_raft(self, draft: EntryDraft, encoded_entry: Part, stamp_ms: int) -> None:
         """Pass an encoded entry to the Raft core, with the followers that await its commit.
 
         Those are the senders of the forwarded batches, and the peers whose clients read stale data.
         The core sends them the new commit index without delay.
         """
-        self._proposed_bytes += len(data)
+        self._proposed_bytes += len(encoded_entry)
         self._raft_driver.propose(
-            data,
-            partial(self._on_proposal_outcome, draft, len(data), stamp_ms, self._turn.now),
+            encoded_entry,
+            partial(self._on_proposal_outcome, draft, len(encoded_entry), stamp_ms, self._turn.now),
             may_grow=draft.may_grow,
             term=draft.term,
             awaited_by=(

@@ -134,27 +134,31 @@ class ShardCall:
         self._timer = Timer(routes.host.timers, self._on_timer)
 
     def send(self) -> None:
-        """Send the next unanswered requests that belong to one shard."""
+        """Send the next unanswered requests that belong to one shard, to that shard's leader.
+
+        They fail at once if the shard is known to be down. A transaction replies null without being
+        sent if its keys are no longer watched on the connection.
+        """
         if not self._is_wanted():
             return
         remaining = self._requests[len(self._replies) :]
-        first = remaining[0]
-        if outage := self._routes.outage_of(first.slot):
-            self._complete([_encode_unreachable_error(each.slot, outage) for each in remaining])
+        first_request = remaining[0]
+        if outage := self._routes.outage_of(first_request.slot):
+            self._complete([_encode_unreachable_error(unsent.slot, outage) for unsent in remaining])
             return
-        route = self._routes.find(first.slot)
+        route = self._routes.find(first_request.slot)
         if route is None:  # for example, this node has just moved and has no shard map yet
             self._retry_or_fail(encode_reply(SLOT_NOT_SERVED, RESP2))
             return
         slots = route.slots
         requests = list(takewhile(lambda request: request.slot in slots, remaining))
         connection = self._pool.connection_for(
-            route, self._db_index, self._protocol, needs_user=first.needs_user
+            route, self._db_index, self._protocol, needs_user=first_request.needs_user
         )
-        if not self._has_valid_watches(first, connection):
+        if not self._has_valid_watches(first_request, connection):
             self._complete([encode_reply(NULL_ARRAY, self._protocol)])
             return
-        commands = self._prelude_for(first, connection)
+        commands = self._prelude_for(first_request, connection)
         self._in_flight = InFlight(route, connection, requests, len(commands), self._turn.now)
         for request in requests:
             commands += request.commands
@@ -162,7 +166,11 @@ class ShardCall:
         connection.send_requests(commands, partial(self._on_response, self._in_flight))
 
     def _has_valid_watches(self, request: ProxyRequest, connection: ShardConnection) -> bool:
-        """Return whether all keys that a transaction depends on are watched on this connection."""
+        """Return whether all keys that a transaction depends on are watched on this connection.
+
+        Each key's token must be the pool's current one, which changes with each new series of WATCH
+        commands.
+        """
         pool = self._pool
         return all(
             token == pool.watch_token and pool.is_watching_on(connection)
@@ -170,8 +178,9 @@ class ShardCall:
         )
 
     def _prelude_for(self, request: ProxyRequest, connection: ShardConnection) -> list[Request]:
-        """Return UNWATCH if the connection may watch keys that the client no longer watches.
+        """Return the commands to send ahead of `request`: UNWATCH, or none.
 
+        UNWATCH is needed if the connection may still watch keys that the client no longer watches.
         A client's first WATCH, or one on a new connection, also starts a new series of watches.
         """
         pool = self._pool
@@ -189,34 +198,46 @@ class ShardCall:
         return self._deadline
 
     def _on_timer(self) -> None:
+        """Retry the call if it is backing off, or else check the requests that are in flight."""
         if self._in_flight is None:
             self.send()
         else:
             self._check_in_flight(self._in_flight)
 
     def _check_in_flight(self, in_flight: InFlight) -> None:
-        """Give up on the node, which has not answered by the deadline."""
+        """Fail the connection, because the other node has not answered by the deadline."""
         in_flight.connection.fail("no answer in time")
 
     def _on_response(self, in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> None:
-        """Keep the replies that are final, and retry the other requests."""
+        """Handle the other node's replies or a connection failure: keep final replies, retry the
+        rest.
+
+        A *rejection* proves that its request was not executed, and makes the next attempt try
+        another node. After a rejection with one of the `_HALT_PREFIXES`, the other node rejects
+        everything on that connection, so it is discarded. Redirects are never passed on to the
+        client.
+        """
         self._in_flight = None
         self._timer.set(None)
-        if isinstance(response, ConnectionFailure) and self._on_unknown_user(in_flight, response):
+        if isinstance(response, ConnectionFailure) and self._retry_as_default_user(
+            in_flight, response
+        ):
             return
-        replies = _match_replies(in_flight, response)
+        replies = _one_reply_per_request(in_flight, response)
         self._pool.on_replies(replies)
-        rejected = [position for position, reply in enumerate(replies) if is_rejection(reply)]
-        if not rejected:
+        rejected_positions = [
+            position for position, reply in enumerate(replies) if is_rejection(reply)
+        ]
+        if not rejected_positions:
             self._complete(replies)
             return
         route, requests = in_flight.route, in_flight.requests
         self._routes.on_rejection(
-            route, requests[rejected[0]].slot, parse_reply(replies[rejected[0]])
+            route, requests[rejected_positions[0]].slot, parse_reply(replies[rejected_positions[0]])
         )
-        if any(replies[position].startswith(_HALT_PREFIXES) for position in rejected):
+        if any(replies[position].startswith(_HALT_PREFIXES) for position in rejected_positions):
             self._pool.discard(route.shard.shard_id)
-        for position in rejected:
+        for position in rejected_positions:
             if replies[position].startswith(_REDIRECT_PREFIXES):  # the client cannot follow it
                 reason = f"{route.node.name}: it does not lead that shard"
                 replies[position] = _encode_unreachable_error(requests[position].slot, reason)
@@ -224,23 +245,23 @@ class ShardCall:
         if final_count == len(replies):
             self._complete(replies)
         else:
-            self._replies += map(_remove_mark, replies[:final_count])
+            self._replies += map(_strip_script_error_prefix, replies[:final_count])
             self._retry_or_fail(replies[final_count])
 
-    def _on_unknown_user(self, in_flight: InFlight, failure: ConnectionFailure) -> bool:
+    def _retry_as_default_user(self, in_flight: InFlight, failure: ConnectionFailure) -> bool:
         """Repeat the requests as the default user if the shard does not know the client's user.
 
         Return False if the failure has another cause, or if the user is restricted.
         """
-        first, client = in_flight.requests[0], self._pool.client
+        first_request, client = in_flight.requests[0], self._pool.client
         if (
             client is None
             or failure.reason != WRONG_PASSWORD.message
             or not self._pool.fall_back_to_default_user(in_flight.route.shard.shard_id)
         ):
             return False
-        if first.needs_user:
-            self._complete([_encode_unknown_owner_error(first.slot, client.identity.name)])
+        if first_request.needs_user:
+            self._complete([_encode_unknown_owner_error(first_request.slot, client.identity.name)])
         else:
             self.send()
         return True
@@ -255,20 +276,25 @@ class ShardCall:
 
     def _complete(self, replies: list[bytes]) -> None:
         """Store the final replies to the next requests; then send the rest, or finish the call."""
-        self._replies += map(_remove_mark, replies)
+        self._replies += map(_strip_script_error_prefix, replies)
         if len(self._replies) < len(self._requests):
             self._timer.set_in(0)
         else:
             self._on_replies(self._replies)
 
 
-def _remove_mark(reply: bytes) -> bytes:
-    """Return a script's error without the mark that tells it from a rejection."""
+def _strip_script_error_prefix(reply: bytes) -> bytes:
+    """Strip the prefix that the other node adds to a script's error, if the reply has it.
+
+    The prefix only keeps this node from mistaking that error for a retriable rejection.
+    """
     is_marked = reply.startswith(_MARKED_ERROR_PREFIX)
     return b"-" + reply[len(_MARKED_ERROR_PREFIX) :] if is_marked else reply
 
 
-def _match_replies(in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> list[bytes]:
+def _one_reply_per_request(
+    in_flight: InFlight, response: list[bytes] | ConnectionFailure
+) -> list[bytes]:
     """Return one reply for each request in flight, also for those that a failure has cut off.
 
     If any command of a transaction was rejected, that rejection is the transaction's reply.
@@ -291,7 +317,11 @@ def _match_replies(in_flight: InFlight, response: list[bytes] | ConnectionFailur
 
 
 def _count_final_replies(requests: list[ProxyRequest], replies: list[bytes]) -> int:
-    """Count the replies before the first rejection that no possibly executed write follows."""
+    """Return how many leading replies are final; the requests after them are retried.
+
+    The retry starts at the earliest rejected request that no possibly executed write follows, so
+    that writes are neither repeated nor reordered.
+    """
     final_count = len(replies)
     for position in reversed(range(len(replies))):
         if is_rejection(replies[position]):
@@ -315,7 +345,13 @@ def call_in_parallel(
     def collect(position: int, replies: list[bytes]) -> None:
         replies_by_call[position] = replies
         if len(replies_by_call) == len(requests_by_call):
-            on_replies([reply for _, each in sorted(replies_by_call.items()) for reply in each])
+            on_replies(
+                [
+                    reply
+                    for _, call_replies in sorted(replies_by_call.items())
+                    for reply in call_replies
+                ]
+            )
 
     for position, requests in enumerate(requests_by_call):
         create_call(requests, partial(collect, position)).send()
