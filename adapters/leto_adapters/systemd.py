@@ -31,10 +31,11 @@ class SystemdNotifier:
     """
 
     def __init__(self, socket_path: str, server: ServerStatus) -> None:
+        """Open the notification socket, and start polling the node's health."""
         self._address = "\0" + socket_path[1:] if socket_path.startswith("@") else socket_path
         self._server = server
         self._has_started = False
-        self._caught_up_at = 0  # the node's uptime when it last had something to catch up on
+        self._last_behind_at_us = 0  # the node's uptime when it last had something to catch up on
         self._last_message = ""
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.setblocking(False)  # noqa: FBT003 - the standard library's signature
@@ -47,11 +48,15 @@ class SystemdNotifier:
         self._socket.close()
 
     def _poll(self) -> None:
-        """Send the node's state if it has changed. A failed send is repeated at the next poll."""
+        """Send the node's state if it has changed. A failed send is repeated at the next poll.
+
+        Conditions are the node's health problems. The node is ready once it serves, or once it has
+        had no data to catch up on for `PEER_WAIT_US`, and so only waits for other nodes.
+        """
         conditions, uptime_us = find_conditions(self._server), self._server.uptime_us
         if any(condition.name in _CATCHING_UP for condition in conditions):
-            self._caught_up_at = uptime_us
-        if is_serving(conditions) or uptime_us - self._caught_up_at >= PEER_WAIT_US:
+            self._last_behind_at_us = uptime_us
+        if is_serving(conditions) or uptime_us - self._last_behind_at_us >= PEER_WAIT_US:
             self._has_started = True
         message = f"STATUS={conditions[0].text if conditions else 'serving'}"
         if self._has_started:

@@ -1,11 +1,14 @@
 """The archiver of a running node, which stores applied entries and takes periodic backups.
 
-It runs on the node's event loop, and leaves all file operations to short-lived threads.
+The archive has one folder for each node and cluster, with log files and backups; a folder's catalog
+is the list of those files. A gap is a range of applied entries that is missing from the log files.
+
+The archiver runs on the node's event loop, and leaves all file operations to short-lived threads.
 
 Invariants:
     1. The node never waits for the archive, and does not stop because of it. While the archive
        fails, entries wait in memory. Beyond `PENDING_BYTES_MAX` they are dropped, which is a gap.
-    2. The archive leaves room for the node if it shares the disk of the data directory.
+    2. The archive leaves free space for the node if it shares the disk of the data directory.
     3. After a gap, a backup is taken as soon as possible.
 """
 
@@ -60,14 +63,18 @@ class Archiver:
         self._pending: deque[tuple[Folder, Batch]] = deque()
         self._pending_bytes = 0
         self._writer: LogWriter | None = None
-        self._is_new_file_due = False
+        self._needs_new_file = False
         self._backup_chunks: Iterator[bytes] | None = None  # the frozen state during a backup
         self._backup_progress_at_s = 0.0
         self._errors: dict[str, str] = {}  # why "entries" or "backups" cannot be written
         self._is_stopping = False
 
     def on_applied(self, entries: tuple[Entry, ...]) -> None:
-        """Queue entries that the node has just applied; those that it skipped become no-ops."""
+        """Queue entries that the node has just applied, or drop them if the queue is full.
+
+        Entries that the operator has told the node to skip (`pass_over`) are archived as no-ops.
+        `correction_ms` is the offset from their timestamps to Unix time.
+        """
         folder, status = self._current_folder(), self._status()
         if folder is None:
             return
@@ -130,38 +137,47 @@ class Archiver:
         return self._writer is not None and self._writer.folder == folder
 
     async def _write_pending(self, folder: Folder) -> None:
-        """Append the pending batches that belong into `folder`, and remove them from the queue."""
+        """Append the pending batches that belong into `folder`, and remove them from the queue.
+
+        The write runs in a thread. If it takes longer than `STALL_S`, report an error and keep
+        waiting.
+        """
         batches = [batch for _, batch in takewhile(lambda item: item[0] is folder, self._pending)]
         writer = self._writer if self._is_writing_to(folder) else None
         if writer is None:
             del batches[1:]  # do not encode the whole queue at each attempt while the disk fails
-        is_new_file_due, self._is_new_file_due = self._is_new_file_due, False
+        needs_new_file, self._needs_new_file = self._needs_new_file, False
         reserve_bytes = self._reserve_bytes()
 
         def append() -> LogWriter:
+            """Write the batches, and return the writer for reuse. This runs in a thread."""
             open_writer = writer or LogWriter(folder)
-            if is_new_file_due:
+            if needs_new_file:
                 open_writer.finish_file()
             self._check_shared_disk(reserve_bytes)
             open_writer.append(batches)
             return open_writer
 
-        appended = _start_thread(append)
+        append_future = _run_in_thread(append)
         try:
-            if not (await asyncio.wait([appended], timeout=STALL_S))[0]:
+            if not (await asyncio.wait([append_future], timeout=STALL_S))[0]:
                 self._set_error("entries", "the disk does not respond")
-            self._writer = await appended
+            self._writer = await append_future
         finally:
-            appended.cancel()
+            append_future.cancel()
         for _ in batches:
             self._pending_bytes -= self._pending.popleft()[1].size_bytes
 
     # --- backups -----------------------------------------------------------------
 
     async def _maintain_backups(self) -> None:
-        """Check the catalog periodically, and at once after a gap or a change of the slots."""
+        """Delete expired files and take backups: periodically, and at once when one is needed.
+
+        A new backup is needed after a gap in the archived entries, and after a split has changed
+        the shard's hash slots. A failed attempt is repeated after a delay.
+        """
         loop = asyncio.get_running_loop()
-        checked: tuple[Folder, Index, range | None] | None = None
+        last_checked: tuple[Folder, Index, range | None] | None = None
         next_check_at_s = 0.0
         while True:
             await asyncio.sleep(WRITE_INTERVAL_S)
@@ -169,9 +185,13 @@ class Archiver:
             if folder is None or raft is None or not self._is_up_to_date(raft):
                 continue
             gap_end_index, slots = self._find_gap_end(folder), self._own_slots()
-            has_new_slots = checked is not None and checked[2] != slots
-            is_changed = (folder, gap_end_index, slots) != checked and "backups" not in self._errors
-            if not is_changed and loop.time() < next_check_at_s:
+            has_new_slots = last_checked is not None and last_checked[2] != slots
+            needs_check_now = (
+                folder,
+                gap_end_index,
+                slots,
+            ) != last_checked and "backups" not in self._errors
+            if not needs_check_now and loop.time() < next_check_at_s:
                 continue
             started_at_s = loop.time()
             try:
@@ -185,7 +205,7 @@ class Archiver:
                 next_check_at_s = loop.time() + max(RETRY_INTERVAL_S, retry_delay_s)
             else:
                 self._set_error("backups", None)
-                checked = folder, gap_end_index, slots
+                last_checked = folder, gap_end_index, slots
                 next_check_at_s = loop.time() + CATALOG_CHECK_INTERVAL_S
 
     def _is_up_to_date(self, raft: Status) -> bool:
@@ -219,9 +239,9 @@ class Archiver:
         """
         status, retention_ms = self._status(), self._settings.retention_ms
         unix_ms = status.log_clock.unix_time_ms()
-        await _start_thread(folder.create)
-        await _start_thread(lambda: folder.delete_expired(unix_ms - retention_ms))
-        catalog = await _start_thread(folder.read_catalog)
+        await _run_in_thread(folder.create)
+        await _run_in_thread(lambda: folder.delete_expired(unix_ms - retention_ms))
+        catalog = await _run_in_thread(folder.read_catalog)
         if catalog.backups:
             status.record_backup(catalog.backups[-1].unix_ms)
         if catalog.is_backup_due(
@@ -243,28 +263,34 @@ class Archiver:
         )
         path, loop = folder.backup_path(index, unix_ms), asyncio.get_running_loop()
         self._backup_chunks = status.machine.snapshot(status.settings.limits.snapshot_chunk_bytes)
-        self._backup_progress_at_s, self._is_new_file_due = loop.time(), True
-        chunks = self._pull_chunks(loop, self._reserve_bytes())
-        written = _start_thread(lambda: write_backup(path, [description], chunks))
+        self._backup_progress_at_s, self._needs_new_file = loop.time(), True
+        chunks = self._fetch_chunks_from_loop(loop, self._reserve_bytes())
+        write_future = _run_in_thread(lambda: write_backup(path, [description], chunks))
         try:
-            while not (await asyncio.wait([written], timeout=STALL_S))[0]:
+            while not (await asyncio.wait([write_future], timeout=STALL_S))[0]:
                 is_stalled = loop.time() - self._backup_progress_at_s > STALL_S
                 if is_stalled and self._backup_chunks is not None:
                     self._backup_chunks = None  # it would keep every overwritten value in memory
                     self._set_error("backups", "the disk does not respond")
-            await written
+            await write_future
         finally:
             self._backup_chunks = None
-            written.cancel()
+            write_future.cancel()
         status.record_backup(unix_ms)
         logs.write(LogLine(LogLevel.INFO, "backup archived", (("file", str(path)),)))
 
-    def _pull_chunks(
+    def _fetch_chunks_from_loop(
         self, loop: asyncio.AbstractEventLoop, reserve_bytes: int
     ) -> Iterator[tuple[int, bytes]]:
-        """Yield the backup's chunks to the writing thread, while `loop` produces them."""
+        """Yield the backup's chunks to the writing thread, while `loop` produces them.
+
+        Each chunk is paired with the number of its shard within the backup file, which is always 0.
+        """
 
         async def next_chunk() -> bytes | None:
+            """Pause to let the node work, then return the snapshot's next chunk, or None at its
+            end.
+            """
             await asyncio.sleep(self._status().settings.limits.snapshot_chunk_interval_us / 1e6)
             if self._backup_chunks is None:
                 raise Failed("the backup was abandoned")
@@ -284,7 +310,7 @@ class Archiver:
     # --- failures ----------------------------------------------------------------
 
     def _reserve_bytes(self) -> int:
-        """Return the free space that the node needs on its own disk, with room for a snapshot."""
+        """Return the free space that the archive must leave for the node's log and snapshot."""
         status = self._status()
         node_reserve_bytes = status.settings.limits.disk_reserve_bytes + status.machine.memory_bytes
         return node_reserve_bytes + _SHARED_DISK_RESERVE_BYTES
@@ -314,7 +340,7 @@ class Archiver:
             logs.write(LogLine(LogLevel.INFO, "the archive is written again", (directory_field,)))
 
 
-def _start_thread(function: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
+def _run_in_thread(function: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
     """Call `function` in a daemon thread, so that a hanging disk cannot delay an exit."""
     outcome: Future[ResultT] = Future()
     outcome.set_running_or_notify_cancel()

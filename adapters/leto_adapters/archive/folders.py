@@ -134,7 +134,7 @@ class Folder:
             yield from decode_batches((self.path / log.file_name).read_bytes(), after_index)
 
     def read_log_end(self) -> LogEnd | None:
-        """Return the extent of the latest run of entries, or None if there are no entries."""
+        """Return the index range of the latest consecutive entries, or None if there are none."""
         for log in reversed(self.read_catalog().logs):
             if log_end := find_log_end((self.path / log.file_name).read_bytes()):
                 return log_end
@@ -181,4 +181,4 @@ def find_folders(path: Path) -> list[Folder]:
     """Return the folders in an archive directory, or `path` itself if it is such a folder."""
     subdirectories = [child for child in sorted(path.iterdir()) if child.is_dir()]
     candidates = subdirectories or [path.resolve()]
-    return [Folder(each) for each in candidates if _FOLDER_NAME.fullmatch(each.name)]
+    return [Folder(candidate) for candidate in candidates if _FOLDER_NAME.fullmatch(candidate.name)]

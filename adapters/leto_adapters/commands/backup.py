@@ -62,12 +62,12 @@ def main(arguments: Sequence[str]) -> int:
 
     def write_file(descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]) -> int:
         """Write and verify the backup file, print a line for each shard, and return 0."""
-        path, missing_slots = (
+        path, missing_slot_ranges = (
             options.file,
             [] if options.local else find_missing_slots(descriptions),
         )
-        if missing_slots and path.exists():  # it may hold the last copy of the missing slots
-            path = path.with_name(f"{path.name}.without-{'-and-'.join(missing_slots)}")
+        if missing_slot_ranges and path.exists():  # it may hold the last copy of the missing slots
+            path = path.with_name(f"{path.name}.without-{'-and-'.join(missing_slot_ranges)}")
         for backup in write_backup(path, descriptions, chunks):
             print(
                 f"{path}: {describe_backup(backup.description)};"
@@ -112,20 +112,24 @@ def fetch_backup(
     flags = [flag for flag in ("LOCAL" if is_local else "", rdb_option) if flag]
 
     def fetch_once(*, may_skip_shards: bool) -> int:
-        """Connect to a node of each shard, begin the backups, and pass them to `consume`."""
+        """Connect to a node of each shard, begin the backups, and pass them to `consume`.
+
+        `seed` is the node that lists the shards. After a complete backup in Leto's format, the
+        nodes record its time. If shards were skipped, raise `Failed` after saving the others.
+        """
         with ExitStack() as connections:
-            fetch = _Fetch(connections, credentials, may_skip_shards=may_skip_shards)
+            attempt = _BackupAttempt(connections, credentials, may_skip_shards=may_skip_shards)
             seed = connections.enter_context(subcommand.connect(options.address, credentials))
-            sources = fetch.begin([seed] if is_local else fetch.choose_sources(seed), flags)
+            sources = attempt.begin([seed] if is_local else attempt.choose_sources(seed), flags)
             descriptions = list(sources.values())
             if not is_local:
-                _check_slots(descriptions, may_have_gaps=bool(fetch.errors))
+                _check_slots(descriptions, may_have_gaps=bool(attempt.errors))
             exit_code = consume(descriptions, _fetch_chunks(list(sources)))
-            if not rdb_option and not fetch.errors:
+            if not rdb_option and not attempt.errors:
                 _report_backup_done(list(sources))
-        if fetch.errors:
+        if attempt.errors:
             missing_text = " and ".join(find_missing_slots(descriptions))
-            raise Failed(f"the slots {missing_text} were not saved: {'; '.join(fetch.errors)}")
+            raise Failed(f"the slots {missing_text} were not saved: {'; '.join(attempt.errors)}")
         return exit_code
 
     for _ in range(ATTEMPTS_MAX - 1):
@@ -136,7 +140,7 @@ def fetch_backup(
 
 
 @attrs.define
-class _Fetch:
+class _BackupAttempt:
     """One attempt to begin the backups of all shards.
 
     Attributes:
@@ -184,6 +188,7 @@ class _Fetch:
         return descriptions
 
     def _skip_or_raise(self, error: Failed) -> None:
+        """Record a shard's error and go on if shards may be skipped; otherwise raise it."""
         if not self.may_skip_shards:
             raise error
         self.errors.append(str(error))
@@ -198,6 +203,7 @@ def find_missing_slots(descriptions: Sequence[Description]) -> list[str]:
 
 
 def _slots_of(description: Description) -> range:
+    """Return the hash slots that a snapshot's description names, or all if it names none."""
     return parse_slot_range(str(description.get("slots", ALL_SLOTS)))
 
 
@@ -244,7 +250,7 @@ def _receive_description(source: Client) -> Description:
     """
     (reply,) = source.receive(1)
     if isinstance(reply, ErrorReply) and reply.message.startswith(_OLD_NODE_ERRORS):
-        raise Failed(f"the node at {source.address} is of a Leto that has none: upgrade it")
+        raise Failed(f"the node at {source.address} is too old for this command: upgrade it")
     if isinstance(reply, ErrorReply):
         is_transient = reply.message.startswith(("CLUSTERDOWN", "LOADING"))
         raise (NoLeaderYet if is_transient else Failed)(

@@ -75,9 +75,9 @@ def write_backup(
     """
     with atomic_write(path) as (file, temporary_path):
         checksum = sha256()
-        for data in _encode_backup(descriptions, chunks):
-            file.write(data)
-            checksum.update(data)
+        for encoded_part in _encode_backup(descriptions, chunks):
+            file.write(encoded_part)
+            checksum.update(encoded_part)
         file.write(checksum.digest())
         file.flush()
         backups = read_backup(temporary_path)
@@ -101,8 +101,10 @@ def _encode_backup(
 def atomic_write(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
     """Yield a temporary file and its path; on success, sync it and rename it to `path`."""
     try:
-        descriptor, name = mkstemp(prefix=f"{path.name}.", suffix=".partial", dir=path.parent)
-        temporary_path = Path(name)  # `mkstemp` makes the file readable only by its owner
+        descriptor, temporary_name = mkstemp(
+            prefix=f"{path.name}.", suffix=".partial", dir=path.parent
+        )
+        temporary_path = Path(temporary_name)  # `mkstemp` makes the file readable only by its owner
         try:
             with os.fdopen(descriptor, "wb") as file:
                 yield file, temporary_path

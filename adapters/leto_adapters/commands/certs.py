@@ -58,13 +58,13 @@ def main(arguments: Sequence[str]) -> int:
     return run("certs", lambda: _create_and_print(options.directory, options.names))
 
 
-def _create_and_print(directory: Path, names: Sequence[str]) -> int:
+def _create_and_print(directory: Path, hosts: Sequence[str]) -> int:
     """Create the certificates, print how to use them, and return exit code 0."""
     if not HAS_CRYPTOGRAPHY:
         raise Failed(
             "the package cryptography is missing: in a checkout of Leto, run `pip install '.[certs]'`"
         )
-    expires_at = create_certificates(directory, names)
+    expires_at = create_certificates(directory, hosts)
     print(
         f"Valid until {expires_at:%Y-%m-%d}. Start every node with\n"
         f"    -tls-cert {directory}/node.crt -tls-key {directory}/node.key"
@@ -76,28 +76,28 @@ def _create_and_print(directory: Path, names: Sequence[str]) -> int:
     return 0
 
 
-def _parse_host(name: str) -> str:
+def _parse_host(host: str) -> str:
     """Validate a command-line argument that must be a host name or an IP address."""
-    if _HOST_PATTERN.fullmatch(name) or _parse_ip_address(name) is not None:
-        return name
-    raise ArgumentTypeError(f"{name!r} is neither the name of a host nor an address")
+    if _HOST_PATTERN.fullmatch(host) or _parse_ip_address(host) is not None:
+        return host
+    raise ArgumentTypeError(f"{host!r} is neither the name of a host nor an address")
 
 
-def _parse_ip_address(name: str) -> IPv4Address | IPv6Address | None:
+def _parse_ip_address(host: str) -> IPv4Address | IPv6Address | None:
     try:
-        return ip_address(name.strip("[]"))
+        return ip_address(host.strip("[]"))
     except ValueError:
         return None
 
 
-def create_certificates(directory: Path, names: Sequence[str]) -> datetime:
+def create_certificates(directory: Path, hosts: Sequence[str]) -> datetime:
     """Write node and client certificates, and a CA if there is none; return their expiry time.
 
     Raises:
         OSError: The directory cannot be used.
         Failed: The directory holds certificates that this command did not create.
     """
-    alt_names = [_subject_alt_name(name) for name in dict.fromkeys([*_LOCAL_NAMES, *names])]
+    alt_names = [_subject_alt_name(host) for host in dict.fromkeys([*_LOCAL_NAMES, *hosts])]
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     ca_key, ca_expires_at = _load_or_create_ca(directory)
     expires_at = min(datetime.now(UTC) + _CERTIFICATE_VALIDITY, ca_expires_at)
@@ -129,10 +129,12 @@ def _load_or_create_ca(directory: Path) -> "tuple[ec.EllipticCurvePrivateKey, da
             existing_key, ec.EllipticCurvePrivateKey
         ):
             return existing_key, certificate.not_valid_after_utc
-        raise Failed(f"the CA in {directory} is another one: choose another directory")
-    for name in ("ca.key", "node.crt", "node.key", "client.crt", "client.key"):
-        if (directory / name).exists():
-            raise Failed(f"{directory} has {name}, but no ca.crt: choose another directory")
+        raise Failed(
+            f"the CA in {directory} was not created by leto certs: choose another directory"
+        )
+    for file_name in ("ca.key", "node.crt", "node.key", "client.crt", "client.key"):
+        if (directory / file_name).exists():
+            raise Failed(f"{directory} has {file_name}, but no ca.crt: choose another directory")
     key, expires_at = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC) + _CA_VALIDITY
     _write_atomically(key_file, _encode_private_key(key))
     _write_atomically(
@@ -144,17 +146,18 @@ def _load_or_create_ca(directory: Path) -> "tuple[ec.EllipticCurvePrivateKey, da
     return key, expires_at
 
 
-def _subject_alt_name(name: str) -> "x509.GeneralName":
-    address = _parse_ip_address(name)
-    return x509.DNSName(name) if address is None else x509.IPAddress(address)
+def _subject_alt_name(host: str) -> "x509.GeneralName":
+    """Return the X.509 subject alternative name for a host name or an IP address."""
+    address = _parse_ip_address(host)
+    return x509.DNSName(host) if address is None else x509.IPAddress(address)
 
 
-def _x509_name(name: str) -> "x509.Name":
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+def _x509_name(common_name: str) -> "x509.Name":
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
 def _sign_certificate(
-    name: str,
+    common_name: str,
     key: "ec.EllipticCurvePrivateKey",
     expires_at: datetime,
     extensions: "Sequence[x509.ExtensionType]",
@@ -178,7 +181,7 @@ def _sign_certificate(
     )
     builder = (
         x509.CertificateBuilder()
-        .subject_name(_x509_name(name))
+        .subject_name(_x509_name(common_name))
         .issuer_name(_x509_name(_CA_NAME))
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())

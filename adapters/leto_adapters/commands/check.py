@@ -118,4 +118,5 @@ def _describe_snapshot(snapshot: SnapshotMark, machine: KeyValueMachine | None) 
 
 
 def _format_value(value: object) -> str:
+    """Format a value of the summary for printing; a list is separated by commas."""
     return ", ".join(map(str, value)) if isinstance(value, list) else str(value)

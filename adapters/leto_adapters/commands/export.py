@@ -67,14 +67,14 @@ def main(arguments: Sequence[str]) -> int:
     )
     parser.add_argument(
         "--format",
-        choices=[dialect.value for dialect in RdbDialect],
+        choices=[rdb_format.value for rdb_format in RdbDialect],
         default=RdbDialect.REDIS.value,
         help="the server that will load the file: redis (the default, which keeps everything),"
         " redis-8.8 (or newer), redis-7 (also for Valkey 8), or valkey (Valkey 9)",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
-    dialect = RdbDialect(options.format)
+    rdb_format = RdbDialect(options.format)
 
     def write_files(
         descriptions: Sequence[Description], chunks: Iterator[tuple[int, bytes]]
@@ -90,11 +90,11 @@ def main(arguments: Sequence[str]) -> int:
             files = [stack.enter_context(atomic_write(path)) for path in paths]
             for shard_index, chunk in chunks:
                 files[shard_index][0].write(chunk)
-            if dialect in {RdbDialect.REDIS, RdbDialect.REDIS_7}:
+            if rdb_format in {RdbDialect.REDIS, RdbDialect.REDIS_7}:
                 for file, temporary_path in files:
                     file.flush()
                     _warn_about_incompatible_keys(temporary_path)
-        if dialect in {RdbDialect.REDIS_7, RdbDialect.VALKEY}:
+        if rdb_format in {RdbDialect.REDIS_7, RdbDialect.VALKEY}:
             print(_STREAM_STATE_NOTE, file=sys.stderr)
         for path, description in zip(paths, descriptions, strict=True):
             print(
@@ -103,14 +103,14 @@ def main(arguments: Sequence[str]) -> int:
         return 0
 
     return subcommand.run(
-        "export", lambda: fetch_backup(options, write_files, rdb_option=_BACKUP_OPTIONS[dialect])
+        "export", lambda: fetch_backup(options, write_files, rdb_option=_BACKUP_OPTIONS[rdb_format])
     )
 
 
 def _warn_about_incompatible_keys(path: Path) -> None:
     """Print which keys of an RDB file some releases of Redis cannot load, and what to do."""
     counts: Counter[tuple[str, str]] = Counter()
-    names_by_warning: dict[tuple[str, str], list[str]] = {}
+    key_names_by_warning: dict[tuple[str, str], list[str]] = {}
     with path.open("rb") as file:
         chunks = iter(lambda: file.read(_CHUNK_BYTES), b"")
         for item in read_dump(RdbInput(chunks, is_checksum_verified=True)):
@@ -119,15 +119,19 @@ def _warn_about_incompatible_keys(path: Path) -> None:
             for warning in _warnings_for(item.value):
                 counts[warning] += 1
                 if counts[warning] <= LISTED_KEYS_MAX:
-                    names_by_warning.setdefault(warning, []).append(quote_arg(item.name))
-    for (problem, remedy), names in names_by_warning.items():
-        unlisted_count = counts[problem, remedy] - len(names)
-        more = f" and {unlisted_count} more" if unlisted_count else ""
-        print(f"{problem}: {', '.join(names)}{more}. {remedy}", file=sys.stderr)
+                    key_names_by_warning.setdefault(warning, []).append(quote_arg(item.name))
+    for (problem, remedy), key_names in key_names_by_warning.items():
+        unlisted_count = counts[problem, remedy] - len(key_names)
+        unlisted_text = f" and {unlisted_count} more" if unlisted_count else ""
+        print(f"{problem}: {', '.join(key_names)}{unlisted_text}. {remedy}", file=sys.stderr)
 
 
 def _warnings_for(collection: ChunkedCollection) -> Iterator[tuple[str, str]]:
-    """Yield a problem and its remedy for each reason why some server cannot load a value."""
+    """Yield a problem and its remedy for each reason why some server cannot load a value.
+
+    The reasons are an RDB type that only newer releases know, and a stream entry with a string of a
+    size that crashes certain releases (`AMBIGUOUS_STRING_SIZES`).
+    """
     rdb_type = collection.rdb_type
     if rdb_type is not None and rdb_type in _WARNINGS_BY_TYPE:
         yield _WARNINGS_BY_TYPE[rdb_type]

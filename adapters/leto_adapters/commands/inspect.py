@@ -67,7 +67,11 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _read_archived_entries(folder: Folder, first_index: Index) -> _CorrectedEntries:
-    """Yield the entries of an archive's folder from `first_index` on, and report any gaps."""
+    """Yield the entries of an archive's folder from `first_index` on, and report any gaps.
+
+    Each entry is paired with its clock correction: the offset in milliseconds from its timestamp to
+    Unix time. Entries can change that offset, and each batch records its final value.
+    """
     last_index, correction_ms = 0, 0
     for batch in folder.read_batches(first_index - 1):
         batch_index = batch.entries[0].id.index
@@ -84,7 +88,11 @@ def _read_archived_entries(folder: Folder, first_index: Index) -> _CorrectedEntr
 
 
 def _read_stored_entries(options: Namespace) -> _CorrectedEntries:
-    """Yield the entries in a data directory; then raise `Failed` if the log is corrupt."""
+    """Yield the entries in a data directory; then raise `Failed` if the log is corrupt.
+
+    Each entry is paired with its clock correction: the offset in milliseconds from its timestamp to
+    Unix time. The snapshot has the initial offset, and entries can change it.
+    """
     with open_stopped_directory(options.path) as directory:
         log = read_log(directory)
         head = log.outcome.head if isinstance(log.outcome, Recovered) else None
@@ -99,7 +107,10 @@ def _read_stored_entries(options: Namespace) -> _CorrectedEntries:
 
 
 def _print_entries(entries: _CorrectedEntries, options: Namespace) -> None:
-    """Print the entries that `--from`, `--to` and `--find` select."""
+    """Print the entries that `--from`, `--to` and `--find` select.
+
+    `correction_ms` is the offset from an entry's timestamp to Unix time.
+    """
     for entry, correction_ms in entries:
         is_in_range = options.first <= entry.id.index and (
             options.to is None or entry.id.index <= options.to
@@ -114,7 +125,10 @@ def _print_entries(entries: _CorrectedEntries, options: Namespace) -> None:
 
 
 def entry_to_json(entry: Entry, correction_ms: int = 0) -> Mapping[str, object]:
-    r"""Convert a log entry to JSON data. Bytes that are not UTF-8 are escaped, as in `\xff`."""
+    r"""Convert a log entry to JSON data. Bytes that are not UTF-8 are escaped, as in `\xff`.
+
+    `correction_ms` is the offset from the entry's timestamp to Unix time.
+    """
     fields: dict[str, object] = {"index": entry.id.index, "term": entry.id.term}
     match entry.payload:
         case Command(data=data):
@@ -136,6 +150,7 @@ def format_entry(entry: Entry, correction_ms: int = 0, search_text: bytes = b"")
     """Format a log entry as text: index, term, time and arguments of each matching request.
 
     An entry without requests only advances the cluster's clock, and is shown as "time passes".
+    `correction_ms` is the offset from the entry's timestamp to Unix time.
     """
     prefix = f"{entry.id.index} {entry.id.term}"
     match entry.payload:

@@ -30,7 +30,7 @@ def main(arguments: Sequence[str]) -> int:
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
     if options.old == options.new:
-        parser.error("the new node needs a name of its own")
+        parser.error("the new node must have a different name")
 
     def move() -> int:
         """Repeat the steps of the move until the old member has left, and return exit code 0."""

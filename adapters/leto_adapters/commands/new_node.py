@@ -12,7 +12,7 @@ from leto_adapters.directory import DataDirectory, DirectoryUnusable
 
 
 def add_new_node_flags(parser: Parser) -> None:
-    """Add `-raftdir`, and `-id`, whose value becomes default `Settings` with that name."""
+    """Add the flags `-raftdir` and `-id`. The latter is parsed into the node's `Settings`."""
     parser.add_argument(
         *("-raftdir", "--raftdir"),
         type=Path,

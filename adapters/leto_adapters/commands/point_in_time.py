@@ -1,8 +1,10 @@
-"""Point-in-time recovery for `leto restore`: a backup of a past moment, made by a replay.
+"""Point-in-time recovery for `leto restore`: it replays a log up to a past moment (the *cutoff*).
 
-A *history* is a log with the backups from which it can be replayed: a folder of an archive, or the
-data directory of a stopped node. Histories are never combined, but if one of them has a gap or a
-damaged file, that of another node is tried.
+A *base* is a backup or snapshot from which a replay can start. A *history* is one node's log with
+its bases, from a folder of an archive or from the data directory of a stopped node.
+
+Histories are never combined, but if one of them has a gap or a damaged file, that of another node
+is tried.
 """
 
 import tempfile
@@ -127,10 +129,14 @@ def open_backups(options: Namespace) -> Iterator[Sequence[Backup]]:
         slot = options.slots[0] if options.slots else options.slot
         with create_empty_directory(options.raftdir):
             history, machine, index = _replay_best_history(histories, cutoff, slot)
-        scratch = exit_stack.enter_context(tempfile.TemporaryDirectory(dir=options.raftdir))
+        temporary_directory = exit_stack.enter_context(
+            tempfile.TemporaryDirectory(dir=options.raftdir)
+        )
         description = describe_state(machine, history.cluster_id, "replay", index, machine.unix_ms)
         chunks = ((0, chunk) for chunk in machine.snapshot(_CHUNK_BYTES))
-        replayed_backups = write_backup(Path(scratch) / "replayed.backup", [description], chunks)
+        replayed_backups = write_backup(
+            Path(temporary_directory) / "replayed.backup", [description], chunks
+        )
         print(f"{history.path}: replayed up to entry {index}, of {format_time(machine.unix_ms)}")
         _report_expired_keys(machine)
         yield replayed_backups
@@ -140,11 +146,11 @@ def _read_histories(path: Path, exit_stack: ExitStack) -> list[_History]:
     """Return the histories in an archive or data directory, which `exit_stack` keeps locked."""
     folders = find_folders(path)
     if folders:
-        return [_read_folder(folder) for folder in folders]
-    return [_read_data_directory(path, exit_stack.enter_context(open_stopped_directory(path)))]
+        return [_read_archive_history(folder) for folder in folders]
+    return [_read_node_history(path, exit_stack.enter_context(open_stopped_directory(path)))]
 
 
-def _read_folder(folder: Folder) -> _History:
+def _read_archive_history(folder: Folder) -> _History:
     """Return the history in a folder of an archive."""
     bases = [
         _Base(
@@ -166,9 +172,9 @@ def _read_folder(folder: Folder) -> _History:
     )
 
 
-def _read_data_directory(path: Path, directory: int) -> _History:
+def _read_node_history(path: Path, directory_descriptor: int) -> _History:
     """Return the history in the open data directory of a stopped node."""
-    recovered = read_log(directory).outcome
+    recovered = read_log(directory_descriptor).outcome
     if isinstance(recovered, Corrupt):
         raise Failed(f"{path} is damaged, so run `leto repair` first: {recovered.reason}")
     if recovered.head is None:
@@ -176,7 +182,7 @@ def _read_data_directory(path: Path, directory: int) -> _History:
     snapshot = recovered.head.snapshot
     bases: list[_Base] = []
     if snapshot is not None and has_file(snapshot):
-        load = partial(_load_snapshot, directory, snapshot)
+        load = partial(_load_snapshot, directory_descriptor, snapshot)
         bases.append(_Base(index=snapshot.last_included.index, unix_ms=0, load=load))
     if recovered.entries and recovered.entries[0].id.index == 1:
         bases.append(_Base(index=0, unix_ms=0, load=KeyValueMachine))
@@ -190,8 +196,8 @@ def _read_data_directory(path: Path, directory: int) -> _History:
 
 
 def _add_bases(history: _History, backups: Sequence[Backup]) -> _History:
-    """Return the history with those of the backups as further bases that are of its cluster."""
-    bases = [
+    """Return a copy of `history` with those `backups` as bases that belong to its cluster."""
+    added_bases = [
         _Base(
             index=int(backup.description["index"]),
             unix_ms=int(backup.description["unix_ms"]),
@@ -200,7 +206,7 @@ def _add_bases(history: _History, backups: Sequence[Backup]) -> _History:
         for backup in backups
         if backup.description["cluster_id"] == f"{history.cluster_id:016x}"
     ]
-    return attrs.evolve(history, bases=[*history.bases, *bases])
+    return attrs.evolve(history, bases=[*history.bases, *added_bases])
 
 
 def _load_backup_file(path: Path) -> KeyValueMachine:
@@ -221,9 +227,9 @@ def _load_backup(backup: Backup) -> KeyValueMachine:
     return machine
 
 
-def _load_snapshot(directory: int, snapshot: SnapshotMark) -> KeyValueMachine:
+def _load_snapshot(directory_descriptor: int, snapshot: SnapshotMark) -> KeyValueMachine:
     """Load the snapshot of a data directory into a new key-value store."""
-    machine = read_snapshot(directory, snapshot)
+    machine = read_snapshot(directory_descriptor, snapshot)
     if isinstance(machine, Corrupt):
         raise Failed(f"{machine.file}: {machine.reason}")
     if machine is None:
@@ -314,15 +320,19 @@ def _replay_history(history: _History, cutoff: Cutoff) -> tuple[KeyValueMachine,
     """Replay a history up to the cutoff, or to its end if there is none; return state and index."""
     base_index, machine = _load_newest_base(history, cutoff)
     try:
-        index, end = replay(machine, base_index, history.read_entries_after(base_index), cutoff)
+        last_replayed_index, end_reason = replay(
+            machine, base_index, history.read_entries_after(base_index), cutoff
+        )
     except CannotApply as error:
         raise Failed(f"an entry cannot be applied ({error.__cause__!r})") from error
-    is_log_complete = end is ReplayEnd.END_OF_LOG and index >= history.last_index
-    if end is ReplayEnd.CUTOFF or (is_log_complete and not cutoff.is_set):
-        return machine, index
+    is_log_complete = (
+        end_reason is ReplayEnd.END_OF_LOG and last_replayed_index >= history.last_index
+    )
+    if end_reason is ReplayEnd.CUTOFF or (is_log_complete and not cutoff.is_set):
+        return machine, last_replayed_index
     raise Failed(
-        f"the log {'ends' if is_log_complete else 'has a gap'} after entry {index},"
-        f" of {format_time(machine.unix_ms)}: --before-index {index + 1} restores that state"
+        f"the log {'ends' if is_log_complete else 'has a gap'} after entry {last_replayed_index},"
+        f" of {format_time(machine.unix_ms)}: --before-index {last_replayed_index + 1} restores that state"
     )
 
 

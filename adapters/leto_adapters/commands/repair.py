@@ -77,16 +77,18 @@ def _repair_and_report(options: Namespace) -> int:
         descriptors = {path: locks.enter_context(open_stopped_directory(path)) for path in paths}
         try:
             scans = [_scan_directory(path) for path in paths]
-            snapshot_homes = _locate_intact_snapshots(paths, scans)
-            merged = merge_logs(scans, list(snapshot_homes))
+            directory_by_snapshot = _locate_intact_snapshots(paths, scans)
+            merged_log = merge_logs(scans, list(directory_by_snapshot))
         except CannotSalvage as error:
             raise Failed(str(error)) from error
-        _check_for_loss(merged, scans, is_loss_accepted=options.accept_loss)
-        snapshot_home = snapshot_homes.get(merged.snapshot, paths[0])
-        is_shard = _is_shard(merged, descriptors[snapshot_home])
-        _write_new_node(merged, snapshot_home, options.raftdir, options.id, is_shard=is_shard)
+        _check_for_loss(merged_log, scans, is_loss_accepted=options.accept_loss)
+        snapshot_directory = directory_by_snapshot.get(merged_log.snapshot, paths[0])
+        is_shard = _is_shard(merged_log, descriptors[snapshot_directory])
+        _write_new_node(
+            merged_log, snapshot_directory, options.raftdir, options.id, is_shard=is_shard
+        )
     print(
-        f"{options.raftdir}: the log up to entry {merged.last_id.index}, in a new cluster of one."
+        f"{options.raftdir}: the log up to entry {merged_log.last_id.index}, in a new cluster of one."
         f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
     )
     if is_shard:
@@ -131,17 +133,21 @@ def _read_around_bad_sectors(path: Path) -> bytes:
 def _locate_intact_snapshots(
     paths: Sequence[Path], scans: Sequence[LogScan]
 ) -> Mapping[SnapshotMark, Path]:
-    """Return each snapshot that some log mentions and some directory has intact, with its place."""
-    homes: dict[SnapshotMark, Path] = {}
+    """Map each snapshot that a log mentions to a directory that has an intact copy, if any."""
+    directory_by_snapshot: dict[SnapshotMark, Path] = {}
     for snapshot in dict.fromkeys([snapshot for scan in scans for snapshot in scan.snapshots]):
-        home = next((path for path in paths if _has_intact_snapshot(path, snapshot)), None)
-        if home is not None:
-            homes[snapshot] = home
-    return homes
+        directory = next((path for path in paths if _has_intact_snapshot(path, snapshot)), None)
+        if directory is not None:
+            directory_by_snapshot[snapshot] = directory
+    return directory_by_snapshot
 
 
 def _has_intact_snapshot(directory: Path, snapshot: SnapshotMark) -> bool:
-    """Return whether the directory has content with the snapshot's size and checksum."""
+    """Return whether the directory has a file with the snapshot's size and checksum.
+
+    A snapshot without a file needs none, unless it is a checkpoint of a state machine on disk.
+    `reader.step` is the next read to perform, and `feed` returns any corruption that it finds.
+    """
     if not has_file(snapshot):
         return not snapshot.is_checkpoint
     reader = SnapshotReader(snapshot)
@@ -155,40 +161,47 @@ def _has_intact_snapshot(directory: Path, snapshot: SnapshotMark) -> bool:
     return True
 
 
-def _check_for_loss(merged: MergedLog, scans: Sequence[LogScan], *, is_loss_accepted: bool) -> None:
+def _check_for_loss(
+    merged_log: MergedLog, scans: Sequence[LogScan], *, is_loss_accepted: bool
+) -> None:
     """Raise `Failed` if acknowledged writes may be missing; if that is accepted, only warn."""
-    last_index = merged.last_id.index
+    last_index = merged_log.last_id.index
     if not last_index:
         raise Failed("no directory has an intact snapshot or first entry: restore a backup")
     losses: list[str] = []
-    if missing_voters := find_missing_voters(merged, scans):
+    if missing_voters := find_missing_voters(merged_log, scans):
         names = ", ".join([member.name for member in missing_voters])
         losses.append(f"the directory of {names} is missing, and may have acknowledged writes")
-    if merged.gap is not None:
+    if merged_log.gap is not None:
         losses.append(
-            f"entry {merged.gap.index}, or the frame that links it to the next, is damaged in every"
-            f" directory, so the entries {last_index + 1} to {merged.gap.last_index} are lost"
+            f"entry {merged_log.gap.index}, or the frame that links it to the next, is damaged in every"
+            f" directory, so the entries {last_index + 1} to {merged_log.gap.last_index} are lost"
         )
     if losses and not is_loss_accepted:
         raise Failed(f"{'; '.join(losses)}. Add --accept-loss to continue without them")
-    if 2 * sum([scan.is_end_damaged for scan in scans]) > len(merged.configuration.voters):
+    if 2 * sum([scan.is_end_damaged for scan in scans]) > len(merged_log.configuration.voters):
         losses.append(f"most logs end with damage, so writes after entry {last_index} may be lost")
     for loss in losses:
         print(f"warning: {loss}")
 
 
-def _is_shard(merged: MergedLog, snapshot_directory: int) -> bool:
+def _is_shard(merged_log: MergedLog, snapshot_directory_descriptor: int) -> bool:
     """Return whether the snapshot or the entries show that the cluster has been split."""
     change_prefix = control_command(changes.CHANGE_SHARD_MAP)
-    for entry in merged.entries:
+    for entry in merged_log.entries:
         if isinstance(entry.payload, Command) and find_requests(entry.payload.data, change_prefix):
             return True
-    machine = read_snapshot(snapshot_directory, merged.snapshot)
+    machine = read_snapshot(snapshot_directory_descriptor, merged_log.snapshot)
     return isinstance(machine, KeyValueMachine) and machine.shard_map is not None
 
 
 def _write_new_node(
-    merged: MergedLog, snapshot_home: Path, path: Path, settings: Settings, *, is_shard: bool
+    merged_log: MergedLog,
+    snapshot_directory: Path,
+    path: Path,
+    settings: Settings,
+    *,
+    is_shard: bool,
 ) -> None:
     """Create a data directory with the merged log, and a copy of its snapshot.
 
@@ -196,9 +209,9 @@ def _write_new_node(
     """
     first_segment = segment_name(1)
     with create_empty_directory(path) as directory, closing(Files(directory.descriptor)) as files:
-        for disk_op in _copy_snapshot(merged.snapshot, snapshot_home):
+        for disk_op in _snapshot_copy_operations(merged_log.snapshot, snapshot_directory):
             files.perform(disk_op)
-        for disk_op in _write_log(merged, settings, is_shard=is_shard):
+        for disk_op in _log_file_operations(merged_log, settings, is_shard=is_shard):
             if not isinstance(disk_op, SyncDirectory) and disk_op.file == first_segment:
                 files.perform(attrs.evolve(disk_op, file=_UNFINISHED_LOG_NAME))
             else:
@@ -207,33 +220,39 @@ def _write_new_node(
         files.perform(SyncDirectory())
 
 
-def _copy_snapshot(snapshot: SnapshotMark, home: Path) -> Iterator[Step]:
-    """Yield the file operations that copy a snapshot from the directory `home`."""
+def _snapshot_copy_operations(snapshot: SnapshotMark, source_directory: Path) -> Iterator[Step]:
+    """Yield the file operations that copy a snapshot from `source_directory`."""
     if not has_file(snapshot):
         return
     file_name = snapshot_name(snapshot.last_included)
-    with (home / file_name).open("rb") as file:
+    with (source_directory / file_name).open("rb") as file:
         for offset in range(0, snapshot.size_bytes, _CHUNK_BYTES):
             chunk = file.read(min(_CHUNK_BYTES, snapshot.size_bytes - offset))
             yield WriteAt(file_name, offset, chunk)
     yield SyncFile(file_name)
 
 
-def _write_log(merged: MergedLog, settings: Settings, *, is_shard: bool) -> Iterator[Step]:
+def _log_file_operations(
+    merged_log: MergedLog, settings: Settings, *, is_shard: bool
+) -> Iterator[Step]:
     """Yield the file operations that bootstrap a cluster whose log has the merged entries."""
-    snapshot = attrs.evolve(merged.snapshot, before_log=merged.snapshot.last_included)
-    opened = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
-    yield from opened.steps
-    entries, last_id = merged.entries_without_configurations(), merged.last_id
+    snapshot = attrs.evolve(merged_log.snapshot, before_log=merged_log.snapshot.last_included)
+    new_log = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
+    yield from new_log.steps
+    entries, last_id = merged_log.entries_without_configurations(), merged_log.last_id
     if is_shard:  # the shard map must learn this shard's new cluster id
-        request = changes.restored_shard_command(opened.log.cluster_id, time.time_ns() // 1_000_000)
+        request = changes.restored_shard_command(
+            new_log.log.cluster_id, time.time_ns() // 1_000_000
+        )
         command = Command(encode_entry(0, [encode_request(request)]).joined())
         entries.append(Entry(EntryId(last_id.term, last_id.index + 1), command))
     hard_state = HardState(current_term=last_id.term)
-    for seq, batch in enumerate(_split_into_batches(entries), 1):
-        yield from opened.log.steps_for(Write(seq=seq, hard_state=hard_state, entries=batch))
-        opened.log.synced(opened.log.end)
-    yield from opened.log.steps_to_stop()
+    for write_number, batch in enumerate(_split_into_batches(entries), 1):
+        yield from new_log.log.steps_for(
+            Write(seq=write_number, hard_state=hard_state, entries=batch)
+        )
+        new_log.log.synced(new_log.log.end)
+    yield from new_log.log.steps_to_stop()
 
 
 def _split_into_batches(entries: Sequence[Entry]) -> Iterator[tuple[Entry, ...]]:

@@ -1,8 +1,10 @@
 """`leto restore`: create the data directory of a new single-node cluster from a backup.
 
+If only some slots are restored, they are *held*: the node serves no keys until RAFT MEET or RAFT
+SERVE, and then deletes those of other slots.
+
 The backup becomes the node's only snapshot. The cluster gets a new id, so its nodes and those of
-the old cluster reject each other's messages. If only some slots are cut out of a backup, the node
-is *held*: it serves no keys until RAFT MEET or RAFT SERVE, and then deletes those of other slots.
+the old cluster reject each other's messages.
 """
 
 import random
@@ -63,6 +65,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _parse_slots_flag(text: str) -> range:
+    """Parse the value of `--slots`, a range of hash slots such as `0-8191`."""
     slots = parse_slots(text)
     if slots is None:
         raise ArgumentTypeError(f"{text!r} is not a range of slots within {ALL_SLOTS}")
@@ -70,13 +73,17 @@ def _parse_slots_flag(text: str) -> range:
 
 
 def _restore_empty(options: Namespace) -> int:
-    """Create a held shard without keys, print the next steps, and return 0."""
-    snapshot, held = b"".join(KeyValueMachine().snapshot()), HeldSlots(options.slots)
+    """Create a shard without keys for `--slots`, print the next steps, and return 0."""
+    snapshot, held_slots = b"".join(KeyValueMachine().snapshot()), HeldSlots(options.slots)
     log = RestoredLog(
-        index=1, size_bytes=len(snapshot), checksum=crc32(snapshot), command_level=1, held=held
+        index=1,
+        size_bytes=len(snapshot),
+        checksum=crc32(snapshot),
+        command_level=1,
+        held=held_slots,
     )
     _write_data_directory(options, log, [snapshot])
-    _print_held_instructions(options, held, "no keys")
+    _print_held_instructions(options, held_slots, "no keys")
     return 0
 
 
@@ -100,22 +107,22 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
     if description.get("storage") == "file":
         print(restore_for_program(backup, options.raftdir))
         return 0
-    held = None
+    held_slots = None
     if options.slots is not None:
-        held = HeldSlots(options.slots)
+        held_slots = HeldSlots(options.slots)
     elif options.slot is not None and "slots" not in description:  # from before the first split
-        held = HeldSlots(slots, options.slot)
+        held_slots = HeldSlots(slots, options.slot)
     log = RestoredLog(
         index=int(description["index"]),
         size_bytes=backup.size_bytes,
         checksum=backup.checksum,
         command_level=int(description["command_level"]),
-        held=held,
+        held=held_slots,
         store_id=_store_id_of(backups),
     )
     _write_data_directory(options, log, backup.read_chunks())
-    if held is not None:
-        _print_held_instructions(options, held, f"a backup with {description['keys']} keys")
+    if held_slots is not None:
+        _print_held_instructions(options, held_slots, f"a backup with {description['keys']} keys")
         return 0
     print(
         f"{options.raftdir}: {description['keys']} keys, in a new cluster of one."
@@ -130,14 +137,15 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
     return 0
 
 
-def _print_held_instructions(options: Namespace, held: HeldSlots, content: str) -> None:
+def _print_held_instructions(options: Namespace, held_slots: HeldSlots, source_text: str) -> None:
+    """Print how to start a restored node, and how to make it serve its slots."""
     slots_text = (
-        f"the slots {format_slot_range(held.slots)}"
-        if held.chosen_slot is None
-        else f"the shard that owns slot {held.chosen_slot}"
+        f"the slots {format_slot_range(held_slots.slots)}"
+        if held_slots.chosen_slot is None
+        else f"the shard that owns slot {held_slots.chosen_slot}"
     )
     print(
-        f"{options.raftdir}: {slots_text}, from {content}."
+        f"{options.raftdir}: {slots_text}, from {source_text}."
         f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}\n"
         "It serves no keys until you send it RAFT MEET, with the address of a node of another"
         " shard. If no other shard is left, send RAFT SERVE"
@@ -152,7 +160,8 @@ def _slots_of(backup: Backup) -> range:
 def _store_id_of(backups: Sequence[Backup]) -> int:
     """Return the store id of the cluster from which a file was taken, or 0 if it is unknown.
 
-    A cluster that has no store id yet will get the id of the shard that owns slot 0.
+    The store id identifies a whole sharded cluster, whereas each shard has its own `cluster_id`. A
+    cluster that has no store id yet will get the id of the shard that owns slot 0.
     """
     ids = [backup.description.get("store_id") for backup in backups]
     ids += [backup.description.get("cluster_id") for backup in backups if 0 in _slots_of(backup)]
@@ -168,10 +177,14 @@ def _select_backup(backups: Sequence[Backup], slot: int | None, slots: range | N
         return backups[0]
     required_slots = [slots[0], slots[-1]] if slots else [] if slot is None else [slot]
     matches = [
-        backup for backup in backups if all(each in _slots_of(backup) for each in required_slots)
+        backup
+        for backup in backups
+        if all(required_slot in _slots_of(backup) for required_slot in required_slots)
     ]
     if len(matches) != 1:
-        ranges = sorted([_slots_of(backup) for backup in backups], key=lambda each: each.start)
+        ranges = sorted(
+            [_slots_of(backup) for backup in backups], key=lambda slot_range: slot_range.start
+        )
         remedy = "--slots must lie within one shard" if slots else "choose one shard with --slot"
         raise Failed(f"{path} has the slots {', '.join(map(format_slot_range, ranges))}: {remedy}")
     return matches[0]

@@ -50,12 +50,12 @@ class Shard:
     nodes: Mapping[str, Address]  # client addresses by name; empty if the shard is missing
 
 
-def numbered_fields(info: InfoFields, name: str) -> Iterator[str]:
-    """Yield the values of the INFO fields `name0`, `name1` and so on, until one is missing."""
+def numbered_fields(info: InfoFields, prefix: str) -> Iterator[str]:
+    """Yield the values of INFO fields such as `member0`, `member1`, until one is missing."""
     for index in count():
-        if f"{name}{index}" not in info:
+        if f"{prefix}{index}" not in info:
             return
-        yield info[f"{name}{index}"]
+        yield info[f"{prefix}{index}"]
 
 
 def parse_subfields(line: str) -> InfoFields:
@@ -255,8 +255,8 @@ class Leader:
         return reply
 
 
-def retry_until_done(step: Callable[[], None]) -> None:
-    """Call `step` until it no longer raises `RetryLater`, printing what it is waiting for.
+def retry_until_done(attempt: Callable[[], None]) -> None:
+    """Call `attempt` until it no longer raises `RetryLater`, printing what it is waiting for.
 
     Raises:
         Failed: The reason for waiting has not changed for `PROGRESS_TIMEOUT_S`.
@@ -264,7 +264,7 @@ def retry_until_done(step: Callable[[], None]) -> None:
     reason, changed_at, printed_at = "", time.monotonic(), 0.0
     while True:
         try:
-            step()
+            attempt()
         except RetryLater as error:
             now = time.monotonic()
             if str(error) != reason:

@@ -69,7 +69,9 @@ def main(arguments: Sequence[str]) -> int:
         credentials = subcommand.load_credentials(options)
         leaders = LeaderFinder(options.address, credentials)
         retry_until_done(
-            _Split(leaders, options.names, options.slot, is_checked=options.anyway).run_next_step
+            _Split(
+                leaders, options.names, options.slot, skips_crossslot_check=options.anyway
+            ).run_next_step
         )
         return 0
 
@@ -84,14 +86,14 @@ class _Split:
         leaders: Finds the leader of each shard.
         names: The members of the new shard.
         first_slot: The new shard's first hash slot, or None until it is chosen.
-        is_checked: Whether the check for cross-slot commands has passed or is to be skipped.
+        skips_crossslot_check: Whether the check for cross-slot commands is skipped or passed.
         is_size_confirmed: Whether the numbers of voters are sufficient, or the user accepts them.
     """
 
     leaders: LeaderFinder
     names: Sequence[str]
     first_slot: int | None
-    is_checked: bool = attrs.field(kw_only=True)
+    skips_crossslot_check: bool = attrs.field(kw_only=True)
     is_size_confirmed: bool = attrs.field(default=False, init=False)
 
     def run_next_step(self) -> None:
@@ -126,8 +128,7 @@ class _Split:
     def _check_preconditions(self, leader: Leader) -> None:
         """Raise `Failed` if the shard cannot split, or if clients rely on cross-slot commands.
 
-        `is_checked` skips the check for cross-slot commands. It is set once that check has passed,
-        or from the start by `--anyway`.
+        `skips_crossslot_check` is set once that check has passed, or from the start by `--anyway`.
         """
         if "slots" not in leader.info:
             raise Failed(
@@ -143,7 +144,7 @@ class _Split:
         ]
         if "voter" not in remaining_roles:
             raise Failed("no voter would stay: name only the nodes of the new shard")
-        if self.is_checked:
+        if self.skips_crossslot_check:
             return
         infos = list(self._fetch_member_infos(leader))
         crossslot_commands = _describe_crossslot_commands(infos)
@@ -154,7 +155,7 @@ class _Split:
                 " repeat with --anyway. For MGET, DEL, UNLINK, EXISTS and TOUCH, CONFIG SET"
                 " cross-shard-commands yes is enough"
             )
-        self.is_checked = True
+        self.skips_crossslot_check = True
         print(_CROSSSLOT_CAVEAT, file=sys.stderr)
         if any(info.get("writes") in {"refuse", "readonly"} for info in infos):
             print(

@@ -114,11 +114,11 @@ def latest_configuration(recovered: Recovered) -> Configuration:
     return EMPTY_CONFIGURATION if snapshot is None else snapshot.configuration
 
 
-def _perform_read(directory: int, step: ReadAt) -> bytes:
-    """Read the byte range that `step` describes from a file in the open `directory`."""
-    descriptor = os.open(step.file, os.O_RDONLY, dir_fd=directory)
+def _perform_read(directory_descriptor: int, read_op: ReadAt) -> bytes:
+    """Read the byte range that `read_op` describes from a file in an open directory."""
+    descriptor = os.open(read_op.file, os.O_RDONLY, dir_fd=directory_descriptor)
     try:
-        return os.pread(descriptor, step.size_bytes, step.offset)
+        return os.pread(descriptor, read_op.size_bytes, read_op.offset)
     finally:
         os.close(descriptor)
 
@@ -126,7 +126,8 @@ def _perform_read(directory: int, step: ReadAt) -> bytes:
 def describe_damage(path: Path, damage: Corrupt) -> str:
     """Return the error message for the damaged data directory at `path`, with its remedy.
 
-    `REJOIN_REMEDY` is for a node that has failed to repair itself. A stopped node has not tried.
+    `REJOIN_REMEDY` is advice for a node that has failed to repair itself. A stopped node has not
+    tried that yet, so replace it by the advice to start the node.
     """
     if damage.remedy != REJOIN_REMEDY:
         return f"{path} is damaged: {damage}"

@@ -38,7 +38,7 @@ class Unreachable(Failed):
 
 
 def run(name: str, body: Callable[[], int]) -> int:
-    """Run the body of the subcommand `name` and return its exit code; print errors as one line."""
+    """Run the body of a subcommand and return its exit code; print errors as one line."""
     try:
         return body()
     except Failed as failed:
@@ -299,10 +299,10 @@ class Client:
         """Receive more bytes and feed them to the reply parser."""
         if self._parser.error is not None:
             raise Failed(f"{self.address} does not speak Redis's protocol: {self._parser.error}")
-        data = self.socket.recv(_RECV_BYTES)
-        if not data:
+        received = self.socket.recv(_RECV_BYTES)
+        if not received:
             raise ConnectionResetError("the connection was closed")
-        self._parser.feed(data)
+        self._parser.feed(received)
 
     def execute_checked(self, *args: str | bytes | int) -> Reply:
         """Send one command and return its reply, which must not be an error.
@@ -318,6 +318,7 @@ class Client:
 
 
 def _open_socket(address: Address, tls: ssl.SSLContext | None, timeout_s: float) -> socket.socket:
+    """Open a TCP connection without Nagle's delay, and wrap it in TLS if a context is given."""
     connection = socket.create_connection((address.host, address.port), timeout_s)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if tls is None:

@@ -78,10 +78,11 @@ class _NodeCollector(Collector):
     _sync_latency: LatencyHistogram
 
     def collect(self) -> Iterator[Metric]:
+        """Yield all of the node's metrics, as Prometheus's client does at each scrape."""
         server = self._server
-        version, requests = server.settings.version, server.clients.statistics.request_count
+        version, request_count = server.settings.version, server.clients.statistics.request_count
         yield InfoMetricFamily("leto_build", "The version of Leto", {"version": version})
-        yield CounterMetricFamily("leto_requests", "Commands received from clients", requests)
+        yield CounterMetricFamily("leto_requests", "Commands received from clients", request_count)
         yield CounterMetricFamily(
             "leto_evicted_keys", "Keys evicted because of maxmemory", server.evicted_key_count
         )
@@ -97,39 +98,42 @@ class _NodeCollector(Collector):
         )
         conditions = find_conditions(server)
         yield _condition_gauge(conditions)
-        for name, value in _gauge_values(server, conditions):
-            yield GaugeMetricFamily(name, _GAUGES[name], value)  # None yields no sample
+        for gauge_name, value in _gauge_values(server, conditions):
+            yield GaugeMetricFamily(gauge_name, _GAUGES[gauge_name], value)  # None yields no sample
         yield from self._member_metrics()
         yield from _shard_metrics(server.shard_fields())
 
     def _member_metrics(self) -> Iterator[Metric]:
         """Yield the gauges that have one sample per member: link state and lag."""
-        linked = GaugeMetricFamily(
+        linked_gauge = GaugeMetricFamily(
             "leto_member_linked", "1 while this node is linked to the member", labels=["member"]
         )
-        behind = GaugeMetricFamily(
+        lag_entries_gauge = GaugeMetricFamily(
             "leto_member_behind_entries",
             "Log entries that the member still lacks; only the leader reports this",
             labels=["member"],
         )
-        behind_seconds = GaugeMetricFamily(
+        lag_seconds_gauge = GaugeMetricFamily(
             "leto_member_behind_seconds",
             "Age of the oldest committed log entry that the member lacks; only the leader reports this",
             labels=["member"],
         )
-        for name, lag_us in _follower_lags_us(self._server):
-            behind_seconds.add_metric([name], lag_us / 1_000_000)
+        for member_name, lag_us in _follower_lags_us(self._server):
+            lag_seconds_gauge.add_metric([member_name], lag_us / 1_000_000)
         for member in member_views(self._server):
-            linked.add_metric([member.name], member.is_linked)
+            linked_gauge.add_metric([member.name], member.is_linked)
             if member.behind is not None:
-                behind.add_metric([member.name], member.behind)
-        yield linked
-        yield behind
-        yield behind_seconds
+                lag_entries_gauge.add_metric([member.name], member.behind)
+        yield linked_gauge
+        yield lag_entries_gauge
+        yield lag_seconds_gauge
 
 
 def _follower_lags_us(server: ServerStatus) -> Iterator[tuple[str, int]]:
-    """Yield the name and the replication lag of each follower, if this node leads."""
+    """Yield the name and the replication lag of each follower, if this node leads.
+
+    A follower that has acknowledged no heartbeat round yet is left out.
+    """
     if (raft := server.raft) is None:
         return
     for follower in raft.followers:
@@ -140,21 +144,21 @@ def _follower_lags_us(server: ServerStatus) -> Iterator[tuple[str, int]]:
 
 def _shard_metrics(shards: list[dict[str, str]]) -> Iterator[Metric]:
     """Yield the gauges that have one sample per shard; there are none before the first split."""
-    is_up, key_count, is_own = (
-        GaugeMetricFamily(name, description, labels=["slots"])
-        for name, description in (
+    up_gauge, key_count_gauge, own_gauge = (
+        GaugeMetricFamily(metric_name, description, labels=["slots"])
+        for metric_name, description in (
             ("leto_shard_up", "1 while this node sees a leader in the shard of these `slots`"),
             ("leto_shard_keys", "Keys in the shard of these `slots`, as it last reported"),
             ("leto_shard_own", "1 for the `slots` of this node's own shard"),
         )
     )
     for shard in shards:
-        is_up.add_metric([shard["slots"]], bool(shard["leader"]))
+        up_gauge.add_metric([shard["slots"]], bool(shard["leader"]))
         if shard["keys"]:
-            key_count.add_metric([shard["slots"]], int(shard["keys"]))
+            key_count_gauge.add_metric([shard["slots"]], int(shard["keys"]))
         if shard["state"] == "own":
-            is_own.add_metric([shard["slots"]], 1)
-    yield from (is_up, key_count, is_own)
+            own_gauge.add_metric([shard["slots"]], 1)
+    yield from (up_gauge, key_count_gauge, own_gauge)
 
 
 def _condition_gauge(conditions: list[Condition]) -> Metric:

@@ -67,7 +67,10 @@ class StatusHistory:
 
 def most_serious_problem(conditions: list[Condition]) -> str:
     """Return the text of the first condition that is more than a warning, or an empty string."""
-    return next((found.text for found in conditions if found.severity is not Severity.WARNING), "")
+    return next(
+        (condition.text for condition in conditions if condition.severity is not Severity.WARNING),
+        "",
+    )
 
 
 @attrs.frozen(kw_only=True)
@@ -119,12 +122,12 @@ def build_status_document(server: ServerStatus, history: StatusHistory) -> dict[
     conditions. "groups" lists the shards.
     """
     cluster_view, conditions = server.cluster_view, find_conditions(server)
-    trouble = most_serious_problem(conditions)
+    worst_problem = most_serious_problem(conditions)
     return {
         "name": server.settings.name,
         "version": server.settings.version,
-        "trouble": trouble,
-        "warnings": [found.text for found in conditions if found.text != trouble],
+        "trouble": worst_problem,
+        "warnings": [condition.text for condition in conditions if condition.text != worst_problem],
         "uptime_s": server.uptime_us // 1_000_000,
         "clients": len(server.clients),
         "requests": server.clients.statistics.request_count,

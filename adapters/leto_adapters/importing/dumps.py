@@ -119,36 +119,36 @@ def commands_for(key: Key) -> Iterator[Request]:
     If there are several, the last one sets the expiry again: the key may have expired after the
     first, and the next would then have created a part of it that never expires.
     """
-    name, expires_at_ms = key.name, key.expires_at_ms or 0
+    key_name, expires_at_ms = key.name, key.expires_at_ms or 0
     if isinstance(key.value, ChunkedCollection):
         collection_type, chunks = key.value.collection_type, key.value.chunks
         make_commands = _stream_commands if collection_type is Stream else _collection_commands
-        commands = make_commands(collection_type, name, expires_at_ms, chunks)
+        commands = make_commands(collection_type, key_name, expires_at_ms, chunks)
     else:
-        commands = _string_commands(name, expires_at_ms, key.value)
+        commands = _string_commands(key_name, expires_at_ms, key.value)
     command_count = 0
     for command in commands:
         command_count += 1
         yield command
     if expires_at_ms and command_count > 1:
-        yield make_request("PEXPIREAT", name, expires_at_ms)
+        yield make_request("PEXPIREAT", key_name, expires_at_ms)
 
 
-def _string_commands(name: bytes, expires_at_ms: int, value: bytes) -> Iterator[Request]:
-    """Yield a SET for the start of a string, and an APPEND for each further `STRING_BYTES`."""
+def _string_commands(key: bytes, expires_at_ms: int, value: bytes) -> Iterator[Request]:
+    """Yield a SET for the first chunk of a string value, and an APPEND for each further chunk."""
     expiry_args = ("PXAT", expires_at_ms) if expires_at_ms else ()
-    yield make_request("SET", name, value[:STRING_BYTES], *expiry_args)
+    yield make_request("SET", key, value[:STRING_BYTES], *expiry_args)
     for offset in range(STRING_BYTES, len(value), STRING_BYTES):
-        yield make_request("APPEND", name, value[offset : offset + STRING_BYTES])
+        yield make_request("APPEND", key, value[offset : offset + STRING_BYTES])
 
 
 def _restore_command(
-    collection_type: type[Collection], name: bytes, expires_at_ms: int, strings: Iterable[bytes]
+    collection_type: type[Collection], key: bytes, expires_at_ms: int, strings: Iterable[bytes]
 ) -> Request:
-    """Build a RESTORE that replaces the key `name` with a collection made of `strings`."""
+    """Build a RESTORE that replaces `key` with a collection made of `strings`."""
     return make_request(
         "RESTORE",
-        name,
+        key,
         expires_at_ms,
         dump_strings(collection_type.code, strings),
         "REPLACE",
@@ -158,7 +158,7 @@ def _restore_command(
 
 def _collection_commands(
     collection_type: type[Collection],
-    name: bytes,
+    key: bytes,
     expires_at_ms: int,
     chunks: Iterator[Sequence[bytes]],
 ) -> Iterator[Request]:
@@ -167,19 +167,19 @@ def _collection_commands(
     Each chunk is a flat list of strings. In a sorted set, members alternate with their scores,
     which `SCORE` unpacks from binary. An `ExpiringHash` is a hash whose fields have TTLs.
     """
-    yield _restore_command(collection_type, name, expires_at_ms, next(chunks))
+    yield _restore_command(collection_type, key, expires_at_ms, next(chunks))
     for chunk in chunks:
         if collection_type is ExpiringHash:
-            yield from _expiring_field_commands(name, chunk)
+            yield from _expiring_field_commands(key, chunk)
             continue
         strings = list(chunk)
         if collection_type is SortedSet:  # ZADD takes the score first, as text
             scores = [repr(score).encode() for (score,) in map(SCORE.unpack, chunk[1::2])]
             strings = list(chain.from_iterable(zip(scores, chunk[::2], strict=True)))
-        yield make_request(_APPEND_COMMANDS[collection_type], name, *strings)
+        yield make_request(_APPEND_COMMANDS[collection_type], key, *strings)
 
 
-def _expiring_field_commands(name: bytes, strings: Sequence[bytes]) -> Iterator[Request]:
+def _expiring_field_commands(key: bytes, strings: Sequence[bytes]) -> Iterator[Request]:
     """Yield one HSETEX per expiry time, from a flat list of (field, value, expiry) triples."""
     fields_by_expiry: dict[bytes, list[bytes]] = {}
     for field, value, expiry in zip(strings[::3], strings[1::3], strings[2::3], strict=True):
@@ -187,13 +187,13 @@ def _expiring_field_commands(name: bytes, strings: Sequence[bytes]) -> Iterator[
     for expiry, fields_and_values in fields_by_expiry.items():
         options = ("PXAT", expiry) if expiry else ()
         yield make_request(
-            "HSETEX", name, *options, "FIELDS", len(fields_and_values) // 2, *fields_and_values
+            "HSETEX", key, *options, "FIELDS", len(fields_and_values) // 2, *fields_and_values
         )
 
 
 def _stream_commands(
     collection_type: type[Collection],
-    name: bytes,
+    key: bytes,
     expires_at_ms: int,
     chunks: Iterator[Sequence[bytes]],
 ) -> Iterator[Request]:
@@ -208,7 +208,7 @@ def _stream_commands(
     first_entries: list[bytes] = []
     metadata: list[bytes] = []  # starts with the part that has the counters
     size_bytes = 0
-    with TemporaryFile() as other_entries:
+    with TemporaryFile() as remaining_entries_file:
         for part in chain.from_iterable(chunks):
             if not part.startswith(_STREAM_ENTRY_PREFIX):
                 metadata.append(part)
@@ -217,22 +217,22 @@ def _stream_commands(
                 size_bytes += len(part)
             else:
                 record = part.removeprefix(_STREAM_ENTRY_PREFIX)
-                other_entries.write(len(record).to_bytes(_LENGTH_BYTES, "big") + record)
-        if not other_entries.tell():
-            yield _restore_command(collection_type, name, expires_at_ms, first_entries + metadata)
+                remaining_entries_file.write(len(record).to_bytes(_LENGTH_BYTES, "big") + record)
+        if not remaining_entries_file.tell():
+            yield _restore_command(collection_type, key, expires_at_ms, first_entries + metadata)
             return
         last_id = first_entries[-1].removeprefix(_STREAM_ENTRY_PREFIX)[:ID_BYTES]
         provisional_counters = encode_state_part(last_id, FIRST_ID, len(first_entries))
         yield _restore_command(
-            collection_type, name, 0, [*first_entries, provisional_counters, *metadata[1:]]
+            collection_type, key, 0, [*first_entries, provisional_counters, *metadata[1:]]
         )
-        other_entries.seek(0)
-        while length := other_entries.read(_LENGTH_BYTES):
-            record = other_entries.read(int.from_bytes(length, "big"))
-            yield make_request("XADD", name, format_id(record), *decode_entry_fields(record))
+        remaining_entries_file.seek(0)
+        while encoded_length := remaining_entries_file.read(_LENGTH_BYTES):
+            record = remaining_entries_file.read(int.from_bytes(encoded_length, "big"))
+            yield make_request("XADD", key, format_id(record), *decode_entry_fields(record))
     counters = Stream()
     counters.load(metadata[:1])
     yield make_request(
-        *("XSETID", name, format_id(counters.last_id), "ENTRIESADDED", counters.added_count),
+        *("XSETID", key, format_id(counters.last_id), "ENTRIESADDED", counters.added_count),
         *("MAXDELETEDID", format_id(counters.max_deleted_id)),
     )

@@ -187,7 +187,7 @@ class LiveImport:
             copy_settings(client, self._target, self._report)
 
     def _copy_dumps(self) -> None:
-        """Verify each source's RDB snapshot, then replace the cluster's keys.
+        """Verify each source's RDB snapshot (dump), then replace the cluster's keys by its keys.
 
         `pause_expiry` is called repeatedly, because the pause ends unless it is renewed.
         """
@@ -213,8 +213,8 @@ class LiveImport:
         """
         with self._sources[0].server.connect() as client:
             copied_users = copy_users(client, self._target, self._report)
-        for name in sorted(self._copied_users - copied_users):
-            self._target.configure("ACL", "DELUSER", name)
+        for user_name in sorted(self._copied_users - copied_users):
+            self._target.configure("ACL", "DELUSER", user_name)
         self._copied_users = copied_users
 
     # --- replication streams -------------------------------------------------------------
@@ -246,7 +246,7 @@ class LiveImport:
                     ]
                 started_at = time.monotonic()
                 try:
-                    self._hand_writes_to_cluster(masters)
+                    self._move_writes_to_cluster(masters)
                 except BaseException:
                     for master in masters:
                         master.resume_writes()
@@ -293,7 +293,7 @@ class LiveImport:
         )
         return False
 
-    def _hand_writes_to_cluster(self, masters: Sequence[Master]) -> None:
+    def _move_writes_to_cluster(self, masters: Sequence[Master]) -> None:
         """Move the write traffic from the Redis masters to the cluster, without losing a write.
 
         Pause the masters, apply their last writes, make them reject writes, and resume key expiry
@@ -385,6 +385,7 @@ def _listen_for_switch_request() -> Iterator[Event]:
     switch_requested = Event()
 
     def read_stdin() -> None:
+        """Set the event for each line on standard input, until that is closed."""
         with suppress(ValueError, OSError):  # standard input may be closed
             while sys.stdin.readline():
                 switch_requested.set()

@@ -52,27 +52,27 @@ def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> boo
 
 
 def _find_unsupported(
-    item: FileItem, stream: WriteStream
+    item: FileItem, aof_translator: WriteStream
 ) -> Iterator[tuple[bytes, int | None, str]]:
     """Yield (key, database, reason) for each part of `item` that Leto cannot import.
 
-    An item that is a tuple is an AOF command; `stream` tracks the database that it applies to. The
-    command is only checked, so it is translated with a dummy timestamp of 0.
+    An item that is a tuple is an AOF command; `aof_translator` tracks the database that it applies
+    to. The command is only checked, so it is translated with a dummy timestamp of 0.
     `DATABASE_TOO_HIGH_REASON` is the reason for a database number that is too high for Leto.
     """
     match item:
         case Unsupported():
             yield item.name, item.database, item.reason
         case StringBatch() if item.database >= DATABASE_COUNT:
-            for name in item.keys_and_values[::2]:
-                yield name, item.database, DATABASE_TOO_HIGH_REASON
+            for key in item.keys_and_values[::2]:
+                yield key, item.database, DATABASE_TOO_HIGH_REASON
         case Key() if item.database >= DATABASE_COUNT:
             yield item.name, item.database, DATABASE_TOO_HIGH_REASON
         case tuple():
-            for write in stream.translate(item, 0):
-                reason = _check_write(write, stream.database)
+            for write in aof_translator.translate(item, 0):
+                reason = _check_write(write, aof_translator.database)
                 if reason is not None:
-                    yield write[1] if len(write) > 1 else write[0], stream.database, reason
+                    yield write[1] if len(write) > 1 else write[0], aof_translator.database, reason
 
 
 def _check_write(write: Request, database: int) -> str | None:

@@ -198,18 +198,18 @@ class ReplicationLink:
         last_received_at = acknowledged_at = time.monotonic()
         while not self._is_closing.is_set():
             with suppress(TimeoutError):
-                data = client.socket.recv(_RECV_BYTES)
-                if not data:
+                received = client.socket.recv(_RECV_BYTES)
+                if not received:
                     raise Unreachable("the server closed the connection")
                 last_received_at = time.monotonic()
                 if dump_delimiter is not None:
-                    dump, data = dump_delimiter.split(data)
+                    dump, received = dump_delimiter.split(received)
                     self._spool.write(dump)
                     dump_delimiter = None if dump_delimiter.is_reached else dump_delimiter
                     self._has_received_snapshot = dump_delimiter is None
-                if data:
-                    self._received_bytes += len(data)
-                    self._spool.write(data)
+                if received:
+                    self._received_bytes += len(received)
+                    self._spool.write(received)
                     self._retry_count = 0
             now = time.monotonic()
             if now - acknowledged_at > _ACK_INTERVAL_S:
@@ -229,13 +229,14 @@ class _LengthDelimiter:
 
     @property
     def is_reached(self) -> bool:
+        """True once the whole RDB data has been received."""
         return not self.remaining_bytes
 
-    def split(self, data: bytes) -> tuple[bytes, bytes]:
+    def split(self, received: bytes) -> tuple[bytes, bytes]:
         """Split received bytes into the part that belongs to the RDB data and the part after it."""
-        dump = data[: self.remaining_bytes]
-        self.remaining_bytes -= len(dump)
-        return dump, data[len(dump) :]
+        rdb_part = received[: self.remaining_bytes]
+        self.remaining_bytes -= len(rdb_part)
+        return rdb_part, received[len(rdb_part) :]
 
 
 @attrs.define
@@ -246,17 +247,20 @@ class _MarkerDelimiter:
     is_reached: bool = False
     _buffered: bytes = b""  # held back because it may be the start of the marker
 
-    def split(self, data: bytes) -> tuple[bytes, bytes]:
+    def split(self, received: bytes) -> tuple[bytes, bytes]:
         """Split received bytes into the part that is certainly RDB data and the part after it.
 
         Until the marker is found, the last bytes are held back, because they may be its beginning.
         """
-        data = self._buffered + data
-        dump, separator, rest = data.partition(self.marker)
+        received = self._buffered + received
+        rdb_part, separator, rest = received.partition(self.marker)
         self.is_reached = bool(separator)
         if not separator:
-            dump, self._buffered = data[: 1 - len(self.marker)], data[1 - len(self.marker) :]
-        return dump, rest
+            rdb_part, self._buffered = (
+                received[: 1 - len(self.marker)],
+                received[1 - len(self.marker) :],
+            )
+        return rdb_part, rest
 
 
 def _parse_dump_delimiter(line: str) -> _LengthDelimiter | _MarkerDelimiter:

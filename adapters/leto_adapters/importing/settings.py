@@ -101,10 +101,13 @@ def _print_uncopied_settings(settings: Mapping[str, str], target: Target, report
         )
 
 
-def _recommend_standalone(condition: str, target: Target, report: Report) -> None:
-    """Recommend the flag `-standalone`, unless the cluster already runs with it."""
+def _recommend_standalone(sentence_start: str, target: Target, report: Report) -> None:
+    """Recommend the flag `-standalone`, unless the cluster already runs with it.
+
+    `sentence_start` is the beginning of the message, which says when the advice applies.
+    """
     if not target.looks_standalone:
         report.print_message(
-            f"{condition} start every node with -standalone yes: otherwise programs that detect"
+            f"{sentence_start} start every node with -standalone yes: otherwise programs that detect"
             " clusters may look for their data under other key names"
         )

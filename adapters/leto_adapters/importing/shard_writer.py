@@ -214,6 +214,7 @@ class ShardWriter:
         raise Failed(f"{self._client.address} answers: {reason}{hint}")
 
     def _reconnect_to_leader(self) -> None:
+        """Close the current connection, and connect to the shard's leader."""
         self._client.close()
         self._client = self._find_leader()
 

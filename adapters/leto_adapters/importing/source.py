@@ -115,8 +115,8 @@ class SourceServer:
             target.flush()
         self.link.applied_offset = self.offset
 
-    def _feed(self, data: bytes) -> None:
+    def _feed(self, chunk: bytes) -> None:
         """Pass bytes of the command stream to the parser, and count them for `offset`."""
-        if data:
-            self._parser.feed(data)
-            self._read_bytes += len(data)
+        if chunk:
+            self._parser.feed(chunk)
+            self._read_bytes += len(chunk)

@@ -25,6 +25,7 @@ class Spool:
     """A file-backed byte queue with one writer thread and one reader thread."""
 
     def __init__(self) -> None:
+        """Create an empty temporary file, and the condition that guards the queue's state."""
         self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - closed by `close`
         self._state_changed = Condition()
         self._written_bytes = self._read_bytes = 0  # offsets in the current file
@@ -39,15 +40,15 @@ class Spool:
 
     # Called by the writer thread.
 
-    def write(self, data: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         """Append bytes, record their arrival time, and wake the reader.
 
         `_arrival_times` holds (end offset, Unix time) pairs, from which the reader computes its
         lag. Writes in quick succession share one pair.
         """
         with self._state_changed:
-            os.pwrite(self._file.fileno(), data, self._written_bytes)
-            self._written_bytes += len(data)
+            os.pwrite(self._file.fileno(), chunk, self._written_bytes)
+            self._written_bytes += len(chunk)
             now = time.time()
             if not self._arrival_times or now - self._arrival_times[-1][1] > _TIMESTAMP_INTERVAL_S:
                 self._arrival_times.append((self._written_bytes, now))
@@ -86,13 +87,13 @@ class Spool:
             if self._reset_reason:
                 reason, self._reset_reason = self._reset_reason, ""
                 raise FullResyncNeeded(reason)
-            data = os.pread(self._file.fileno(), CHUNK_BYTES, self._read_bytes)
-            self._read_bytes += len(data)
+            chunk = os.pread(self._file.fileno(), CHUNK_BYTES, self._read_bytes)
+            self._read_bytes += len(chunk)
             while len(self._arrival_times) > 1 and self._arrival_times[0][0] <= self._read_bytes:
                 self._arrival_times.popleft()
             if self._read_bytes == self._written_bytes and not self.retains_read_data:
                 self._truncate()
-            return data
+            return chunk
 
     def rewind(self) -> None:
         """Restart reading at the first byte, and stop retaining data that has been read."""

@@ -31,7 +31,8 @@ def read_stream_parts(
 ) -> Iterator[list[bytes]]:
     """Yield a stream's entries, counters and consumer groups, given its XINFO STREAM reply.
 
-    Redis before 7.0 does not report all counters. Remembered idempotent ids are not read.
+    Each is encoded as a *part*, a record of Leto's serialization of streams. Redis before 7.0 does
+    not report all counters. For idempotent producers (XADD IDMP), only the settings are read.
     """
     last_id = read_id(as_bytes(stream_info[b"last-generated-id"]))
     end = format_id(last_id)  # later entries would contradict the counters
@@ -59,7 +60,11 @@ def read_stream_parts(
 def _read_group_parts(
     client: Client, key: bytes, group_info: Mapping[bytes, Reply]
 ) -> Iterator[bytes]:
-    """Yield a consumer group, its consumers and its pending entries, given its XINFO reply."""
+    """Yield a consumer group, its consumers and its pending entries, given its XINFO reply.
+
+    Each is encoded as a *part*, a record of Leto's serialization of streams. `UNKNOWN` is the
+    number that stands for a missing counter or time.
+    """
     group_name, entries_read = as_bytes(group_info[b"name"]), group_info.get(b"entries-read")
     yield encode_group_part(
         group_name,

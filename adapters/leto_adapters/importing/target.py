@@ -83,12 +83,15 @@ class Target:
         if slot == NO_SLOT:
             self._write_to_all_shards(database, label, request)
         elif slot == SEVERAL_SLOTS:
-            for key, part in _split_by_key(request) or [(label, request)]:
-                self._shard_of(slot_of_first_key(part)).write(database, key, part)
+            for key, single_key_request in _split_by_key(request) or [(label, request)]:
+                self._shard_of(slot_of_first_key(single_key_request)).write(
+                    database, key, single_key_request
+                )
         else:
             self._shard_of(slot).write(database, label, request)
 
     def _shard_of(self, slot: int) -> ShardWriter:
+        """Return the writer for the shard that owns a hash slot."""
         return self._shards[bisect_right(self._first_slots, slot) - 1]
 
     def _write_to_all_shards(self, database: int, label: bytes, request: Request) -> None:
@@ -103,7 +106,7 @@ class Target:
 
         Libraries belong to the whole cluster, so their changes cannot use one shard's session.
         """
-        error = self.configure(*_make_repeatable(request))
+        error = self.configure(*_make_idempotent(request))
         if error is not None and error.message != _LIBRARY_ALREADY_DELETED:
             self._on_skipped(label, None, error.message)
 
@@ -153,7 +156,7 @@ def _find_shards(
     return {info["slots"]: [node_address], **addresses_by_slots}
 
 
-def _make_repeatable(request: Request) -> Request:
+def _make_idempotent(request: Request) -> Request:
     """Add REPLACE to a FUNCTION LOAD or RESTORE that would fail if its libraries already exist."""
     match [arg.upper() for arg in request[1:]]:
         case [b"LOAD", _]:

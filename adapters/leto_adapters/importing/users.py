@@ -28,14 +28,14 @@ def copy_users(client: Client, target: Target, report: Report) -> set[bytes]:
         return set()
     copied_names: set[bytes] = set()
     for line in as_strings(acl_list):
-        _, name, *rules = line.split(b" ")
-        if name == _DEFAULT:
+        _, user_name, *rules = line.split(b" ")
+        if user_name == _DEFAULT:
             continue
-        error = target.configure("ACL", "SETUSER", name, "reset", *rules)
+        error = target.configure("ACL", "SETUSER", user_name, "reset", *rules)
         if error is None:
-            copied_names.add(name)
+            copied_names.add(user_name)
         else:
             is_limited = _DATABASE_RULE.search(line)
             reason = "Leto cannot limit a user to some databases" if is_limited else error.message
-            report.record_skipped(b"user " + name, None, reason)
+            report.record_skipped(b"user " + user_name, None, reason)
     return copied_names

@@ -55,17 +55,17 @@ class WriteStream:
         Raises:
             Failed: A SELECT is malformed, so the database of the later writes is unknown.
         """
-        name = request[0].upper()
-        if name == b"SELECT":
+        command_name = request[0].upper()
+        if command_name == b"SELECT":
             self.database = _selected_database(request)
             return []
-        if name in _IGNORED_COMMANDS or name.startswith(_ANNOTATION):
+        if command_name in _IGNORED_COMMANDS or command_name.startswith(_ANNOTATION):
             return []
-        if name == b"XADD":
+        if command_name == b"XADD":
             return [write for write in split_off_producer(request) if write]
-        if name == b"RESTORE-ASKING":  # a key that has migrated within a Redis Cluster
+        if command_name == b"RESTORE-ASKING":  # a key that has migrated within a Redis Cluster
             return self.translate((b"RESTORE", *request[1:]), sent_ms)
-        rewrite = _EXPIRY_REWRITERS.get(name)
+        rewrite = _EXPIRY_REWRITERS.get(command_name)
         if rewrite is None or isinstance(command_for(request), ErrorReply):
             return [request]
         return [rewrite(request, sent_ms)]

@@ -49,46 +49,47 @@ class Caller:
 
     def submit(
         self,
-        name: str,
+        command_name: str,
         arguments: tuple[object, ...] | None,
-        named: Mapping[str, object],
-        call: str | None = None,
+        keyword_arguments: Mapping[str, object],
+        idempotency_key: str | None = None,
     ) -> Coroutine[Any, Any, Any]:
         """Return a coroutine that replicates a command and returns its result.
 
-        See `submit_with_index` for the arguments.
+        If `arguments` is None, it looks up the outcome of the earlier call with `idempotency_key`.
         """
-        self._check_callable(name)
-        send_request = self._build_request(name, arguments, named, call)
-        return _with_name(name, self._await_result(name, send_request))
+        self._check_callable(command_name)
+        send_request = self._build_request(
+            command_name, arguments, keyword_arguments, idempotency_key
+        )
+        return _with_name(command_name, self._await_result(command_name, send_request))
 
     def submit_with_index(
         self,
-        name: str,
+        command_name: str,
         arguments: tuple[object, ...] | None,
-        named: Mapping[str, object],
-        call: str | None = None,
+        keyword_arguments: Mapping[str, object],
+        idempotency_key: str | None = None,
     ) -> Coroutine[Any, Any, tuple[Any, int]]:
         """Return a coroutine that replicates a command, and returns its result and log index.
 
-        Commands cannot be nested. A call is nested if it comes from the node's event loop
-        (`is_here`) while a command is being applied.
-
         Args:
-            name: The command's name.
+            command_name: The command's name.
             arguments: Its positional arguments, or None to look up the outcome of the earlier call
-                with the idempotency key `call`.
-            named: Its keyword arguments.
-            call: An idempotency key for this call, if any.
+                with the same `idempotency_key`.
+            keyword_arguments: Its keyword arguments.
+            idempotency_key: A key under which the call is applied at most once, if any.
 
         Raises:
             TypeError: The arguments do not fit the command, or another command is being applied.
             NotPlain: An argument cannot be encoded.
         """
-        self._check_callable(name)
+        self._check_callable(command_name)
         self.check_indexes_known()
-        send_request = self._build_request(name, arguments, named, call)
-        return _with_name(name, self._await_result_and_index(name, send_request))
+        send_request = self._build_request(
+            command_name, arguments, keyword_arguments, idempotency_key
+        )
+        return _with_name(command_name, self._await_result_and_index(command_name, send_request))
 
     def check_indexes_known(self) -> None:
         """Raise `Refused` if this process does not learn the log indexes of the calls."""
@@ -97,17 +98,21 @@ class Caller:
                 "log indexes are unknown: the shared node runs an earlier release of Leto"
             )
 
-    def _check_callable(self, name: str) -> None:
-        """Raise an error if the calling code is in a forked process, or in another command."""
+    def _check_callable(self, command_name: str) -> None:
+        """Raise an error if the calling code is in a forked process, or in another command.
+
+        Commands cannot be nested. A call is nested if it comes from the node's own event loop
+        (`is_here`) while a command is being applied.
+        """
         self.node.check_process()
         if self.machine.is_executing and self.node.is_here:
             raise TypeError(
-                f"{name} is a command, and one is at work: let both share a plain method"
+                f"{command_name} is a command, and another one is running: let both share a plain method"
             )
 
     def _build_request(
         self,
-        name: str,
+        command_name: str,
         arguments: tuple[object, ...] | None,
         keyword_arguments: Mapping[str, object],
         idempotency_key: str | None,
@@ -120,27 +125,29 @@ class Caller:
         """
         if idempotency_key is not None:
             idempotency_key = (
-                f"{name} {idempotency_key}"  # idempotency keys are scoped to their command
+                f"{command_name} {idempotency_key}"  # idempotency keys are scoped to their command
             )
         if arguments is None:
             assert idempotency_key is not None, "looking up an outcome requires its key"
             return lambda on_result: self._calls.settle(idempotency_key, on_result)
-        encoded_call = self._commands.build_call(name, arguments, keyword_arguments)
+        encoded_call = self._commands.build_call(command_name, arguments, keyword_arguments)
         if idempotency_key is not None:
             return lambda on_result: self._calls.call_by_name(
                 idempotency_key, encoded_call, on_result
             )
         return lambda on_result: self._calls.call(encoded_call, on_result)
 
-    async def _await_result(self, name: str, send_request: Callable[[ResultCallback], None]) -> Any:  # noqa: ANN401 - any result
-        """Submit a call of the command `name`, and decode its result."""
-        result, _ = await self._await_result_and_index(name, send_request)
+    async def _await_result(
+        self, command_name: str, send_request: Callable[[ResultCallback], None]
+    ) -> Any:  # noqa: ANN401 - any result
+        """Submit a call with `send_request`, and return its decoded result."""
+        result, _ = await self._await_result_and_index(command_name, send_request)
         return result
 
     async def _await_result_and_index(
-        self, name: str, send_request: Callable[[ResultCallback], None]
+        self, command_name: str, send_request: Callable[[ResultCallback], None]
     ) -> tuple[Any, int]:
-        """Submit a call of the command `name`, and return its decoded result and its log index.
+        """Submit a call with `send_request`, and return its decoded result and its log index.
 
         A call may need to know which version of the user's commands each other node runs. Just
         after the start, that is unknown (`PeerVersionUnknown`), so retry briefly.
@@ -148,7 +155,10 @@ class Caller:
         index = 0
 
         def send_and_await_commit(on_result: ResultCallback) -> None:
+            """Send the call, and pass its result on once the state machine has committed it."""
+
             def on_applied(result: bytes | NotDone) -> None:
+                """Record the call's log index, and defer the result until the machine's commit."""
                 nonlocal index
                 index, _ = self.machine.change_log.executed  # the call's entry is being applied
                 self.machine.call_when_committed(lambda: on_result(result))
@@ -159,7 +169,7 @@ class Caller:
         while True:
             try:
                 response = await self.node.submit(send_and_await_commit)
-                return self._commands.decode_result(name, response), index
+                return self._commands.decode_result(command_name, response), index
             except PeerVersionUnknown:
                 if asyncio.get_running_loop().time() > deadline:
                     raise
@@ -176,7 +186,9 @@ class Caller:
         write triggers that.
         """
         machine = self.machine
-        if machine.command_level < PROGRAMS_LEVEL if machine.version else is_leader:
+        is_log_new = not machine.version  # no version of the program has been logged yet
+        needs_write = is_leader if is_log_new else machine.command_level < PROGRAMS_LEVEL
+        if needs_write:
             await self.node.submit(self._calls.announce_version)
 
     async def read(
@@ -218,7 +230,9 @@ class Caller:
             await self.node.wait_for_change()
 
 
-def _with_name(name: str, call: Coroutine[Any, Any, ResultT]) -> Coroutine[Any, Any, ResultT]:
+def _with_name(
+    command_name: str, coroutine: Coroutine[Any, Any, ResultT]
+) -> Coroutine[Any, Any, ResultT]:
     """Give a coroutine its command's name, which Python shows if it "was never awaited"."""
-    cast("CoroutineType[Any, Any, Any]", call).__qualname__ = name
-    return call
+    cast("CoroutineType[Any, Any, Any]", coroutine).__qualname__ = command_name
+    return coroutine

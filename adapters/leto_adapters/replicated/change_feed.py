@@ -12,7 +12,7 @@ from leto.server.program.change_log import END_OF_ENTRY, Position
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.threads import Asynchronous
 
-_CALLS_PER_STEP: Final = 50  # after so many, a consumer lets the node use the event loop
+_CALLS_BETWEEN_YIELDS: Final = 50  # after so many, a consumer lets the node use the event loop
 
 
 @attrs.frozen(kw_only=True)
@@ -53,9 +53,12 @@ class ChangeFeed(Asynchronous):
     position: tuple[int, int]
 
     def __init__(self, caller: Caller, after: object) -> None:
-        """Start after an index or position, or after the last change if `after` is None."""
+        """Start after an index or position, or after the last change if `after` is None.
+
+        `caller` links the replicated object to its node.
+        """
         self._caller = caller
-        self._calls_this_step = 0
+        self._calls_since_yield = 0
         caller.check_indexes_known()
         self.position = (
             caller.machine.change_log.committed if after is None else _to_position(after)
@@ -65,15 +68,19 @@ class ChangeFeed(Asynchronous):
         return self
 
     async def __anext__(self) -> Change:
+        """Wait for the next command that was applied without an error, and return it decoded.
+
+        This runs in the node's event loop (`is_here`), and yields to that loop at intervals.
+        """
         node = self._caller.node
         node.check_process()
         if not node.is_here:
             return await node.run_in_node_loop(self.__anext__())
         codec = self._caller.machine.commands
         while True:
-            self._calls_this_step += 1
-            if self._calls_this_step >= _CALLS_PER_STEP:
-                self._calls_this_step = 0
+            self._calls_since_yield += 1
+            if self._calls_since_yield >= _CALLS_BETWEEN_YIELDS:
+                self._calls_since_yield = 0
                 await asyncio.sleep(0)
             record = self._caller.machine.change_log.first_after(self.position)
             if record is None:
@@ -92,7 +99,11 @@ class ChangeFeed(Asynchronous):
 
 
 def _to_position(after: object) -> Position:
-    """Convert a log index or a pair, which may have been through JSON, to a position."""
+    """Convert a log index or a pair, which may have been through JSON, to a feed position.
+
+    A position is a log index and the number of a call within that entry. `END_OF_ENTRY` is a call
+    number after all real ones.
+    """
     match after:
         case int(index) if index >= 0:
             return index, END_OF_ENTRY

@@ -1,8 +1,11 @@
-"""The adapter between the log and a program's `DiskMachine`.
+"""The adapter between the log and a program's `DiskMachine`, a state machine with its own files.
 
-It deduplicates calls, and saves Leto's notes with each commit (`leto.server.program.notes`). It
-implements `leto.server.log.machine_files.MachineFiles` with one background thread, which runs the
-machine's slow methods in the order of their requests.
+With each commit, that machine also stores Leto's *notes*: rows with the applied index, the client
+sessions and the results of recent calls.
+
+The adapter deduplicates calls with those notes (`leto.server.program.notes`). It implements
+`leto.server.log.machine_files.MachineFiles` with one background thread, which runs the machine's
+slow methods in the order of their requests.
 
 Invariants:
     1. The machine is frozen only between transactions, so the notes in a copy match its data.
@@ -72,7 +75,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._data_path = data_path.absolute()
         self._comparable_part = comparable_part
         self._directory = MachineDirectory(self._data_path)
-        self._forget_notes()
+        self._reset_notes()
         self._restart_count = 0  # how often the server has been restarted for a repair
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="leto-machine")
         self._is_open = False
@@ -80,8 +83,8 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._after_commit: list[Callable[[], None]] | None = None
         self._backup_numbers = itertools.count(1)
 
-    def _forget_notes(self) -> None:
-        """Continue with the notes of a new machine."""
+    def _reset_notes(self) -> None:
+        """Reset the notes, the log time and the result checksum to those of an empty machine."""
         self._notes = Notes()
         self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
         self.stamp_ms = 0
@@ -158,7 +161,8 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """Close the machine once its thread is idle, and return a future for that."""
 
         async def close_when_idle() -> None:
-            await asyncio.wrap_future(self._thread.submit(bool))
+            """Wait for the background thread's queued work, then stop it and close the machine."""
+            await asyncio.wrap_future(self._thread.submit(_do_nothing))
             self._thread.shutdown()
             if self._is_open:
                 self._machine.close()
@@ -168,31 +172,39 @@ class DiskAdapter(SessionMachine, MachineFiles):
     # --- repair --------------------------------------------------------------------------
 
     def save_first_state(self) -> None:
-        """Save nothing, because `set_aside` empties the machine."""
+        """Do nothing: a repair needs no copy of the initial state, since `set_aside` empties it."""
 
     def return_to_first_state(self) -> None:
-        """Drop all callbacks of a server that has stopped; the next one calls `set_aside`."""
+        """Prepare for a repair: drop the callbacks of the server that has stopped.
+
+        The next server calls `set_aside`, which returns the machine itself to its empty state.
+        """
         self._restart_count += 1
         self._after_commit = None
         self.result_checksum = ResultChecksum()
 
     def set_aside(self, on_emptied: Callable[[], None]) -> None:
-        """Close the machine once its thread is idle, keep its files, and open it empty."""
+        """Move the machine's damaged files aside for a repair, and open it again empty.
+
+        This waits for the background thread's queued work, and calls `on_emptied` at the end.
+        """
 
         def reopen(_result: object) -> None:
+            """Close the machine, rename its directory, and set it up again without data."""
             self._is_open = False
             self._machine.close()
             self._directory.set_aside()
-            self._forget_notes()
+            self._reset_notes()
             self._open_empty()
             self._machine.commit(self._notes.take_changes(NotesHeader()))
             self.sync(finish_setup)
 
         def finish_setup() -> None:
+            """Mark the new, synced directory as complete, and report that."""
             self._directory.finish_setup()
             on_emptied()
 
-        self._run_in_thread(bool, reopen)
+        self._run_in_thread(_do_nothing, reopen)
 
     def delete_set_aside(self) -> None:
         """Delete the files that `set_aside` has kept, in the background."""
@@ -201,7 +213,11 @@ class DiskAdapter(SessionMachine, MachineFiles):
     # --- applying the log ----------------------------------------------------------------
 
     def _apply(self, request: Request) -> Reply:
-        """Execute a request, and record which session it has changed."""
+        """Execute a request in the open transaction, and record which session it has changed.
+
+        A `CALL` request has the session id in its header. An `OPEN` request registers a session,
+        and its reply has the new id.
+        """
         if self._after_commit is None:
             self._after_commit = []
         reply = super()._apply(request)
@@ -248,11 +264,12 @@ class DiskAdapter(SessionMachine, MachineFiles):
         write_frozen, path = self._machine.freeze(), self._data_path / file
 
         def write_durably() -> Callable[[], None]:
+            """Write and sync the copy; return a function that reports success or failure."""
             try:
                 write_frozen(path)
                 with path.open("rb") as copy:
                     sync_descriptor(copy.fileno())
-                return partial(on_written, *_measure(path))
+                return partial(on_written, *_size_and_checksum(path))
             except Exception as error:  # noqa: BLE001 - the machine's own files are intact
                 path.unlink(missing_ok=True)
                 return partial(on_failed, f"{type(error).__name__}: {error}")
@@ -270,11 +287,13 @@ class DiskAdapter(SessionMachine, MachineFiles):
         path = self._data_path / file
 
         def verify_and_install() -> dict[bytes, bytes] | None:
-            if _measure(path) != (snapshot.size_bytes, snapshot.checksum):
+            """Install the file and return its notes, or None if its size or checksum is wrong."""
+            if _size_and_checksum(path) != (snapshot.size_bytes, snapshot.checksum):
                 return None
             return dict(self._machine.install(path))
 
         def adopt_notes(rows: dict[bytes, bytes] | None) -> None:
+            """Continue from the installed snapshot's notes, or report a damaged file (None)."""
             if rows is None:
                 on_damaged()
                 return
@@ -294,13 +313,15 @@ class DiskAdapter(SessionMachine, MachineFiles):
     def _run_in_thread(
         self, work: Callable[[], ResultT], on_done: Callable[[ResultT], None]
     ) -> None:
-        """Run `work` in the machine's thread, and pass its result to `on_done` during a turn.
+        """Run `work` in the machine's thread, and pass its result to `on_done` in the event loop.
 
-        An exception is raised in that turn instead, which stops the node.
+        `on_done` runs in the node's next turn (round of event processing). An exception from `work`
+        is raised there instead, which stops the node.
         """
         loop, restart_count = asyncio.get_running_loop(), self._restart_count
 
         def report(finished: Future[ResultT]) -> None:
+            """Deliver the result, unless the server that requested the work has been replaced."""
             if restart_count == self._restart_count:
                 on_done(finished.result())
 
@@ -320,6 +341,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         opened_copy: Future[int] = Future()  # its descriptor
 
         def write_and_open(write_frozen: Callable[[Path], None]) -> None:
+            """Write the copy, open and unlink it, and put its descriptor into `opened_copy`."""
             try:
                 write_frozen(path)
                 descriptor = os.open(path, os.O_RDONLY)
@@ -330,6 +352,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
                 path.unlink(missing_ok=True)
 
         def start_copy() -> None:
+            """Freeze the machine's state now, and write it in the background thread."""
             self._thread.submit(write_and_open, self._machine.freeze())
 
         self.call_when_committed(start_copy)
@@ -348,7 +371,11 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self.begin_restore()
 
 
-def _measure(path: Path) -> tuple[int, int]:
+def _do_nothing() -> None:
+    """Serve as a last task for a thread, whose end shows that all earlier tasks have ended."""
+
+
+def _size_and_checksum(path: Path) -> tuple[int, int]:
     """Return the size and the CRC-32 of a file."""
     checksum = 0
     with path.open("rb") as file:
@@ -370,5 +397,6 @@ def _read_when_written(opened_copy: Future[int]) -> Iterator[bytes]:
 
 
 def _close_if_opened(opened_copy: Future[int]) -> None:
+    """Close the descriptor of a backup's temporary copy, unless writing the copy failed."""
     if opened_copy.exception() is None:
         close_deleted_file(opened_copy.result())

@@ -24,12 +24,15 @@ class BytesCodec:
         return Call(name, self.version, b"%b" % (command,))
 
     def decode_result(self, _name: str, response: bytes) -> bytes:
+        """Return the result unchanged."""
         return response
 
     def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
+        """Describe a call for the change feed, as the method `apply` with its one argument."""
         return "apply", {"command": body}
 
     def is_failure(self, _response: bytes) -> bool:
+        """Return False: Leto cannot tell from a result's bytes whether the command failed."""
         return False
 
 

@@ -98,10 +98,10 @@ async def read_frames(reader: asyncio.StreamReader) -> AsyncGenerator[tuple[byte
             yield frame[:1], frame[1:]
 
 
-def decode_requests(data: bytes) -> Sequence[Request]:
+def decode_requests(encoded_requests: bytes) -> Sequence[Request]:
     """Decode the one or two requests of a frame."""
     parser = RequestParser()
-    parser.feed(data)
+    parser.feed(encoded_requests)
     return parser.take(2)
 
 
@@ -162,10 +162,12 @@ class WorkerConnection:
 
         def send_reply(reply: Reply) -> None:
             """Send a write's reply, marked `!` for an error, `-` for null and `=` for bytes."""
-            data = reply.message.encode() if isinstance(reply, ErrorReply) else reply
+            reply_bytes = reply.message.encode() if isinstance(reply, ErrorReply) else reply
             marker = b"!" if isinstance(reply, ErrorReply) else b"-" if reply is None else b"="
-            assert data is None or isinstance(data, bytes), "the machine answers in bytes"
-            self._send(encode_frame(b"R", request_id, marker, data or b""))
+            assert reply_bytes is None or isinstance(reply_bytes, bytes), (
+                "the machine answers in bytes"
+            )
+            self._send(encode_frame(b"R", request_id, marker, reply_bytes or b""))
 
         def send_read_outcome(outcome: Readable | NotDone) -> None:
             """Send a read barrier's result: why it was rejected, or nothing if it passed."""
@@ -214,12 +216,12 @@ class WorkerConnection:
                 self._send(encode_frame(b"C", _U64.pack(self._node.last_applied)))
                 await self._node.wait_for_change()
 
-    def _send(self, data: bytes) -> None:
+    def _send(self, frame: bytes) -> None:
         """Send a frame, or buffer it behind the snapshot; disconnect a worker that lags too far."""
         if self._buffered_frames is not None:
-            self._buffered_frames.append(data)
+            self._buffered_frames.append(frame)
         elif not self._writer.is_closing():
-            self._writer.write(data)
+            self._writer.write(frame)
             if self._writer.transport.get_write_buffer_size() > _BACKLOG_MAX_BYTES:
                 self._writer.transport.abort()
 
@@ -347,7 +349,10 @@ class RemoteNode(NodeHandle[Any]):
                 await writer.wait_closed()
 
     def _finish_restore(self, encoded_position: bytes) -> None:
-        """Install the snapshot. A node of an earlier release does not send its position."""
+        """Finish restoring the snapshot, and continue from the log position at which it was taken.
+
+        A node of an earlier release sends no position; this worker then knows no log indexes.
+        """
         self._machine.finish_restore()
         self._knows_indexes, self._last_applied = bool(encoded_position), 0
         if encoded_position:
@@ -355,7 +360,12 @@ class RemoteNode(NodeHandle[Any]):
             self._machine.change_log.restart_after((index, call_number))
 
     def _apply_request(self, payload: bytes) -> None:
-        """Apply the request of an A frame to this worker's copy of the machine."""
+        """Apply the request of an A ("applied") frame to this worker's copy of the machine.
+
+        The payload has a timestamp, the request, and then its log index, encoded as a second
+        request that earlier releases omit. A new index begins a new entry; `begin` executes the
+        request.
+        """
         (entry_timestamp_ms,) = _U64.unpack_from(payload)
         request, *index_requests = decode_requests(payload[_U64.size :])
         for (index_text,) in index_requests:
@@ -413,8 +423,14 @@ class RemoteNode(NodeHandle[Any]):
                 self._pending_reads.pop(request_id)(body.decode())
             return
         _, on_reply = self._pending_writes.pop(request_id)
-        marker, data = body[:1], body[1:]
-        on_reply(ErrorReply(data.decode()) if marker == b"!" else None if marker == b"-" else data)
+        marker, reply_bytes = body[:1], body[1:]
+        on_reply(
+            ErrorReply(reply_bytes.decode())
+            if marker == b"!"
+            else None
+            if marker == b"-"
+            else reply_bytes
+        )
 
     def _fail_pending_requests(self) -> None:
         """Fail the requests sent before reconnecting; the writes may have been applied."""

@@ -124,7 +124,11 @@ class DiskObject(ReplicatedObject):
         self.caller: Caller | None = None
 
     def comparable_part(self, response: bytes) -> bytes:
-        """Return the part of a command's encoded result that must be equal on all nodes."""
+        """Return the part of a command's encoded result that must be equal on all nodes.
+
+        Nodes compare checksums of these parts to detect divergence. By default it is the whole
+        result.
+        """
         return response
 
     @property

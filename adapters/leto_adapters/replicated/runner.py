@@ -52,6 +52,9 @@ class ServerRunner:
     async def start(self) -> asyncio.Task[Stop]:
         """Start the server, and return a task that ends when the node has finally stopped.
 
+        If the node can repair itself from its peers, first save the machine's initial state, from
+        which a repair starts again.
+
         Raises:
             CannotListen: The address cannot be bound.
         """

@@ -350,7 +350,10 @@ async def _open_disk_machine(
 
 
 def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine) -> Settings:
-    """Return settings under which the node with the cluster's initial state bootstraps it."""
+    """Return settings under which the node with the cluster's initial state bootstraps it.
+
+    The highest priority wins: a node with imported data, then the first node in `join`.
+    """
     if isinstance(server_machine, DiskAdapter) and server_machine.is_imported:
         return attrs.evolve(settings, bootstrap_priority=3)
     own_address = str(settings.advertised or settings.listen_address)
@@ -359,7 +362,7 @@ def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine)
 
 
 def _run_in_turn(runner: ServerRunner, work: Callable[[], None]) -> None:
-    """Wake the node, and run `work` in its next turn."""
+    """Wake the node with a clock event, and run `work` when it next processes its events."""
     runner.server.program.call_soon(work)
     runner.runtime.post_fact(ClockTicked())
 
@@ -367,7 +370,11 @@ def _run_in_turn(runner: ServerRunner, work: Callable[[], None]) -> None:
 def _attach_caller(
     machine: object, server_machine: ProgramMachine, node: ReplicatedNode[Any]
 ) -> Caller | None:
-    """Route the commands of a machine with sessions to the node, and return their `Caller`."""
+    """Route the commands of a machine with sessions to the node, and return their `Caller`.
+
+    `machine` is the program's object, and `server_machine` the server's wrapper around it. A plain
+    byte-level state machine has no sessions, so the result is None.
+    """
     if not isinstance(server_machine, SessionMachine):
         return None
     caller = Caller(server_machine, node, node.program)

@@ -53,12 +53,12 @@ class SqlCodec:
         self._row_factory = row_factory
 
     def build_call(
-        self, name: str, arguments: tuple[Any, ...], _keywords: Mapping[str, object]
+        self, method_name: str, arguments: tuple[Any, ...], _keywords: Mapping[str, object]
     ) -> Call:
         """Encode a call whose parameters have been through `plain_parameters`."""
-        return Call(name, self.version, encode_call(name, list(arguments), {}))
+        return Call(method_name, self.version, encode_call(method_name, list(arguments), {}))
 
-    def decode_result(self, name: str, response: bytes) -> Result | list[Result]:
+    def decode_result(self, method_name: str, response: bytes) -> Result | list[Result]:
         """Return the result of each statement of a transaction, or that of a single statement.
 
         Raises:
@@ -74,18 +74,18 @@ class SqlCodec:
             Result(rowcount=rowcount, lastrowid=lastrowid, rows=self._build_rows(columns, rows))
             for rowcount, lastrowid, columns, rows in decoded
         ]
-        return results if name == "transaction" else results[0]
+        return results if method_name == "transaction" else results[0]
 
     def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
         """Return the name of the method of `Sqlite` that was called, and its arguments by name."""
-        name, arguments = from_bytes(body)
-        if name == "transaction":
-            return name, {"statements": [tuple(statement) for statement in arguments[0]]}
+        method_name, arguments = from_bytes(body)
+        if method_name == "transaction":
+            return method_name, {"statements": [tuple(statement) for statement in arguments[0]]}
         sql, parameters = arguments
-        return name, {"sql": sql, "parameters": parameters}
+        return method_name, {"sql": sql, "parameters": parameters}
 
     def is_failure(self, response: bytes) -> bool:
-        """Return whether a response holds an error, so that its call changed nothing."""
+        """Return whether a response holds an error. Results are a list, and an error is a dict."""
         return not response.startswith(b"[")
 
     def _build_rows(self, columns: list[str], rows: list[list[object]]) -> list[Any]:

@@ -74,14 +74,17 @@ class Sqlite(DiskObject):
             sqlite3.Error: The statement has failed, and has changed nothing.
             NotDone: See `ReplicatedNode.propose`.
         """
-        arguments = self._checked(sql), plain_parameters(parameters)
+        arguments = self._validate_statement(sql), plain_parameters(parameters)
         return cast("Result", await self._submit("execute", arguments, once))
 
     async def executemany(
         self, sql: str, parameters: Iterable[Parameters], *, once: str | None = None
     ) -> Result:
         """Execute a statement for each element of `parameters`, all or nothing; see `execute`."""
-        arguments = self._checked(sql), [plain_parameters(values) for values in parameters]
+        arguments = (
+            self._validate_statement(sql),
+            [plain_parameters(values) for values in parameters],
+        )
         return cast("Result", await self._submit("executemany", arguments, once))
 
     async def transaction(
@@ -102,8 +105,12 @@ class Sqlite(DiskObject):
         """
         if isinstance(statements, str):
             raise TypeError("transaction() takes a list of statements: use executescript()")
-        pairs = ((each, ()) if isinstance(each, str) else each for each in statements)
-        checked = [(self._checked(sql), plain_parameters(values)) for sql, values in pairs]
+        pairs = (
+            (statement, ()) if isinstance(statement, str) else statement for statement in statements
+        )
+        checked = [
+            (self._validate_statement(sql), plain_parameters(values)) for sql, values in pairs
+        ]
         return cast("list[Result]", await self._submit("transaction", (checked,), once))
 
     async def executescript(self, script: str, *, once: str | None = None) -> list[Result]:
@@ -151,19 +158,23 @@ class Sqlite(DiskObject):
         """Return results whole, but only the class of an error, whose message may vary."""
         return comparable_outcome(response)
 
-    def _checked(self, sql: object) -> str:
-        """Return a statement, unless its text shows that it cannot be replicated."""
+    def _validate_statement(self, sql: object) -> str:
+        """Return `sql` unchanged, or raise if its text shows that it cannot be replicated."""
         if not isinstance(sql, str):
             raise TypeError(f"a statement must be str, not {type(sql).__name__}")
         self.node.check_process()
         check_statement(sql, enforces_foreign_keys=self._machine.enforces_foreign_keys)
         return sql
 
-    async def _submit(self, name: str, arguments: tuple[object, ...], once: str | None) -> object:
+    async def _submit(
+        self, method_name: str, arguments: tuple[object, ...], idempotency_key: str | None
+    ) -> object:
         """Replicate a call and return its result, unless the nodes' versions of SQLite differ."""
         if not self._allows_mixed_versions:
             self._check_versions()
-        result, index = await self._caller.submit_with_index(name, arguments, {}, once)
+        result, index = await self._caller.submit_with_index(
+            method_name, arguments, {}, idempotency_key
+        )
         if isinstance(result, Result):
             return attrs.evolve(result, index=index)
         return [attrs.evolve(statement_result, index=index) for statement_result in result]

@@ -53,19 +53,28 @@ class DeterministicFunctions:
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
+        """Replace the nondeterministic SQL functions of `connection`.
+
+        SQLite's own date and time functions remain available through a second connection.
+        """
         self.now_ms = 0
         self.rejection: str | None = None
         self.called_with_now: set[str] = set()
         self._builtins = sqlite3.connect(":memory:", check_same_thread=False)
-        for name, reason in _REASON_BY_FUNCTION.items():
-            connection.create_function(name, -1, partial(self._reject, f"{name}() {reason}"))
-        for name in _TIME_ARGUMENTS:
+        for function_name, reason in _REASON_BY_FUNCTION.items():
+            connection.create_function(
+                function_name, -1, partial(self._reject, f"{function_name}() {reason}")
+            )
+        for function_name in _TIME_ARGUMENTS:
             # Only a deterministic function may be used in an index.
             connection.create_function(
-                name, -1, partial(self._call_at_log_time, name), deterministic=True
+                function_name,
+                -1,
+                partial(self._call_at_log_time, function_name),
+                deterministic=True,
             )
-        for keyword, name in _FUNCTION_BY_KEYWORD.items():
-            connection.create_function(keyword, 0, partial(self._format_log_time, name))
+        for keyword, function_name in _FUNCTION_BY_KEYWORD.items():
+            connection.create_function(keyword, 0, partial(self._format_log_time, function_name))
 
     def close(self) -> None:
         """Close the connection that provides SQLite's own date and time functions."""
@@ -76,37 +85,47 @@ class DeterministicFunctions:
         self.rejection = reason
         raise ValueError(reason)
 
-    def _call_at_log_time(self, name: str, *arguments: object) -> Any:  # noqa: ANN401 - a SQL value
+    def _call_at_log_time(self, function_name: str, *arguments: object) -> Any:  # noqa: ANN401 - a SQL value
         """Call a date and time function of SQLite, with the log's time in place of 'now'."""
-        time_positions = _TIME_ARGUMENTS[name]
+        time_positions = _TIME_ARGUMENTS[function_name]
         if len(arguments) == time_positions[0]:
             arguments += ("now",)
-        replaced: list[object] = []
+        replaced_arguments: list[object] = []
         for position, argument in enumerate(arguments):
-            word = _as_word(argument)
-            if position > time_positions[-1] and word in {"localtime", "utc"}:
-                self._reject(f"the modifier '{word}' depends on each host's time zone")
-            if position in time_positions and word in {"now", "subsec", "subsecond"}:
-                self.called_with_now.add(name)
-                replaced += [self._log_time] if word == "now" else [self._log_time, word]
+            keyword = _as_keyword(argument)
+            if position > time_positions[-1] and keyword in {"localtime", "utc"}:
+                self._reject(f"the modifier '{keyword}' depends on each host's time zone")
+            if position in time_positions and keyword in {"now", "subsec", "subsecond"}:
+                self.called_with_now.add(function_name)
+                replaced_arguments += (
+                    [self._log_time] if keyword == "now" else [self._log_time, keyword]
+                )
             else:
-                replaced.append(argument)
-        return self._call_builtin(name, replaced)
+                replaced_arguments.append(argument)
+        return self._call_builtin(function_name, replaced_arguments)
 
-    def _format_log_time(self, name: str) -> Any:  # noqa: ANN401 - a SQL value
-        return self._call_builtin(name, [self._log_time])
+    def _format_log_time(self, function_name: str) -> Any:  # noqa: ANN401 - a SQL value
+        """Return the log's time as SQLite's `date`, `time` or `datetime` function formats it."""
+        return self._call_builtin(function_name, [self._log_time])
 
     @property
     def _log_time(self) -> str:
+        """The timestamp of the current log entry, as a date and time in SQLite's format."""
         return (_EPOCH + timedelta(milliseconds=self.now_ms)).isoformat(" ", "milliseconds")
 
-    def _call_builtin(self, name: str, arguments: list[object]) -> Any:  # noqa: ANN401 - a SQL value
+    def _call_builtin(self, function_name: str, arguments: list[object]) -> Any:  # noqa: ANN401 - a SQL value
+        """Call SQLite's original function, on the connection where it has not been replaced."""
         placeholders = ",".join("?" * len(arguments))
-        return self._builtins.execute(f"select {name}({placeholders})", arguments).fetchone()[0]
+        return self._builtins.execute(
+            f"select {function_name}({placeholders})", arguments
+        ).fetchone()[0]
 
 
-def _as_word(argument: object) -> str | None:
-    """Return an argument as SQLite compares it with words: in lower case, and up to any NUL."""
+def _as_keyword(argument: object) -> str | None:
+    """Return a text argument as SQLite compares it with keywords such as 'now'; else None.
+
+    That is in lower case, and up to any NUL.
+    """
     if isinstance(argument, bytes):
         argument = argument.decode("latin-1")
     return argument.partition("\0")[0].lower() if isinstance(argument, str) else None

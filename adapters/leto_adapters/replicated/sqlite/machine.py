@@ -60,8 +60,10 @@ class SqliteMachine:
     def open(self, directory: Path) -> Mapping[bytes, bytes]:
         """Open or create the database, and return its notes."""
         self._directory = directory
-        names = (_DATABASE_NAME.fullmatch(file.name) for file in directory.iterdir())
-        self._file_number = max((int(name[1]) for name in names if name), default=1)
+        name_matches = (_DATABASE_NAME.fullmatch(file.name) for file in directory.iterdir())
+        self._file_number = max(
+            (int(name_match[1]) for name_match in name_matches if name_match), default=1
+        )
         self._delete_leftovers()
         self._writer = Writer(self._path, foreign_keys=self._foreign_keys)
         self.readers = Readers(self._path)
@@ -82,24 +84,26 @@ class SqliteMachine:
 
     def freeze(self) -> Callable[[Path], None]:
         """Begin a read transaction, and return the function that copies what it sees."""
-        frozen = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
-        frozen.execute("pragma fullfsync = on")  # for its checkpoint on macOS
-        _begin_reading(frozen)
-        self._frozen_states.append(frozen)
-        return partial(self._write_frozen, frozen)
+        frozen_connection = sqlite3.connect(
+            self._path, isolation_level=None, check_same_thread=False
+        )
+        frozen_connection.execute("pragma fullfsync = on")  # for its checkpoint on macOS
+        _begin_reading(frozen_connection)
+        self._frozen_states.append(frozen_connection)
+        return partial(self._write_frozen, frozen_connection)
 
-    def _write_frozen(self, frozen: sqlite3.Connection, file: Path) -> None:
-        """Copy a frozen state to `file`, and release it."""
+    def _write_frozen(self, frozen_connection: sqlite3.Connection, file: Path) -> None:
+        """Copy the state that a connection's read transaction sees to `file`, and close it."""
         try:
-            _copy_database(frozen, file)
+            _copy_database(frozen_connection, file)
         finally:
             try:
-                with closing(frozen):
-                    frozen.execute("commit")
+                with closing(frozen_connection):
+                    frozen_connection.execute("commit")
                     # The WAL has grown meanwhile. The next commit would block the event loop on it.
-                    frozen.execute("pragma wal_checkpoint(passive)").fetchall()
+                    frozen_connection.execute("pragma wal_checkpoint(passive)").fetchall()
             finally:
-                self._frozen_states.remove(frozen)
+                self._frozen_states.remove(frozen_connection)
 
     def install(self, file: Path) -> Mapping[bytes, bytes]:
         """Replace the database by a copy of `file`, and return its notes.

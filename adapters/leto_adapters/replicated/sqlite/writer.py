@@ -1,4 +1,5 @@
-"""The connection that executes replicated commands, and stores Leto's notes.
+"""The connection that executes replicated SQL commands, and stores Leto's notes (its bookkeeping
+rows, such as the applied index). Statements that could make replicas differ are rejected.
 
 Many commands share one transaction, and each has a savepoint within it. Nodes commit at different
 points, and restart at different times. So a command must not depend on the boundaries of
@@ -86,13 +87,14 @@ class Writer:
     """
 
     def __init__(self, path: Path, *, foreign_keys: bool) -> None:
+        """Open and configure the database, and check that its schema and rows can be replicated."""
         self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         self._functions = DeterministicFunctions(self._connection)
         self._is_in_command = False
         self._may_have_changed_schema = False
         self._rejection: str | None = None  # why the authorizer has denied the current command
         self._rowid_checks: list[str] = []
-        self._stored_functions: set[str] = set()
+        self._functions_with_stored_results: set[str] = set()
         self._checkpoints_automatically = True
         try:
             self.enforces_foreign_keys = self._set_up(foreign_keys=foreign_keys)
@@ -156,6 +158,7 @@ class Writer:
         self._run("commit")
 
     def _begin(self) -> None:
+        """Begin a write transaction, unless one is open."""
         if not self._connection.in_transaction:
             self._run("begin immediate")
 
@@ -182,18 +185,22 @@ class Writer:
             self._run("rollback to command")
             if self._may_have_changed_schema:
                 self._load_schema()
-            response = encode_error(self._with_reason(error))
+            response = encode_error(self._with_rejection_reason(error))
         self._may_have_changed_schema = False
         self._run("release command")
         return response
 
-    def _with_reason(self, error: Exception) -> Exception:
+    def _with_rejection_reason(self, error: Exception) -> Exception:
         """Replace SQLite's vague error if a function or the authorizer has rejected the command."""
         rejection = self._functions.rejection or self._rejection
         return error if rejection is None else not_replicable(rejection)
 
     def _execute(self, sql: str, parameters: Any, is_repeated: bool) -> list[object]:  # noqa: ANN401, FBT001
-        """Execute one statement of a command, check the invariants, and return its plain result."""
+        """Execute one statement, and return its row count, last rowid, column names and rows.
+
+        `is_repeated` selects `executemany`. Fail if the statement has used up a table's rowids, or
+        has passed the time 'now' to a function whose results an index or generated column stores.
+        """
         cursor = self._connection.cursor()
         self._functions.called_with_now.clear()
         self._is_in_command = True
@@ -208,7 +215,7 @@ class Writer:
         if self._may_have_changed_schema:
             self._load_schema()
         self._check_rowids()
-        if misused := self._functions.called_with_now & self._stored_functions:
+        if misused := self._functions.called_with_now & self._functions_with_stored_results:
             raise not_replicable(
                 f"{min(misused)}() is used in an index or a generated column, so it does not accept"
                 " 'now': pass CURRENT_TIMESTAMP to it"
@@ -249,11 +256,15 @@ class Writer:
                 raise sqlite3.NotSupportedError(f"the {kind} {name} {error}") from None
 
     def _load_schema(self) -> None:
-        """Derive the checks of invariants 2 and 3 from the schema, and reject temporary objects."""
+        """Read the schema, reject temporary objects, and prepare the checks after each statement.
+
+        Those need the functions whose results an index or a generated column stores, and queries
+        that find a table with the largest possible rowid. One temporary table is Leto's own.
+        """
         if len(self._run("select 1 from sqlite_temp_master")) > 1:
             raise not_replicable("a temporary table, view or trigger is lost at each restart")
         definitions = self._definitions()
-        self._stored_functions = {
+        self._functions_with_stored_results = {
             function
             for kind, _, sql in definitions
             for function in functions_with_stored_results(kind, sql)
@@ -286,11 +297,11 @@ class Writer:
 
 def _statements_of(command: bytes) -> list[tuple[str, Any, bool]]:
     """Decode a call into its statements: SQL, parameters, and whether those are a list of many."""
-    name, arguments = from_bytes(command)
-    if name == "transaction":
+    method_name, arguments = from_bytes(command)
+    if method_name == "transaction":
         return [(sql, parameters, False) for sql, parameters in arguments[0]]
     sql, parameters = arguments
-    return [(sql, parameters, name == "executemany")]
+    return [(sql, parameters, method_name == "executemany")]
 
 
 def _check_action(action: int, subject: str, detail: str) -> str | None:
