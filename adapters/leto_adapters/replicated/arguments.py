@@ -61,35 +61,16 @@ def build_settings(
         raise _invalid_argument("name", name, "a short name that no other node has, such as 'a'")
     if not isinstance(directory, str | PathLike) or not str(directory):
         raise _invalid_argument("directory", directory, "the path of the node's data")
-    listen_address = _parse_address_argument("address", address)
-    advertised_address = (
-        listen_address if advertise is None else _parse_address_argument("advertise", advertise)
-    )
-    if not advertised_address.has_specific_host:
-        raise InvalidSettings(
-            f"address={address!r} is where the node listens: say with advertise='host:port' where"
-            " the other nodes find it"
-        )
-    if config is not None and not isinstance(config, Config):
-        raise _invalid_argument("config", config, "a leto.raft.Config")
+    listen_address, advertised_address = _parse_own_addresses(address, advertise)
+    raft_config = _build_raft_config(machine, config, is_on_disk=is_on_disk)
     if tls is not None and not isinstance(tls, Tls):
         raise _invalid_argument("tls", tls, "a leto_adapters.certificates.Tls")
-    if patience_s is not None and not isinstance(patience_s, int | float):
-        raise _invalid_argument("patience_s", patience_s, "a number of seconds, or None")
-    if timeout_s is not None and (not isinstance(timeout_s, int | float) or timeout_s <= 0):
-        raise _invalid_argument("timeout_s", timeout_s, "a number of seconds, or None")
+    _check_timeouts(patience_s, timeout_s)
     if not isinstance(pass_over, Sequence) or not all(type(index) is int for index in pass_over):
         raise _invalid_argument("pass_over", pass_over, "a list of indexes")
     join_addresses = _parse_join(join)
     if initial is not None:
         _check_initial(initial, join_addresses, is_on_disk=is_on_disk)
-    raft_config = attrs.evolve(
-        config or (DISK_RAFT_CONFIG if is_on_disk else DEFAULT_RAFT_CONFIG),
-        snapshots_on_demand=is_on_disk,
-        has_initial_state=not isinstance(machine, Machine),  # a `Machine` logs its initial state
-    )
-    if is_on_disk and not raft_config.log_memory_bytes:
-        raft_config = attrs.evolve(raft_config, log_memory_bytes=DISK_RAFT_CONFIG.log_memory_bytes)
     if not isinstance(repair, bool):
         raise _invalid_argument("repair", repair, "True or False")
     return Settings(
@@ -104,6 +85,42 @@ def build_settings(
         program_version=program_version,
         repairs=repair,
     )
+
+
+def _parse_own_addresses(address: object, advertise: object) -> tuple[Address, Address]:
+    """Return the address at which the node listens, and the one at which its peers find it."""
+    listen_address = _parse_address_argument("address", address)
+    advertised_address = (
+        listen_address if advertise is None else _parse_address_argument("advertise", advertise)
+    )
+    if not advertised_address.has_specific_host:
+        raise InvalidSettings(
+            f"address={address!r} is where the node listens: say with advertise='host:port' where"
+            " the other nodes find it"
+        )
+    return listen_address, advertised_address
+
+
+def _build_raft_config(machine: object, config: object, *, is_on_disk: bool) -> Config:
+    """Validate the `config` argument, and adapt it or the default to the kind of `machine`."""
+    if config is not None and not isinstance(config, Config):
+        raise _invalid_argument("config", config, "a leto.raft.Config")
+    raft_config = attrs.evolve(
+        config or (DISK_RAFT_CONFIG if is_on_disk else DEFAULT_RAFT_CONFIG),
+        snapshots_on_demand=is_on_disk,
+        has_initial_state=not isinstance(machine, Machine),  # a `Machine` logs its initial state
+    )
+    if is_on_disk and not raft_config.log_memory_bytes:
+        return attrs.evolve(raft_config, log_memory_bytes=DISK_RAFT_CONFIG.log_memory_bytes)
+    return raft_config
+
+
+def _check_timeouts(patience_s: object, timeout_s: object) -> None:
+    """Raise `InvalidSettings` unless the timeouts for joining and for calls are seconds or None."""
+    if patience_s is not None and not isinstance(patience_s, int | float):
+        raise _invalid_argument("patience_s", patience_s, "a number of seconds, or None")
+    if timeout_s is not None and (not isinstance(timeout_s, int | float) or timeout_s <= 0):
+        raise _invalid_argument("timeout_s", timeout_s, "a number of seconds, or None")
 
 
 def _check_machine(machine: object) -> None:
