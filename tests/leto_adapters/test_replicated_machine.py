@@ -333,7 +333,7 @@ async def test_calls_wait_no_longer_than_the_program_allows(place):
         assert 1 == await shop.add(1)
         await others.aclose()
 
-        with pytest.raises(Unknown, match=r"no answer within 0\.5 s: it may have been done"):
+        with pytest.raises(Unknown, match=r"no answer within 0\.5 s: the command may or may not"):
             await shop.add(1)
         with pytest.raises((Refused, NotLeader)):
             await shop.read(lambda one: one.total)

@@ -142,7 +142,9 @@ class NodeHandle(ABC, Generic[MachineT]):
             async with asyncio.timeout(self._timeout_s):
                 return await self.wait_while_running(future)
         except TimeoutError:
-            reason = f"no answer within {self._timeout_s:g} s: it may have been done, or may be yet"
+            reason = (
+                f"no answer within {self._timeout_s:g} s: the command may or may not take effect"
+            )
             raise Unknown(reason) from None
 
     async def query(

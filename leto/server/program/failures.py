@@ -64,7 +64,7 @@ def error_from_outcome(outcome: Outcome, leader_address: str | None) -> NotDone:
         case RefusedOutcome(refusal=refusal):
             return Refused(refusal.value)
         case _:
-            return Unknown("it may have been done, or may be yet")
+            return Unknown("the command may or may not take effect")
 
 
 def error_from_reply(error: ErrorReply) -> NotDone:

@@ -38,7 +38,7 @@ def test_every_error_has_a_kind(error, failure):
     [
         (RefusedOutcome(Refusal.NOT_LEADER), NotLeader("h:1")),
         (RefusedOutcome(Refusal.DISK_FULL), Refused(Refusal.DISK_FULL.value)),
-        (UnknownOutcome(), Unknown("it may have been done, or may be yet")),
+        (UnknownOutcome(), Unknown("the command may or may not take effect")),
     ],
 )
 def test_what_was_refused_and_what_is_unknown_are_told_apart(outcome, failure):
