@@ -104,6 +104,9 @@ ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/leto/resp/test_requests.py \
 	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
 	tests/leto_sim/hosts/test_services.py::test_the_nodes_of_replicate_are_checked \
+	tests/leto_adapters/sqlite/test_database.py::test_the_statements_of_the_manual \
+	tests/leto_adapters/sqlite/test_database.py::test_the_machine_of_the_manual_applies_each_command_once \
+	tests/leto_adapters/sqlite/test_database.py::test_a_backup_is_restored_with_its_idempotency_keys \
 	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \
 	tests/leto/server/keys/test_routing.py tests/leto/server/keys/test_forwarding.py \
 	tests/leto/server/keys/test_transactions.py tests/leto/server/keys/test_blocked_clients.py
