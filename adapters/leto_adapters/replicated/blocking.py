@@ -38,6 +38,7 @@ def replicate_blocking(
     timeout_s: float | None = None,
     priority: int | None = None,
     role: str | None = None,
+    repair: bool = True,
     initial: str | Path | None = None,
 ) -> "Blocking[SharedT]":
     """Start a node that replicates `machine`, and block until it has joined its cluster.
@@ -68,6 +69,7 @@ def replicate_blocking(
             timeout_s=timeout_s,
             priority=priority,
             role=role,
+            repair=repair,
             initial=initial,
         ),
     )

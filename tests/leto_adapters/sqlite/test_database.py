@@ -1,6 +1,7 @@
 """`Sqlite` and `DiskMachine` in real nodes, with the programs of the manual."""
 
 import asyncio
+import inspect
 import re
 import shutil
 import sqlite3
@@ -78,16 +79,36 @@ async def test_the_machine_of_the_manual_applies_each_command_once(
     assert [] == list(tmp_path.glob("?/snapshot-*-wal"))
 
 
-async def test_the_manual_pushes_each_new_row(options, existing):
-    program, sent = program_of("replicate-sqlite.md", "push.py"), asyncio.Queue()
-    async with replicate(Sqlite(row_factory=sqlite3.Row), initial=existing, **options["a"]) as db:
-        pushing = asyncio.create_task(
-            program["push_notes"](db, SimpleNamespace(send_json=sent.put))
-        )
-        await program["add_note"](db, "new")
+async def test_the_feed_of_a_machine_on_disk_has_each_command_once(options):
+    words = program_of("keep-state-on-disk.md", "words.py")["Words"]()
+    async with replicate(words, **options["a"]) as node:
+        feed = node.changes()
+        for command, key in [(b"tea", "first"), (b"tea", "first"), (b"rice", "second")]:
+            await node.propose(command, once=key)
+        tea, rice = await anext(feed), await anext(feed)
 
-        assert {"id": 2, "text": "new"} == await sent.get()
+        assert ("apply", {"command": b"tea"}, b"1") == (tea.name, tea.arguments, tea.result)
+        assert {"command": b"rice"} == rice.arguments
+        assert rice == await anext(node.changes(after=tea.position))
+
+
+async def test_the_manual_pushes_each_new_row_and_resumes(options, existing):
+    program, sent = program_of("replicate-sqlite.md", "push.py"), asyncio.Queue()
+    websocket = SimpleNamespace(send_json=sent.put)
+    async with replicate(Sqlite(row_factory=sqlite3.Row), initial=existing, **options["a"]) as db:
+        pushing = asyncio.create_task(program["push_notes"](db, websocket, None))
+        first = await sent.get()
+        await program["add_note"](db, "new")
+        second = await sent.get()
         pushing.cancel()
+        await program["add_note"](db, "missed")
+        pushing = asyncio.create_task(program["push_notes"](db, websocket, second["position"]))
+        third = await sent.get()
+        pushing.cancel()
+
+    assert [{"id": 1, "text": "old"}] == first["all"]
+    assert [{"id": 2, "text": "new"}] == second["added"]
+    assert [{"id": 3, "text": "missed"}] == third["added"]
 
 
 async def test_many_callers_share_commits_and_each_gets_its_own_result(options, existing):
@@ -150,6 +171,14 @@ def test_threads_need_no_await(options, existing):
     with replicate_blocking(Sqlite(), initial=existing, **options["a"]) as db:
         assert 2 == db.execute(INSERT, ["new"]).lastrowid
         assert [(2,)] == db.query("select count(*) from notes")
+
+
+def test_threads_have_the_same_arguments(options):
+    blocking, asynchronous = map(inspect.signature, (replicate_blocking, replicate))
+
+    assert list(asynchronous.parameters) == list(blocking.parameters)
+    with pytest.raises(InvalidSettings, match="repair='no'"):
+        replicate_blocking(Sqlite(), repair="no", **options["a"])
 
 
 async def test_an_import_that_has_failed_is_repeated(options, existing, tmp_path):

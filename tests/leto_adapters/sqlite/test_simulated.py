@@ -12,7 +12,7 @@ import time
 import pytest
 
 from leto.raft import Config
-from leto_adapters.replicated import NodeStopped, NotDone, ReadPolicy, replicate
+from leto_adapters.replicated import ChangesLost, NodeStopped, NotDone, ReadPolicy, replicate
 from leto_adapters.replicated.sqlite import Sqlite
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_sim.hosts import HostWorld
@@ -312,3 +312,52 @@ def test_the_database_of_another_cluster_is_rejected():
         return w.hosts[0].result
 
     assert "another cluster" in HostWorld(2, check_raft=False).run(test)
+
+
+def test_a_feed_skips_no_change_silently_when_its_node_is_repaired():
+    followed_tokens = []
+
+    async def follow():
+        """Keep `followed_tokens` current, as a program would its cache."""
+        options = {"name": "n3", "directory": "data", "address": "n3:7000", "config": CONFIG}
+        async with replicate(Sqlite(), join=ADDRESSES, patience_s=None, **options) as db:
+            rows = await db.query("select token from orders", policy=ReadPolicy.STALE)
+            feed = db.changes()
+            while True:
+                followed_tokens[:] = [token for (token,) in rows]
+                with contextlib.suppress(ChangesLost):
+                    async for change in feed:
+                        followed_tokens.extend(change.arguments["parameters"])
+                feed, rows = db.changes(), await db.query("select token from orders order by id")
+
+    async def test(w):
+        shop, victim = Shop(w, repair=True), w.hosts[2]
+        healthy, data = w.hosts[:2], victim.directory / "data"
+        await shop.check()
+        victim.kill()
+        await shop.order(1, healthy)
+        old_copy = {path: path.read_bytes() for path in data.rglob("*.*")}
+        victim.start()
+        await shop.order(3, healthy)
+        await shop.check()
+        victim.kill()
+        for path in list(data.rglob("*.*")):
+            path.unlink()
+        for path, content in old_copy.items():
+            path.write_bytes(content)
+        w.partition([victim], healthy)
+        victim.start(follow)
+        while not followed_tokens:  # noqa: ASYNC110 - in simulated time
+            await asyncio.sleep(0.2)
+
+        assert not (data / "last-repair").exists()
+        w.heal()
+        while not (data / "last-repair").exists():  # noqa: ASYNC110 - in simulated time
+            await asyncio.sleep(0.2)
+        await asyncio.sleep(2)
+        await shop.order(2, healthy)
+        await asyncio.sleep(1)
+
+        assert list(shop.ids) == followed_tokens
+
+    HostWorld(check_raft=False, time_limit_s=60).run(test)
