@@ -76,8 +76,10 @@ class Denial:
     def describe(self, username: bytes) -> str:
         """Say what is denied to whom, as ACL DRYRUN does."""
         verb = "run" if self.reason == "command" else "access"
-        user, name = [text.decode("utf-8", "surrogateescape") for text in (username, self.name)]
-        return f"User {user} has no permissions to {verb} the '{name}' {self.reason}"
+        user_text, denied_name = [
+            text.decode("utf-8", "surrogateescape") for text in (username, self.name)
+        ]
+        return f"User {user_text} has no permissions to {verb} the '{denied_name}' {self.reason}"
 
     def error(self, username: bytes) -> ErrorReply:
         """Return the error reply for a command that a client sent."""
@@ -88,7 +90,10 @@ class Denial:
         return self._error_with_prefix("ERR ACL failure in script:", username)
 
     def legacy_error_in_script(self) -> ErrorReply:
-        """Return the error reply for a script's command below `NAMED_DENIALS_LEVEL`."""
+        """Return the error reply for a script's command, in the wording of earlier releases.
+
+        Old log entries (below `NAMED_DENIALS_LEVEL`) must keep this reply, which names no user.
+        """
         if self.reason == "option":
             return self._sort_option_error()
         return ErrorReply(
@@ -218,13 +223,13 @@ class Selector:
 
     def _allows_command(self, command: Command, request: Request) -> bool:
         """Return whether the command rules allow a request, regardless of its keys and channels."""
-        name = command.name
-        if name not in self._allowed_cache:
-            self._allowed_cache[name] = _is_allowed(self.commands, command)
-        if not self._allowed_cache[name] and len(request) > 1:
+        command_name = command.name
+        if command_name not in self._allowed_cache:
+            self._allowed_cache[command_name] = _is_allowed(self.commands, command)
+        if not self._allowed_cache[command_name] and len(request) > 1:
             # Redis still supports the old rules that name a first argument, such as `+select|0`.
-            return b"+%b|%b" % (name.encode(), request[1].lower()) in self.commands
-        return self._allowed_cache[name]
+            return b"+%b|%b" % (command_name.encode(), request[1].lower()) in self.commands
+        return self._allowed_cache[command_name]
 
 
 @attrs.frozen(kw_only=True)
@@ -282,7 +287,9 @@ class User:
         That check mistakes any argument `GET` or `BY` for an option, even a key of that name. It is
         kept so that old log entries (below `EXACT_SORT_CHECK_LEVEL`) give the same results.
         """
-        selectors = [attrs.evolve(other, has_legacy_sort_check=True) for other in self.selectors]
+        selectors = [
+            attrs.evolve(selector, has_legacy_sort_check=True) for selector in self.selectors
+        ]
         return attrs.evolve(self, selectors=tuple(selectors))
 
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
@@ -345,8 +352,8 @@ class User:
             for selector_rule in rule[1:-1].split():
                 selector = selector.with_rule(selector_rule)
             return attrs.evolve(self, selectors=(*self.selectors, selector))
-        root, *others = self.selectors
-        return attrs.evolve(self, selectors=(root.with_rule(rule), *others))
+        root, *other_selectors = self.selectors
+        return attrs.evolve(self, selectors=(root.with_rule(rule), *other_selectors))
 
     def _with_password(self, rule: bytes) -> User:
         """Return a copy of this user with a password hash added (`#hash`) or removed (`!hash`)."""
@@ -358,13 +365,15 @@ class User:
             return attrs.evolve(self, passwords=hashes, needs_no_password=False)
         if password_hash not in self.passwords:
             raise InvalidRule(_NO_SUCH_PASSWORD)
-        hashes = tuple(other for other in self.passwords if other != password_hash)
+        hashes = tuple(
+            stored_hash for stored_hash in self.passwords if stored_hash != password_hash
+        )
         return attrs.evolve(self, passwords=hashes)
 
 
-def check_name(name: bytes) -> ErrorReply | None:
+def check_name(username: bytes) -> ErrorReply | None:
     """Return an error if this is not a valid user name, or None."""
-    return _INVALID_USERNAME if _SPACE.search(name) else None
+    return _INVALID_USERNAME if _SPACE.search(username) else None
 
 
 def hash_password(password: bytes) -> bytes:
@@ -422,13 +431,17 @@ def drop_unsupported_rules(rules: Sequence[bytes], command_level: int) -> tuple[
     merged = _merge_selector_rules(rules)
     if isinstance(merged, ErrorReply):
         return tuple(rules)  # applying them reports the error
-    kept: list[bytes] = []
+    kept_rules: list[bytes] = []
     for rule in merged:
-        words = [
-            word for word in _split_selector_rules(rule) if not _is_unsupported(word, command_level)
+        supported_rules = [
+            inner_rule
+            for inner_rule in _split_selector_rules(rule)
+            if not _is_unsupported(inner_rule, command_level)
         ]
-        kept += [b"(%b)" % b" ".join(words)] if rule[:1] == b"(" else words
-    return tuple(kept)
+        kept_rules += (
+            [b"(%b)" % b" ".join(supported_rules)] if rule[:1] == b"(" else supported_rules
+        )
+    return tuple(kept_rules)
 
 
 def _is_unsupported(rule: bytes, command_level: int) -> bool:
@@ -444,11 +457,11 @@ def _is_unsupported(rule: bytes, command_level: int) -> bool:
     """
     if rule.lower() == _ALL_DATABASES_RULE:
         return True
-    name = rule[1:].lower()
+    target_name = rule[1:].lower()
     if rule[:1] in {b"+", b"-"} and (
-        name in _UNSUPPORTED
-        or name.partition(b"|")[0] in _UNSUPPORTED
-        or _MODULE_COMMAND.match(name)
+        target_name in _UNSUPPORTED
+        or target_name.partition(b"|")[0] in _UNSUPPORTED
+        or _MODULE_COMMAND.match(target_name)
     ):
         return True
     command = _command_named_by(rule)
@@ -464,12 +477,14 @@ def command_level_of_rules(rules: Sequence[bytes]) -> int:
     A node cannot load a user whose rules name a command that it does not know.
     """
     merged = _merge_selector_rules(rules)
-    words = (
+    individual_rules = (
         []
         if isinstance(merged, ErrorReply)
         else chain.from_iterable(map(_split_selector_rules, merged))
     )
-    levels = [command.known_level for command in map(_command_named_by, words) if command]
+    levels = [
+        command.known_level for command in map(_command_named_by, individual_rules) if command
+    ]
     return max([CONTROL_COMMANDS_LEVEL, *levels])
 
 
@@ -492,20 +507,20 @@ class Users:
         self._databases = databases
         self._fingerprint: int | None = None  # cached until the users change
 
-    def __getitem__(self, name: bytes) -> User | None:
+    def __getitem__(self, username: bytes) -> User | None:
         """Return the user with this name, or None if there is none."""
         users = self._databases.get_if_used(USERS_DB)
-        text = users.get(name) if users is not None else None
-        if isinstance(text, bytes):
-            return _parse_user(text)
-        return UNRESTRICTED_USER if name == DEFAULT_USER else None
+        stored_rules = users.get(username) if users is not None else None
+        if isinstance(stored_rules, bytes):
+            return _parse_user(stored_rules)
+        return UNRESTRICTED_USER if username == DEFAULT_USER else None
 
     def __iter__(self) -> Iterator[tuple[bytes, User]]:
         """Iterate over the names and users, sorted by name."""
-        for name in sorted({DEFAULT_USER, *(self._databases.get_if_used(USERS_DB) or ())}):
-            user = self[name]
+        for username in sorted({DEFAULT_USER, *(self._databases.get_if_used(USERS_DB) or ())}):
+            user = self[username]
             assert user is not None, "every listed name has a user"
-            yield name, user
+            yield username, user
 
     @property
     def fingerprint(self) -> int:
@@ -519,8 +534,8 @@ class Users:
         """Return an independent copy of the table."""
         copy = Users(Databases())
         users = self._databases.get_if_used(USERS_DB) or ()
-        for name in users:
-            copy._databases[USERS_DB].put(name, bytes(self[name] or User()))
+        for username in users:
+            copy._databases[USERS_DB].put(username, bytes(self[username] or User()))
         return copy
 
     def on_restored(self) -> None:
@@ -541,18 +556,18 @@ class Users:
         Passwords in the rules are already hashed.
         """
         self._fingerprint = None
-        subcommand, name, *rules = request
+        subcommand, username, *rules = request
         if subcommand == BOOTSTRAP_USER and not self.are_default:
             return OK
         users = self._databases[USERS_DB]
         if subcommand == b"DELUSER":
             return sum(
-                [users.pop(user_name) is not None for user_name in dict.fromkeys(request[1:])]
+                [users.pop(deleted_name) is not None for deleted_name in dict.fromkeys(request[1:])]
             )
-        updated_user = (self[name] or User()).with_rules(rules)
+        updated_user = (self[username] or User()).with_rules(rules)
         if isinstance(updated_user, ErrorReply):
             return updated_user
-        users.put(name, bytes(updated_user))
+        users.put(username, bytes(updated_user))
         return OK
 
 
@@ -560,7 +575,7 @@ class Users:
 def _parse_user(text: bytes) -> User:
     """Rebuild a user from its stored rules."""
     user = parse_stored_user(text)
-    assert isinstance(user, User), "stored rules come from a valid `User`"
+    assert isinstance(user, User), "the stored rules of a user must be valid"
     return user
 
 
@@ -574,7 +589,9 @@ def parse_stored_user(text: bytes) -> User | ErrorReply:
     if isinstance(user, User):
         return user
     root, *selectors = _STORED_SELECTOR_START.split(text)
-    selector_rules = [b"(%b)" % b" ".join(_drop_stray_words(each[:-1])) for each in selectors]
+    selector_rules = [
+        b"(%b)" % b" ".join(_drop_stray_words(selector_text[:-1])) for selector_text in selectors
+    ]
     return User().with_rules([*_drop_stray_words(root), *selector_rules])
 
 
@@ -596,6 +613,7 @@ def _drop_stray_words(text: bytes) -> list[bytes]:
 
 
 def _is_valid_command_rule(word: bytes) -> bool:
+    """Return whether ACL SETUSER accepts this word as a `+` or `-` rule for a command."""
     return word[:1] in {b"+", b"-"} and isinstance(User().with_rules([word]), User)
 
 
@@ -667,28 +685,28 @@ def _with_command(rules: tuple[bytes, ...], rule: bytes) -> tuple[bytes, ...]:
     subcommand if the command has any. For other commands, such as in `+select|0`, only `+` is
     valid.
     """
-    name = rule[1:].decode("utf-8", "replace")
-    if name == "@all":
+    target_name = rule[1:].decode("utf-8", "replace")
+    if target_name == "@all":
         return (rule,)
-    if name[:1] == "@":
-        is_known = name[1:] in CATEGORIES
+    if target_name[:1] == "@":
+        is_known = target_name[1:] in CATEGORIES
     else:
-        command = find_command(name.partition("|")[0].encode())
-        argument = name.partition("|")[2]
+        command = find_command(target_name.partition("|")[0].encode())
+        argument = target_name.partition("|")[2]
         is_known = command is not None
         if command is not None and argument and command.subcommands:
-            if name.rpartition("|")[0] in command.subcommands:
+            if target_name.rpartition("|")[0] in command.subcommands:
                 raise InvalidRule(_FIRST_ARG_UNSUPPORTED)
-            is_known = name in command.subcommands and name not in FORMER_NAMES
+            is_known = target_name in command.subcommands and target_name not in FORMER_NAMES
         elif argument:
             is_known = is_known and rule[:1] == b"+"
     if not is_known:
         raise InvalidRule(_UNKNOWN_COMMAND)
-    base_rule, *others = rules
+    base_rule, *earlier_rules = rules
     kept = [
-        other
-        for other in others
-        if other[1:] != rule[1:] and not other[1:].startswith(rule[1:] + b"|")
+        earlier_rule
+        for earlier_rule in earlier_rules
+        if earlier_rule[1:] != rule[1:] and not earlier_rule[1:].startswith(rule[1:] + b"|")
     ]
     return (base_rule, *kept, rule)
 
@@ -751,8 +769,8 @@ def _compile_cached(pattern: bytes) -> Glob:
     return compile_glob(pattern)
 
 
-def _matches_glob(pattern: bytes, name: bytes) -> bool:
-    return pattern == b"*" or _compile_cached(pattern).matches(name)
+def _matches_glob(pattern: bytes, key_or_channel: bytes) -> bool:
+    return pattern == b"*" or _compile_cached(pattern).matches(key_or_channel)
 
 
 _READ_AND_WRITE_ACCESS: Final = "RW access update"

@@ -39,17 +39,22 @@ def _change_settings(state: KeyValueState, args: Request) -> Reply:
 
 
 def _change_shard_map(state: KeyValueState, args: Request) -> Reply:
+    """Apply a change to the map of shards and their hash slots."""
     state.change_shard_map(args)
     return OK
 
 
 def _change_shared_state(state: KeyValueState, args: Request) -> Reply:
-    """Stamp the state that the shards share and return it, or adopt the one in `args[1]`."""
+    """Execute a control command on the users, functions and settings that all shards share.
+
+    `STAMP` gives this shard's copy a new version, and returns the encoded copy. Otherwise the
+    command is `ADOPT`, which replaces the copy with the one in `args[1]` if that is newer.
+    """
     if args[0] == STAMP:
         state.stamp_shared_state()
         return state.stored_shared_state.load().encode()
     shared_state = decode_shared_state(args[1])
-    assert shared_state is not None, "a node checks the state before it proposes to adopt it"
+    assert shared_state is not None, "the shared state in the log must be well formed"
     state.adopt_shared_state(shared_state)
     return OK
 
@@ -72,7 +77,11 @@ def _publish_relayed(state: KeyValueState, args: Request) -> Reply:
 
 
 def _evict(state: KeyValueState, args: Request) -> Reply:
-    """Evict keys from the database `args[0]`. The other arguments are keys and WATCH tokens."""
+    """Evict keys from the database `args[0]`, unless they changed since the leader chose them.
+
+    The other arguments alternate between keys and their tokens. A token is a fingerprint of the
+    key's value and expiry time, as for WATCH.
+    """
     for key, token in zip(args[1::2], args[2::2], strict=True):
         state.evict_if_allowed(int(args[0]), key, token)
     return OK

@@ -200,11 +200,11 @@ class KeyspaceEvents:
 
     def begin(self, request: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
         """Apply one committed request and publish its events."""
-        db_index, inner = split_database(request)
+        db_index, inner_request = split_database(request)
         # A clock correction can move time forward, and so expire keys.
-        if inner[0] == CLOCK:
-            self._record_expirations(stamp_ms + int(inner[1]))
-        write = self._observe(db_index, inner)
+        if inner_request[0] == CLOCK:
+            self._record_expirations(stamp_ms + int(inner_request[1]))
+        write = self._observe(db_index, inner_request)
         with nullcontext() if write is None else write.watching():
             reply = self._machine.begin(request, stamp_ms)
         if isinstance(reply, Incremental):
@@ -280,26 +280,29 @@ class KeyspaceEvents:
         key_events = list(zip(keys, names, strict=False))
         if command.name in _DESTINATION_FIRST_COMMANDS:
             key_events.reverse()
-        for key, name in key_events:
+        for key, event_name in key_events:
             if key in write.modified_keys:
-                self._record_key_change(write, name, key)
+                self._record_key_change(write, event_name, key)
 
     def _record_side_effects(self, write: _ObservedWrite) -> None:
         """Queue an event if INCREX has changed the expiry time, or XADD has trimmed the stream."""
-        name, keyspace, key = write.command.name, write.keyspace, write.keys[0]
-        if name == "increx" and (expiry_ms := keyspace.expires_at_ms(key)) != write.old_expiry_ms:
+        command_name, keyspace, key = write.command.name, write.keyspace, write.keys[0]
+        if (
+            command_name == "increx"
+            and (expiry_ms := keyspace.expires_at_ms(key)) != write.old_expiry_ms
+        ):
             self._queue_event(
                 write.db_index, "g", "persist" if expiry_ms is None else "expire", key
             )
         if (
-            name == "xadd"
+            command_name == "xadd"
             and key in write.modified_keys
             and _stream_length(keyspace, key) <= write.old_stream_length
         ):
             self._queue_event(write.db_index, "t", "xtrim", key)
 
-    def _record_key_change(self, write: _ObservedWrite, name: str, key: bytes) -> None:
-        """Queue the event `name` for a modified key, and the events that it implies.
+    def _record_key_change(self, write: _ObservedWrite, event_name: str, key: bytes) -> None:
+        """Queue the named event for a modified key, and the events that it implies.
 
         Examples are `expire` after a SET with a TTL, `del` after the last element was removed, and
         `move_to` in the destination database of MOVE.
@@ -312,21 +315,21 @@ class KeyspaceEvents:
         )
         event_class = _EVENT_CLASS_BY_GROUP[command.group]
         exists = keyspace.get(key) is not None
-        if exists or name in {"move_from", "rename_from"}:
+        if exists or event_name in {"move_from", "rename_from"}:
             if command.name == "getex":
-                event_class, name = (
+                event_class, event_name = (
                     "g",
                     "persist" if keyspace.expires_at_ms(key) is None else "expire",
                 )
-            self._queue_event(db_index, event_class, name, key)
-            expires = name == "set" and keyspace.expires_at_ms(key) is not None
+            self._queue_event(db_index, event_class, event_name, key)
+            expires = event_name == "set" and keyspace.expires_at_ms(key) is not None
             if expires and b"KEEPTTL" not in [arg.upper() for arg in request[3:]]:
                 self._queue_event(db_index, "g", "expire", key)
         else:
-            if event_class in _COLLECTION_EVENT_CLASSES and not name.endswith("store"):
-                self._queue_event(db_index, event_class, name, key)
+            if event_class in _COLLECTION_EVENT_CLASSES and not event_name.endswith("store"):
+                self._queue_event(db_index, event_class, event_name, key)
             self._queue_event(db_index, "g", "del", key)
-        if name == "move_from":
+        if event_name == "move_from":
             self._queue_event(int(request[2]), "n", "new", key)
             self._queue_event(int(request[2]), "g", "move_to", key)
 
@@ -426,12 +429,12 @@ def _field_event_names(
 def _event_names(command: Command, request: Request) -> list[str]:
     """Return a command's event name for each of its keys. The last name covers any further keys."""
     args = [arg.decode("utf-8", "replace").lower() for arg in request]
-    name = command.name
+    command_name = command.name
     # A blocking pop in a transaction or script, where it does not block.
     if "blocking" in command.flags:
-        name = name.removeprefix("b")
-        args = args[1:] if name.endswith("mpop") else args  # skip the timeout
-    match name:
+        command_name = command_name.removeprefix("b")
+        args = args[1:] if command_name.endswith("mpop") else args  # skip the timeout
+    match command_name:
         case "lmove":
             return [f"{args[3][0]}pop", f"{args[4][0]}push"]
         case "lmpop":
@@ -445,4 +448,4 @@ def _event_names(command: Command, request: Request) -> list[str]:
         case "xgroup":
             return [f"xgroup-{args[1]}"]
         case _:
-            return _EVENT_NAMES.get(name, name).split()
+            return _EVENT_NAMES.get(command_name, command_name).split()

@@ -62,7 +62,8 @@ class EvictionRules:
     def allows(self, db_index: int, keyspace: Keyspace, key: bytes) -> bool:
         """Return whether an existing key of this database may be evicted.
 
-        A key that a split has moved to another shard may not, although it is still stored.
+        A key that a shard split has moved to another shard may not, although it is still stored
+        here; `key_filter` returns false for such a key.
         """
         if db_index not in self.db_indexes:
             return False
@@ -81,16 +82,16 @@ def eviction_parameters(settings: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 def parse_eviction_rules(settings: Mapping[bytes, bytes]) -> EvictionRules | None:
     """Return the rules that the replicated settings describe, or None for `noeviction`."""
     parameters = eviction_parameters(settings)
-    scope, _, order = parameters[POLICY_PARAMETER].decode().partition("-")
-    if not order:
+    key_scope, _, order_name = parameters[POLICY_PARAMETER].decode().partition("-")
+    if not order_name:
         return None
     patterns, databases = (
         parameters[KEYS_PARAMETER].split(),
         parameters[DATABASES_PARAMETER].split(),
     )
     return EvictionRules(
-        order=VictimOrder(order),
-        is_volatile_only=scope == "volatile",
+        order=VictimOrder(order_name),
+        is_volatile_only=key_scope == "volatile",
         patterns=None if _ALL in patterns else tuple(map(compile_glob, patterns)),
         db_indexes=frozenset(range(DATABASE_COUNT) if _ALL in databases else map(int, databases)),
     )
@@ -104,7 +105,7 @@ def parse_eviction_parameter(parameter: bytes, value: bytes) -> bytes | str:
         return f"argument(s) must be one of the following: {b', '.join(_POLICIES).decode()}"
     if len(value) > PATTERN_BYTES_MAX:
         return f"argument must not be longer than {PATTERN_BYTES_MAX} bytes"
-    words = value.split()
-    if parameter == DATABASES_PARAMETER and not _DATABASE_WORDS.issuperset(words):
+    items = value.split()
+    if parameter == DATABASES_PARAMETER and not _DATABASE_WORDS.issuperset(items):
         return f"argument must be * or numbers from 0 to {DATABASE_COUNT - 1}, separated by spaces"
-    return b" ".join(words)
+    return b" ".join(items)

@@ -161,7 +161,7 @@ class KeyValueMachine(KeyValueState):
         The caller must finish the steps of an `Incremental` before it applies anything else.
 
         `correction_ms` converts the stamp to Unix time. A request for another shard's keys is
-        rejected. `meter.is_step_full` means that commands have done so much work that other clients
+        rejected. `meter.is_pause_due` means that commands have done so much work that other clients
         must be served before the reply is returned.
         """
         keyspace = self._databases.database_0
@@ -199,17 +199,21 @@ class KeyValueMachine(KeyValueState):
         return reply if isinstance(reply, Incremental) else Incremental(_after_yield(reply))
 
     def _execute(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
-        """Execute a control command or a client's command in the given database."""
-        name = request[0]
-        if name == OUTCOME:
+        """Execute a control command or a client's command in the given database.
+
+        `OUTCOME` carries the recorded effects of a script, `TRANSACTION` a MULTI/EXEC block, and
+        `FORWARDED` a write that a node of an earlier release relayed.
+        """
+        command_name = request[0]
+        if command_name == OUTCOME:
             return apply_script_effects(self, self._replay_write, request)
-        if name == TRANSACTION:
+        if command_name == TRANSACTION:
             begin = self.begin if self._events is None else self._events.begin
             return Incremental(execute_transaction(self, begin, request[1], request[2]))
-        if name == FORWARDED:
+        if command_name == FORWARDED:
             return self._execute_forwarded(db_index, request[2:])
-        if name in CONTROL_HANDLERS:
-            return CONTROL_HANDLERS[name](self, request[1:])
+        if command_name in CONTROL_HANDLERS:
+            return CONTROL_HANDLERS[command_name](self, request[1:])
         return self._execute_command(db_index, request)
 
     def _execute_command(
@@ -376,15 +380,15 @@ class KeyValueMachine(KeyValueState):
         else:
             self._execute_inner_command(db_index, request)
 
-    def _needs_acl_check(self, name: bytes, request: Request) -> bool:
-        """Return whether the commands inside a request must be checked against user `name`'s ACL.
+    def _needs_acl_check(self, username: bytes, request: Request) -> bool:
+        """Return whether the commands inside a request must be checked against this user's ACL.
 
         The server has already checked the command in SESSION PERFORM, but it cannot check what a
         script calls. Below `SESSION_OWNERS_LEVEL`, every request that names a user is checked.
         """
         if self.command_level < SESSION_OWNERS_LEVEL:
             return True
-        return runs_script(request) and not (self.users[name] or User()).allows_all
+        return runs_script(request) and not (self.users[username] or User()).allows_all
 
     def _publish(self, request: Request) -> Reply:
         """Deliver a message to other shards and to local subscribers, and count the latter."""
@@ -419,7 +423,7 @@ class KeyValueMachine(KeyValueState):
         The steps see the state as it is now, even if the machine changes between them.
 
         While the read starts, its temporary memory is limited to `read_bytes_max`.
-        `meter.is_step_full` means that commands have done so much work that other clients must be
+        `meter.is_pause_due` means that commands have done so much work that other clients must be
         served before the reply is returned.
         """
         assert self._snapshot_reader is None, "no reads while a snapshot is being restored"

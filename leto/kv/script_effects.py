@@ -1,9 +1,10 @@
-"""Effects replication: a script runs once, at the leader, and the log stores its effects.
+"""Effects replication: a script runs once, at the leader, on a *fork* (a temporary copy of its
+state machine), and the log stores its reply and writes as an OUTCOME request.
 
 A script's behaviour can depend on the node's processor, C library, locale and free memory, so
 running it on several nodes could make them diverge. Before the leader proposes an entry, it runs
-the entry's scripts at the entry's stamp, on a temporary fork of its machine. Each script is
-replaced with its reply and the ordinary commands that reproduce its changes:
+the entry's scripts on the fork, at the entry's stamp. Each script is replaced with its reply and
+the ordinary commands that reproduce its changes:
 
     DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]
 
@@ -265,10 +266,10 @@ class ScriptEffects:
         A *trial* is a dry run on the fork that rejects a command if it needs too much memory.
         `growth_error` is the error for scripts that add data while memory or a disk is full.
         """
-        name, watched, commands, *rest = request
+        command_name, watched, commands, *rest = request
         if not self._fork.are_watched_keys_unchanged(watched):
             # WATCH will also fail when this is applied.
-            return control_command(name, watched, b"", *rest)
+            return control_command(command_name, watched, b"", *rest)
         applied_count, bytes_left = len(self._applied_requests), self._bytes_left
         self._transaction_start = applied_count
         self._take_abort_reason()  # clear a reason left by a script before the transaction
@@ -281,7 +282,7 @@ class ScriptEffects:
         self._transaction_start = self._transaction_checkpoint = None
         reason = self._take_abort_reason()
         if reason is None:
-            return control_command(name, watched, encode_requests(rewritten), *rest)
+            return control_command(command_name, watched, encode_requests(rewritten), *rest)
         del self._applied_requests[applied_count:]
         self._deferred_requests = []
         self._bytes_left = bytes_left

@@ -116,7 +116,11 @@ class KeyValueState:
         self._on_settings_changed()
 
     def evict_if_allowed(self, db_index: int, key: bytes, token: bytes) -> None:
-        """Evict a key if the rules allow it, and if its WATCH token is still `token`."""
+        """Evict a key if the eviction policy allows it, and the key is unchanged since it was
+        chosen.
+
+        `token` is the fingerprint of its value and expiry time at that moment, as for WATCH.
+        """
         rules, keyspace = self.eviction_rules, self._databases[db_index]
         if rules is None or not rules.allows(db_index, keyspace, key):
             return
@@ -133,13 +137,15 @@ class KeyValueState:
 
     def shared_digests(self) -> tuple[int, ...]:
         """Return digests of the users, the functions and the settings, for shards to compare."""
-        functions = settings = 0
+        functions_checksum = settings_checksum = 0
         libraries = self._databases.get_if_used(LIBRARIES_DB)
-        for name in sorted(libraries or ()):
-            functions = crc32(self._databases[LIBRARIES_DB].get_string(name) or b"", functions)
+        for library_name in sorted(libraries or ()):
+            functions_checksum = crc32(
+                self._databases[LIBRARIES_DB].get_string(library_name) or b"", functions_checksum
+            )
         for setting in self.settings.items():
-            settings = crc32(b"%b=%b\n" % setting, settings)
-        return self.users.fingerprint, functions, settings
+            settings_checksum = crc32(b"%b=%b\n" % setting, settings_checksum)
+        return self.users.fingerprint, functions_checksum, settings_checksum
 
     @property
     def stored_shared_state(self) -> StoredSharedState:
@@ -152,7 +158,10 @@ class KeyValueState:
             self.stored_shared_state.stamp(self.shard_map.owner_of(0).shard_id, self.unix_ms)
 
     def adopt_shared_state(self, state: SharedState) -> None:
-        """Replace the users, functions and settings if `state` is newer, and call the hooks."""
+        """Replace the users, functions and settings with another shard's, if `state` is newer.
+
+        Also call the hooks for changed users and settings.
+        """
         stored = self.stored_shared_state
         if state.version.number > stored.version.number:
             stored.replace(state)

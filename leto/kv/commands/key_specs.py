@@ -95,7 +95,11 @@ class KeySpec:
 
 
 def build_key_specs(
-    name: str, arguments: Sequence[Argument], declared_access: Sequence[str], *, is_write: bool
+    command_name: str,
+    arguments: Sequence[Argument],
+    declared_access: Sequence[str],
+    *,
+    is_write: bool,
 ) -> tuple[KeySpec, ...]:
     """Derive a command's key specifications from its syntax.
 
@@ -103,7 +107,7 @@ def build_key_specs(
     specs. If it is empty, a `destination` is overwritten, and other keys are only read, unless the
     command is a write without a destination.
     """
-    named_specs = list(_iter_key_specs(name, arguments))
+    named_specs = list(_iter_key_specs(command_name, arguments))
     has_destination = any(argument_name == "destination" for argument_name, _ in named_specs)
     default_access = _UPDATE_ACCESS if is_write and not has_destination else _READ_ACCESS
     specs: list[KeySpec] = []
@@ -116,19 +120,21 @@ def build_key_specs(
     return tuple(specs)
 
 
-def _iter_key_specs(name: str, arguments: Sequence[Argument]) -> Iterator[tuple[str, KeySpec]]:
+def _iter_key_specs(
+    command_name: str, arguments: Sequence[Argument]
+) -> Iterator[tuple[str, KeySpec]]:
     """Yield an argument name and a key spec, without access flags, for each key in the syntax.
 
-    `name` is the command's name, such as `get` or `object|encoding`, and `arguments` is its parsed
+    `command_name` is like `get` or `object|encoding`, and `arguments` is the command's parsed
     syntax. `position` tracks the index in a request at which each argument starts.
 
     An argument's `token` is the keyword before it, and a `block` is a group of arguments, such as
     `key value`. In a spec, a negative `last` counts from the end of the request.
     """
-    position = len(name.split("|"))
+    position = len(command_name.split("|"))
     follows_numkeys = False
     for index, argument in enumerate(arguments):
-        args_after = sum(other.min_arg_count for other in arguments[index + 1 :])
+        args_after = sum(later_argument.min_arg_count for later_argument in arguments[index + 1 :])
         for part in (argument, *argument.parts):
             if part.kind == "key" and part.token:
                 # XREAD: half of the remaining arguments are keys, and half are IDs.
@@ -198,6 +204,6 @@ def _access_flags_reply(access: str) -> Reply:
     return SetReply(tuple(Simple(flag) for flag in access.split()))
 
 
-def _typed_spec_reply(name: bytes, spec: Mapping[bytes, Reply]) -> Reply:
+def _typed_spec_reply(spec_type: bytes, spec: Mapping[bytes, Reply]) -> Reply:
     """Return the `type` and `spec` map that COMMAND INFO uses in a key specification."""
-    return MapReply.of({b"type": name, b"spec": MapReply.of(spec)})
+    return MapReply.of({b"type": spec_type, b"spec": MapReply.of(spec)})

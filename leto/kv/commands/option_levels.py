@@ -27,7 +27,10 @@ class OptionLevels:
     find: Callable[[Request], Iterable[bytes]]
 
     def required_level(self, request: Request) -> int:
-        """Return the highest level among the options of a request."""
+        """Return the highest command level that any option of this request needs.
+
+        `find` lists the request's option names. An option that is not in `levels` needs level 1.
+        """
         level = 1
         for option in self.find(request):
             level = max(level, self.levels.get(option, 1))

@@ -31,9 +31,9 @@ class Options:
         self._values: dict[str, list[Request]] = {}
         self._numbers: dict[str, int] = {}
 
-    def add(self, name: str, values: Request) -> None:
+    def add(self, option_name: str, values: Request) -> None:
         """Record one occurrence of an option, with the arguments that follow it."""
-        self._values.setdefault(name, []).append(values)
+        self._values.setdefault(option_name, []).append(values)
 
     def add_number(self, name: str, number: int) -> None:
         """Record a parsed integer under its option's name, or its argument's name for later values.
@@ -48,22 +48,22 @@ class Options:
 
         If `last_wins` is set, remove those conflicting options and return True.
         """
-        given = [name for name in conflicts if name in self._values]
-        for name in given if last_wins else ():
-            del self._values[name]
-        return last_wins or not given
+        given_conflicts = [option_name for option_name in conflicts if option_name in self._values]
+        for option_name in given_conflicts if last_wins else ():
+            del self._values[option_name]
+        return last_wins or not given_conflicts
 
-    def __contains__(self, name: str) -> bool:
+    def __contains__(self, option_name: str) -> bool:
         """Return whether the option was given."""
-        return name in self._values
+        return option_name in self._values
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names of the given options, in order of first appearance."""
         return iter(self._values)
 
-    def get_int(self, name: str, default: int) -> int:
+    def get_int(self, option_name: str, default: int) -> int:
         """Return the integer value of an option, or `default` if it was not given."""
-        return self._numbers.get(name, default)
+        return self._numbers.get(option_name, default)
 
     @overload
     def get_bytes(self, name: str) -> bytes | None: ...
@@ -73,9 +73,9 @@ class Options:
         """Return the argument after an option, which may be empty, or `default` if not given."""
         return self._values[name][-1][0] if name in self._values else default
 
-    def get_all(self, name: str) -> list[bytes]:
+    def get_all(self, option_name: str) -> list[bytes]:
         """Return the argument after each occurrence of a repeatable option."""
-        return [values[0] for values in self._values.get(name, ())]
+        return [values[0] for values in self._values.get(option_name, ())]
 
 
 def read_integer(text: bytes) -> int:
@@ -151,10 +151,10 @@ def _parse_options(command: Command, args: Request, parsers: Mapping[str, Number
     options = Options()
     index = 0
     while index < len(args):
-        name = args[index].decode("utf-8", "replace").upper()
-        option = declared_options.get(name)
+        option_name = args[index].decode("utf-8", "replace").upper()
+        option = declared_options.get(option_name)
         if option is None or not options.resolve_conflicts(
-            option.conflicts, last_wins=name in _LAST_WINS_OPTIONS
+            option.conflicts, last_wins=option_name in _LAST_WINS_OPTIONS
         ):
             raise CommandError(errors.SYNTAX)
         values = args[index + 1 : index + 1 + len(option.arguments)]
@@ -162,17 +162,17 @@ def _parse_options(command: Command, args: Request, parsers: Mapping[str, Number
             raise CommandError(errors.SYNTAX)
         for argument, value in zip(option.arguments, values, strict=True):
             if argument.kind == "integer":
-                number = parsers.get(name, read_integer)(value)
-                options.add_number(name if argument.token else argument.name, number)
-        options.add(name, values)
+                number = parsers.get(option_name, read_integer)(value)
+                options.add_number(option_name if argument.token else argument.name, number)
+        options.add(option_name, values)
         index += 1 + len(values)
     return options
 
 
 @lru_cache(maxsize=256)
-def option_arg_counts(name: bytes) -> dict[bytes, int]:
+def option_arg_counts(command_name: bytes) -> dict[bytes, int]:
     """Return each option of the named command, with the number of arguments that follow it."""
-    options = _options_by_name(get_validated_command(name))
+    options = _options_by_name(get_validated_command(command_name))
     return {option_name.encode(): len(option.arguments) for option_name, option in options.items()}
 
 
@@ -217,11 +217,16 @@ def _iter_options(arguments: Iterable[Argument]) -> Iterator[tuple[str, _Option]
             has_value = argument.kind != "pure-token"
             yield argument.token, _Option((argument,) if has_value else ())
         elif argument.kind == "block" and argument.parts[0].token:
-            first, *others = argument.parts
-            yield first.token, _Option((first, *[part for part in others if not part.is_optional]))
-            yield from _iter_options([part for part in others if part.is_optional])
+            first, *other_parts = argument.parts
+            yield (
+                first.token,
+                _Option((first, *[part for part in other_parts if not part.is_optional])),
+            )
+            yield from _iter_options([part for part in other_parts if part.is_optional])
         elif argument.kind == "oneof":
             alternatives = dict(_iter_options(argument.parts))
-            for name, option in alternatives.items():
-                conflicts = tuple([other for other in alternatives if other != name])
-                yield name, _Option(option.arguments, conflicts)
+            for option_name, option in alternatives.items():
+                conflicts = tuple(
+                    [other_name for other_name in alternatives if other_name != option_name]
+                )
+                yield option_name, _Option(option.arguments, conflicts)

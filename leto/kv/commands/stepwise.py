@@ -20,16 +20,16 @@ _ELEMENT_BYTES: Final = 64  # the least memory that an element needs
 
 
 def run_stepwise(
-    keyspace: Keyspace, steps: Steps[Result], count: int
+    keyspace: Keyspace, steps: Steps[Result], element_count: int
 ) -> Result | Incremental[Result]:
-    """Charge the work for `count` elements, and run `steps` at once if they are few.
+    """Charge the work for `element_count` elements, and run `steps` at once if they are few.
 
     Otherwise return an `Incremental`, whose steps the caller runs later.
     """
-    keyspace.charge_work(_WORK_PER_ELEMENT * count)
-    if count <= ELEMENTS_AT_ONCE:
+    keyspace.charge_work(_WORK_PER_ELEMENT * element_count)
+    if element_count <= ELEMENTS_AT_ONCE:
         return run_steps(steps)
-    _prepare_steps(keyspace, count)
+    _prepare_steps(keyspace, element_count)
     return Incremental(steps)
 
 

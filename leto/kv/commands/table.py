@@ -211,9 +211,9 @@ def commands_sorted_by_name() -> list[Command]:
 def all_commands() -> list[Command]:
     """Return the commands sorted by name, each followed by its subcommands."""
     return [
-        entry
+        command_or_subcommand
         for command in commands_sorted_by_name()
-        for entry in (command, *command.subcommands.values())
+        for command_or_subcommand in (command, *command.subcommands.values())
     ]
 
 
@@ -261,7 +261,7 @@ class CommandGroup:
             The new command, which can decorate its implementation.
         """
         match = _NAME.fullmatch(syntax)
-        assert match is not None, f"no name: {syntax}"
+        assert match is not None, f"the syntax must start with a command name: {syntax}"
         name, argument_syntax = match[1].lower().replace(" ", "|"), match[2]
         arguments = parse_syntax(argument_syntax)
         flags, categories, accesses, since = _parse_rules(rules)
@@ -383,22 +383,22 @@ def help_or_error(request: Request) -> Reply:
     if not subcommand.name.endswith("|help") or len(request) != subcommand.arity:
         return errors.wrong_arity(subcommand.name)
     lines = [f"{command.name.upper()} <subcommand> [<arg> ...]. Subcommands are:"]
-    for name, entry in sorted(command.subcommands.items()):
-        if name in FORMER_NAMES.values():
+    for full_name, listed_subcommand in sorted(command.subcommands.items()):
+        if full_name in FORMER_NAMES.values():
             continue
         lines += (
-            f"{name.partition('|')[2].upper()} {entry.syntax}".rstrip(),
-            f"    {entry.summary}.",
+            f"{full_name.partition('|')[2].upper()} {listed_subcommand.syntax}".rstrip(),
+            f"    {listed_subcommand.summary}.",
         )
     return tuple([Simple(line) for line in lines])
 
 
 def with_former_name(request: Request) -> Request:
     """Return a request in the form that older nodes understand, if its subcommand was renamed."""
-    name = b"|".join(request[:2]).decode("utf-8", "replace").lower()
-    if name not in FORMER_NAMES:
+    full_name = b"|".join(request[:2]).decode("utf-8", "replace").lower()
+    if full_name not in FORMER_NAMES:
         return request
-    return (*FORMER_NAMES[name].upper().encode().split(b"|"), *request[2:])
+    return (*FORMER_NAMES[full_name].upper().encode().split(b"|"), *request[2:])
 
 
 def find_command(name: bytes) -> Command | None:

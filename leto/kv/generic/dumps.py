@@ -112,9 +112,9 @@ def dump(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
             element_count = max(
                 element_count, ELEMENTS_AT_ONCE + 1
             )  # a few large elements need steps, too
-        keeps_producers = keyspace.command_level >= PORTABLE_PRODUCERS_LEVEL
-        dialect = RdbDialect.REDIS if keeps_producers else RdbDialect.REDIS_7
-        return run_stepwise(keyspace, _dump_for_redis(value, dialect), element_count)
+        keeps_idempotency_state = keyspace.command_level >= PORTABLE_PRODUCERS_LEVEL
+        rdb_variant = RdbDialect.REDIS if keeps_idempotency_state else RdbDialect.REDIS_7
+        return run_stepwise(keyspace, _dump_for_redis(value, rdb_variant), element_count)
     keyspace.charge_work(
         len(value) // BYTES_PER_WORK_UNIT if isinstance(value, STRING_TYPES) else 10 * len(value)
     )
@@ -140,11 +140,11 @@ def dump_bytes_min(value: Value | None) -> int:
     return value.size_bytes - len(value) * _OVERHEAD_BYTES_MAX
 
 
-def _dump_for_redis(value: Value, dialect: RdbDialect) -> Steps[Reply]:
-    """Serialize a value in Redis's DUMP format, in steps."""
-    rdb_type = rdb_type_of(value, dialect)
+def _dump_for_redis(value: Value, rdb_variant: RdbDialect) -> Steps[Reply]:
+    """Serialize a value in Redis's DUMP format, for the servers that `rdb_variant` names."""
+    rdb_type = rdb_type_of(value, rdb_variant)
     parts = [bytes([rdb_type])]
-    for chunk in iter_chunks(write_value(value, dialect)):
+    for chunk in iter_chunks(write_value(value, rdb_variant)):
         parts.append(b"".join(chunk))
         yield
     parts.append(_REDIS_VERSION.pack(_RDB_VERSION_BY_TYPE.get(rdb_type, _RDB_VERSION_REDIS_5)))
@@ -400,10 +400,12 @@ def _unknown_type_chunks() -> Iterator[Chunk]:
     raise MalformedRdb("the value has an unknown type")
 
 
-def _iter_and_check_end(source: RdbInput, size: int, chunks: Iterator[Chunk]) -> Iterator[Chunk]:
-    """Yield the chunks, then raise `MalformedRdb` if fewer than `size` bytes were consumed."""
+def _iter_and_check_end(
+    source: RdbInput, content_bytes: int, chunks: Iterator[Chunk]
+) -> Iterator[Chunk]:
+    """Yield the chunks, then raise `MalformedRdb` unless all `content_bytes` were consumed."""
     yield from chunks
-    if source.offset < size:
+    if source.offset < content_bytes:
         raise source.malformed_error("the value ends")
 
 
@@ -418,7 +420,11 @@ def read_redis_dump(payload: bytes) -> bytes | ChunkedCollection | None:
 
 
 def _make_rdb_input(payload: bytes, command_level: int) -> RdbInput:
-    """Return an RDB reader for a Redis dump that accepts only what this command level supports."""
+    """Return an RDB reader for a Redis dump that accepts only what this command level supports.
+
+    At older levels, the reader rejects newer RDB types, and drops the state of idempotent stream
+    producers (XADD IDMP). The version in the footer shows whether Valkey wrote the dump.
+    """
     rdb_input = RdbInput(
         [payload[:-_REDIS_FOOTER_BYTES]],
         is_below_level_4=command_level < NEWER_RDB_TYPES_LEVEL,
@@ -476,7 +482,7 @@ def _iter_string_chunks(content: bytes, strings_per_chunk: int) -> Iterator[Chun
     offset = 1
     while offset < len(content):
         if len(content) - offset < _LENGTH.size:
-            raise MalformedRdb("half a length")
+            raise MalformedRdb("the dump ends inside a length")
         (size,) = _LENGTH.unpack_from(content, offset)
         offset += _LENGTH.size
         strings.append(content[offset : offset + size])
@@ -485,5 +491,5 @@ def _iter_string_chunks(content: bytes, strings_per_chunk: int) -> Iterator[Chun
             yield strings
             strings = []
     if offset > len(content):
-        raise MalformedRdb("half a string")
+        raise MalformedRdb("the dump ends inside a string")
     yield strings

@@ -47,6 +47,7 @@ def _object_encoding(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> 
 
 @command("OBJECT FREQ key", "RO; 4.0.0", "Return how often a key is used")
 def _object_freq(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Return a key's LFU counter. A key without recorded usage counts as just created."""
     key, statistics = arguments[2], keyspace.usage
     if keyspace.get(key) is None:
         return None
@@ -57,6 +58,7 @@ def _object_freq(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply
 
 @command("OBJECT IDLETIME key", "RO; 2.2.3", "Return the seconds since a key was last used")
 def _object_idletime(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+    """Return a key's idle time in seconds. A key without recorded usage counts as just created."""
     key, statistics = arguments[2], keyspace.usage
     if keyspace.get(key) is None:
         return None

@@ -78,28 +78,28 @@ def _shared_runtime(module: str) -> "LuaRuntime":
 
 
 def compile_to_bytecode(
-    source: bytes, name: bytes, module: str, memory_bytes_max: int, clock: Clock | None
+    source: bytes, chunk_name: bytes, module: str, memory_bytes_max: int, clock: Clock | None
 ) -> bytes | CompileError:
     """Compile source text, and return the bytecode or the error.
 
     Args:
         source: The text. The caller must have checked that it is not bytecode.
-        name: The chunk name for error messages.
+        chunk_name: The name of the script in error messages.
         module: The lupa module of the Lua implementation.
         memory_bytes_max: The limit on the compiler's memory, in addition to the source.
         clock: The clock for the time limit, or None for no such limit.
     """
-    lupa, is_short = lupa_loader.load_lupa(module), len(source) + len(name) <= PIECE_BYTES
+    lupa, is_short = lupa_loader.load_lupa(module), len(source) + len(chunk_name) <= PIECE_BYTES
     lua = _shared_runtime(module) if is_short else new_lua_runtime(module, memory_bytes_max)
     try:
         if clock is None or is_short:
-            code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=name))
+            code: bytes = lua.eval(b"string.dump")(lua.compile(source, name=chunk_name))
             return code
         # No allocation may fail while lupa passes the arguments: see `interpreter`.
         lua.set_max_memory(0)
         is_too_slow = _SlownessDetector(clock).count_piece_and_check_limit
         run_compiler = lua.execute(
-            lupa_loader.read_lua_file("compile.lua"), source, name, PIECE_BYTES, is_too_slow
+            lupa_loader.read_lua_file("compile.lua"), source, chunk_name, PIECE_BYTES, is_too_slow
         )
         lua.set_max_memory(lua.get_memory_used() + memory_bytes_max)
         code_or_none, message = run_compiler()
@@ -118,11 +118,11 @@ class BytecodeCache:
         self._compiled: OrderedDict[tuple[bytes, bytes], CompiledScript] = OrderedDict()
         self.size_bytes = 0
 
-    def get(self, source: bytes, name: bytes) -> CompiledScript | None:
+    def get(self, source: bytes, chunk_name: bytes) -> CompiledScript | None:
         """Return the compiled script and mark it as recently used, or return None."""
-        compiled = self._compiled.get((source, name))
+        compiled = self._compiled.get((source, chunk_name))
         if compiled is not None:
-            self._compiled.move_to_end((compiled.source, name))
+            self._compiled.move_to_end((compiled.source, chunk_name))
         return compiled
 
     def add(self, compiled: CompiledScript) -> None:

@@ -99,7 +99,7 @@ class Libraries:
         if function_entry is None:
             return _NO_FUNCTION
         key_count = read_key_count(arguments, _BAD_KEY_COUNT)
-        name, function, source = function_entry
+        function_name, function, source = function_entry
         may_write = b"no-writes" not in function.flags
         if may_write and (command.name == "fcall_ro" or mode is ScriptMode.READ):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
@@ -116,7 +116,7 @@ class Libraries:
             self._sandbox.run,
             Interpreter.run_function,
             compiled,
-            (name, stamp_ms, keys, function_args, context),
+            (function_name, stamp_ms, keys, function_args, context),
         )
         return context.run(self._sandbox, run_function)
 
@@ -129,9 +129,9 @@ class Libraries:
         """Look up a function, ignoring case; return its name, metadata and library source."""
         sources, lower_name = self._sources.get_all(), requested_name.lower()
         for library_name, functions in self._sandbox.functions_by_library(sources).items():
-            for name, function in functions.items():
-                if name.lower() == lower_name:
-                    return name, function, sources[library_name]
+            for function_name, function in functions.items():
+                if function_name.lower() == lower_name:
+                    return function_name, function, sources[library_name]
         return None
 
     def counts(self) -> dict[str, int]:
@@ -175,12 +175,12 @@ class Libraries:
             if option.upper() != b"REPLACE":
                 return ErrorReply(f"ERR Unknown option given: {_format_arg(option)}")
         sources = self._sources.get_all()
-        name = _parse_library_name(source)
-        if name in sources and not options:
-            return ErrorReply(f"ERR Library '{_format_arg(name)}' already exists")
-        self._validate_libraries({name: source}, sources, mode)
-        self._sources.store(name, source)
-        return name
+        library_name = _parse_library_name(source)
+        if library_name in sources and not options:
+            return ErrorReply(f"ERR Library '{_format_arg(library_name)}' already exists")
+        self._validate_libraries({library_name: source}, sources, mode)
+        self._sources.store(library_name, source)
+        return library_name
 
     def _restore(self, payload: bytes, policy: bytes, mode: ScriptMode) -> Reply:
         """Execute FUNCTION RESTORE: store the libraries of a FUNCTION DUMP payload.
@@ -191,21 +191,21 @@ class Libraries:
             return ErrorReply(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
             )
-        restored = decode_library_dump(payload, self._databases.command_level)
-        if restored is None:
+        restored_sources = decode_library_dump(payload, self._databases.command_level)
+        if restored_sources is None:
             return errors.NOT_A_DUMP
         sources = self._sources.get_all() if policy != b"FLUSH" else {}
-        added: dict[bytes, bytes] = {}
-        for source in restored:
-            name = _parse_library_name(source)
-            if name in added or (name in sources and policy == b"APPEND"):
-                return ErrorReply(f"ERR Library {_format_arg(name)} already exists")
-            added[name] = source
-        self._validate_libraries(added, sources, mode)
+        added_sources: dict[bytes, bytes] = {}
+        for source in restored_sources:
+            library_name = _parse_library_name(source)
+            if library_name in added_sources or (library_name in sources and policy == b"APPEND"):
+                return ErrorReply(f"ERR Library {_format_arg(library_name)} already exists")
+            added_sources[library_name] = source
+        self._validate_libraries(added_sources, sources, mode)
         if policy == b"FLUSH":
             self._sources.clear()
-        for name, source in added.items():
-            self._sources.store(name, source)
+        for library_name, source in added_sources.items():
+            self._sources.store(library_name, source)
         return OK
 
     def _validate_libraries(
@@ -222,17 +222,19 @@ class Libraries:
             for library_name in existing_sources
             if library_name not in added
         ]
-        used_names = {name.lower() for functions in kept_libraries for name in functions}
+        used_names = {
+            function_name.lower() for functions in kept_libraries for function_name in functions
+        }
         for code in map(strip_shebang, added.values()):
             functions = self._sandbox.load_library(code, is_limited=mode is not ScriptMode.LEGACY)
             if isinstance(functions, ErrorReply):
                 raise CommandError(functions)
-            for name in functions:
-                if name.lower() in used_names:
+            for function_name in functions:
+                if function_name.lower() in used_names:
                     raise CommandError(
-                        ErrorReply(f"ERR Function {_format_arg(name)} already exists")
+                        ErrorReply(f"ERR Function {_format_arg(function_name)} already exists")
                     )
-            used_names |= {name.lower() for name in functions}
+            used_names |= {function_name.lower() for function_name in functions}
 
     def _list(self, args: Request) -> Reply:
         """Execute FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]."""
@@ -277,30 +279,30 @@ def _parse_library_name(source: bytes) -> bytes:
     tokens = split_inline(line)
     if not newline or not tokens:
         raise CommandError(ErrorReply("ERR Invalid library metadata"))
-    name = None
+    library_name = None
     for token in tokens[1:]:
         if not token.lower().startswith(b"name="):
             raise CommandError(
                 ErrorReply(f"ERR Invalid metadata value given: {_format_arg(token)}")
             )
-        if name is not None:
+        if library_name is not None:
             raise CommandError(
                 ErrorReply("ERR Invalid metadata value, name argument was given multiple times")
             )
-        name = token[len(b"name=") :]
-    if name is None:
+        library_name = token[len(b"name=") :]
+    if library_name is None:
         raise CommandError(ErrorReply("ERR Library name was not given"))
-    rejection = check_name(name)
+    rejection = check_name(library_name)
     if rejection is not None:
         raise CommandError(ErrorReply(f"ERR {rejection}"))
     engine = tokens[0].removeprefix(b"#!")
     if engine.upper() != _ENGINE:
         raise CommandError(ErrorReply(f"ERR Engine '{_format_arg(engine)}' not found"))
-    return name
+    return library_name
 
 
 def _describe_library(
-    name: bytes, source: bytes, functions: Functions, *, with_code: bool
+    library_name: bytes, source: bytes, functions: Functions, *, with_code: bool
 ) -> Reply:
     """Build one library's entry in the reply to FUNCTION LIST."""
     descriptions = [
@@ -314,7 +316,7 @@ def _describe_library(
         for function_name, function in functions.items()
     ]
     fields: dict[bytes, Reply] = {
-        b"library_name": name,
+        b"library_name": library_name,
         b"engine": _ENGINE,
         b"functions": tuple(descriptions),
     }

@@ -313,9 +313,11 @@ class Interpreter:
 
     # Running a script.
 
-    def _reset_for_run(self, name: str, source_name: str, seed: int, host: ScriptHost) -> None:
+    def _reset_for_run(
+        self, script_name: str, source_name: str, seed: int, host: ScriptHost
+    ) -> None:
         """Reset the step counters, the protocol version and the random seed for a new script."""
-        self._name, self._source_name = name, source_name
+        self._name, self._source_name = script_name, source_name
         self._host, self._exceeded_limit = host, None
         self._lua_steps = self._non_lua_steps = self._steps_before_pause = self._collision_count = 0
         self._collision_counter.clear()
@@ -739,13 +741,13 @@ class Interpreter:
             raise LibraryError(request.message)
         return self._host.allows(request)
 
-    def _check_syntax(self, text: Value, name: Value) -> bytes | None:
-        """Compile `text` with Lua 5.1 within the limits; return the error message, or None."""
-        assert isinstance(text, bytes), "the prelude accepts only a string as the text"
-        self.charge_steps(len(text))
-        assert isinstance(name, bytes), "the prelude converts the name to a string"
+    def _check_syntax(self, source: Value, chunk_name: Value) -> bytes | None:
+        """Compile `source` with Lua 5.1 within the limits; return the error message, or None."""
+        assert isinstance(source, bytes), "the prelude accepts only a string as the text"
+        self.charge_steps(len(source))
+        assert isinstance(chunk_name, bytes), "the prelude converts the name to a string"
         free_bytes = max(self._bytes_max - self._used_bytes(), _RESERVE_BYTES)
-        code = compile_to_bytecode(text, name, LUA51.module, free_bytes, self._clock)
+        code = compile_to_bytecode(source, chunk_name, LUA51.module, free_bytes, self._clock)
         return code.message if isinstance(code, CompileError) else None
 
     def _register_function(self, *arguments: Value) -> Value:

@@ -200,10 +200,10 @@ class Sandbox:
         """
         libraries: dict[bytes, tuple[bytes, Functions]] = {}
         interpreter: Interpreter | None = None
-        for name, source in sources.items():
-            cached = self._libraries.get(name)
+        for library_name, source in sources.items():
+            cached = self._libraries.get(library_name)
             if cached is not None and cached[0] == source:
-                libraries[name] = source, cached[1]
+                libraries[library_name] = source, cached[1]
                 continue
             compiled = self.compile(strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False)
             assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
@@ -215,13 +215,14 @@ class Sandbox:
             if isinstance(functions, ErrorReply):  # earlier libraries have left too little memory
                 functions = self._register_and_close(Interpreter(), compiled)
             assert not isinstance(functions, ErrorReply), "only valid libraries are stored"
-            libraries[name] = source, functions
+            libraries[library_name] = source, functions
         if interpreter is not None:
             interpreter.close()
         self._libraries = libraries
-        return {name: library[1] for name, library in libraries.items()}
+        return {library_name: library[1] for library_name, library in libraries.items()}
 
     def _now_us(self) -> int:
+        """Return the microseconds since the node's current turn began, or 0 without a clock."""
         return 0 if self._clock is None else self._clock()
 
     def _new_interpreter(self, engine: Engine) -> Interpreter:
@@ -239,27 +240,36 @@ class Sandbox:
         return None if isinstance(code, CompileError) else code  # such as for an unknown escape
 
     def _register_and_close(
-        self, lua: Interpreter, compiled: CompiledScript
+        self, interpreter: Interpreter, compiled: CompiledScript
     ) -> Functions | ErrorReply:
         """Run a library in an interpreter of its own, and count the work."""
         started_us = self._now_us()
-        functions = _register(lua, compiled)
-        self._steps += lua.steps + (self._now_us() - started_us) * SLOW_STEPS_PER_US
-        lua.close()
+        functions = _register(interpreter, compiled)
+        self._steps += interpreter.steps + (self._now_us() - started_us) * SLOW_STEPS_PER_US
+        interpreter.close()
         return functions
 
-    def _finish_in_steps(self, lua: Interpreter, steps: Steps[ScriptResult]) -> Steps[ScriptResult]:
+    def _finish_in_steps(
+        self, interpreter: Interpreter, steps: Steps[ScriptResult]
+    ) -> Steps[ScriptResult]:
         """Run a paused script to its end, and then release its interpreter."""
         result = yield from steps
-        self._reuse_or_close(lua)
+        self._reuse_or_close(interpreter)
         return result
 
-    def _reuse_or_close(self, lua: Interpreter) -> None:
-        """Keep the interpreter for the next script if it is reusable and needed; else close it."""
-        if lua.is_tainted or lua.engine is not LUA51 or self._idle_interpreter is not None:
-            lua.close()
+    def _reuse_or_close(self, interpreter: Interpreter) -> None:
+        """Keep the interpreter for the next script if it is reusable and needed; else close it.
+
+        It is *tainted*, and so not reusable, if the last script left state that others could see.
+        """
+        if (
+            interpreter.is_tainted
+            or interpreter.engine is not LUA51
+            or self._idle_interpreter is not None
+        ):
+            interpreter.close()
         else:
-            self._idle_interpreter = lua
+            self._idle_interpreter = interpreter
 
 
 def strip_shebang(source: bytes) -> bytes:
@@ -276,17 +286,17 @@ def compile_script(source: bytes, name: bytes = SCRIPT_CHUNK_NAME) -> CompiledSc
 
 
 def _compile(
-    source: bytes, name: bytes, memory_bytes_max: int, clock: Clock | None
+    source: bytes, chunk_name: bytes, memory_bytes_max: int, clock: Clock | None
 ) -> CompiledScript | ErrorReply:
-    """Do the work of `compile_script` within the given limits."""
+    """Compile a script or library with Lua 5.1 within these limits, or return the error."""
     if not lupa_loader.HAS_LUA:
         return lupa_loader.NO_LUA
     if source.startswith(_BYTECODE_PREFIX):
-        return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: precompiled code is not loaded")
-    code = compile_to_bytecode(source, name, LUA51.module, memory_bytes_max, clock)
+        return ErrorReply(f"ERR {_COMPILE_ERRORS[chunk_name]}: precompiled code is not loaded")
+    code = compile_to_bytecode(source, chunk_name, LUA51.module, memory_bytes_max, clock)
     if isinstance(code, CompileError):
-        return ErrorReply(f"ERR {_COMPILE_ERRORS[name]}: {to_text(code.message)}")
-    return CompiledScript(source, name, code)
+        return ErrorReply(f"ERR {_COMPILE_ERRORS[chunk_name]}: {to_text(code.message)}")
+    return CompiledScript(source, chunk_name, code)
 
 
 def register_functions(source: bytes) -> Functions | ErrorReply:
@@ -294,14 +304,14 @@ def register_functions(source: bytes) -> Functions | ErrorReply:
     return Sandbox().load_library(source, is_limited=False)
 
 
-def _register(lua: Interpreter, compiled: CompiledScript) -> Functions | ErrorReply:
+def _register(interpreter: Interpreter, compiled: CompiledScript) -> Functions | ErrorReply:
     """Run a library's top-level code, and return the functions that it registers, or the error."""
-    match run_to_end(lua.run_library(compiled.code)):
+    match run_to_end(interpreter.run_library(compiled.code)):
         case LimitExceeded(reason=reason):
             return _registration_error(f"FUNCTION LOAD timeout: the library needs {reason}")
         case ErrorReply(message=message):
             return _registration_error(message)
-    return lua.registration.functions or ErrorReply("ERR No functions registered")
+    return interpreter.registration.functions or ErrorReply("ERR No functions registered")
 
 
 def _registration_error(reason: str) -> ErrorReply:

@@ -110,15 +110,15 @@ class Scripts:
         Look up and compile the script, decide whether it may write, refresh its cache entry unless
         it runs as a read, and run it.
         """
-        name, script = command.name, arguments[1]
+        command_name, source_or_digest = command.name, arguments[1]
         key_count = read_key_count(arguments, errors.NOT_AN_INTEGER)
-        is_digest = name.startswith("evalsha")
-        digest = script.lower() if is_digest else _sha1_hex(script)
-        source = self._sources.get(digest) if is_digest else script
+        is_digest = command_name.startswith("evalsha")
+        digest = source_or_digest.lower() if is_digest else _sha1_hex(source_or_digest)
+        source = self._sources.get(digest) if is_digest else source_or_digest
         if source is None:
             return _NO_SCRIPT
         compiled, flags = self._compile_with_flags(source, mode)
-        is_read = mode is ScriptMode.READ or name.endswith("_ro")
+        is_read = mode is ScriptMode.READ or command_name.endswith("_ro")
         may_write = not is_read and (flags is None or b"no-writes" not in flags)
         if not is_read:
             self._sources.store_for(_EVAL_CACHE_TTL_MS, digest, source)
@@ -452,12 +452,12 @@ class ScriptContext:
         execute = self._execute
         return not isinstance(execute, AsUser) or execute.user.check(request) is None
 
-    def _run_connection_command(self, name: str, request: Request) -> Reply:
+    def _run_connection_command(self, command_name: str, request: Request) -> Reply:
         """Execute TIME, SELECT, ECHO or PING in a script. TIME uses the request's timestamp."""
-        if name == "time":
+        if command_name == "time":
             seconds, milliseconds = divmod(self._stamp_ms, 1000)
             return b"%d" % seconds, b"%d" % (milliseconds * 1000)
-        if name == "select":
+        if command_name == "select":
             db_index = parse_integer(request[1])
             if db_index is None or not 0 <= db_index < DATABASE_COUNT:
                 return errors.NOT_AN_INTEGER if db_index is None else errors.NO_SUCH_DATABASE
@@ -466,12 +466,12 @@ class ScriptContext:
         return request[1] if len(request) > 1 else PONG
 
 
-def _wait_reply(name: str, request: Request) -> Reply:
+def _wait_reply(command_name: str, request: Request) -> Reply:
     """Execute WAIT or WAITAOF in a script, where they return at once.
 
     They count no replica and no disk, because a script's writes enter the log only after its end.
     """
-    return check_wait_arguments(request[1:]) or (0 if name == "wait" else (0, 0))
+    return check_wait_arguments(request[1:]) or (0 if command_name == "wait" else (0, 0))
 
 
 def _sha1_hex(source: bytes) -> bytes:

@@ -143,8 +143,8 @@ def read_dump(source: RdbInput) -> Iterator[Item]:
         if opcode == Opcode.END:
             break
         if opcode < Opcode.SLOT_INFO:
-            name = source.read_string()
-            item = _read_key(source, opcode, Key(database, name, b"", expires_at_ms))
+            key_or_module_name = source.read_string()
+            item = _read_key(source, opcode, Key(database, key_or_module_name, b"", expires_at_ms))
             if item is not None:
                 yield item
                 if isinstance(item, Key) and isinstance(item.value, ChunkedCollection):
@@ -162,9 +162,9 @@ def read_dump(source: RdbInput) -> Iterator[Item]:
             case Opcode.LIBRARY:
                 yield Library(source.read_string())
             case Opcode.MODULE_DATA:
-                name = _module_name(source.read_length())
+                key_or_module_name = _module_name(source.read_length())
                 _skip_module_parts(source)
-                yield Unsupported(name, "Leto does not support modules", None)
+                yield Unsupported(key_or_module_name, "Leto does not support modules", None)
             case _:
                 _read_metadata(source, opcode)
     _verify_checksum(source, int(version_digits))

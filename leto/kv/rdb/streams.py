@@ -1,7 +1,9 @@
-"""Reading and writing streams in the RDB format. All five stream versions can be read.
+"""Reading and writing streams in the RDB format, in all five versions.
+
 Entries are stored in listpacks, relative to a *master* entry's id and field names. A *part* is one
 string of Leto's own serialization (`Stream.dump`), and a *record* is an encoded entry. Readers
-yield an empty list wherever the caller may pause.
+yield an empty list wherever the caller may pause. *Producers* are the clients of XADD IDMP, which
+deduplicates entries, and a *released* entry is one that XNACK has taken from its consumer.
 
 A listpack holds about a hundred entries, after its master entry. An entry with the master's fields
 stores only its values, and every id is stored as a difference from the master id.
@@ -80,14 +82,14 @@ def read_stream(source: RdbInput, version: int) -> Iterator[list[bytes]]:
         max_deleted_id, added_count = _read_id(source), source.read_length()
     yield [encode_state_part(last_id, max_deleted_id, added_count)]
     for _ in range(source.read_length()):
-        name, last_delivered_id = source.read_string(), _read_id(source)
+        group_name, last_delivered_id = source.read_string(), _read_id(source)
         if version >= _VERSION_WITH_COUNTS:
             entries_read = source.read_length()
             if entries_read == _UINT64_LIMIT + UNKNOWN:
                 entries_read = UNKNOWN
         else:
             entries_read = _estimate_entries_read(last_delivered_id, first_id, last_id, added_count)
-        yield [encode_group_part(name, last_delivered_id, entries_read)]
+        yield [encode_group_part(group_name, last_delivered_id, entries_read)]
         yield from _read_consumers(source, version)
     if version >= _VERSION_WITH_PRODUCERS:
         for parts in _read_producers(source):
@@ -165,7 +167,7 @@ def _read_entries(master_id: StreamId, strings: Iterator[list[bytes]]) -> Iterat
                 yield records
                 records, size_bytes = [], 0
     except (StopIteration, ValueError, struct.error, RuntimeError) as error:
-        raise CorruptEncoding("entries of a stream that make no sense") from error
+        raise CorruptEncoding("invalid stream entries") from error
     yield records
 
 
@@ -183,20 +185,22 @@ def _read_consumers(source: RdbInput, version: int) -> Iterator[list[bytes]]:
             yield []
     owner_by_id: dict[StreamId, bytes] = {}
     for _ in range(source.read_length()):
-        name = source.read_string()
+        consumer_name = source.read_string()
         seen_ms = source.read_time_ms()
         # Older versions store no active time; the seen time is the best estimate.
         active_ms = source.read_time_ms() if version >= _VERSION_WITH_ACTIVE_TIMES else seen_ms
-        yield [encode_consumer_part(name, seen_ms, active_ms)]
+        yield [encode_consumer_part(consumer_name, seen_ms, active_ms)]
         for count in range(1, source.read_length() + 1):
-            owner_by_id[source.read_bytes(ID_BYTES)] = name
+            owner_by_id[source.read_bytes(ID_BYTES)] = consumer_name
             if count % _CHUNK_RECORDS == 0:
                 yield []
-    released: dict[StreamId, int] = {}  # the rank of each entry in the order of release by XNACK
+    release_rank_by_id: dict[
+        StreamId, int
+    ] = {}  # the rank of each entry in the order of release by XNACK
     if version >= _VERSION_WITH_RELEASED:
         for count in range(1, source.read_length() + 1):
             stream_id = source.read_bytes(ID_BYTES)
-            owner_by_id[stream_id], released[stream_id] = _NO_CONSUMER, count
+            owner_by_id[stream_id], release_rank_by_id[stream_id] = _NO_CONSUMER, count
             if count % _CHUNK_RECORDS == 0:
                 yield []
     if owner_by_id.keys() != deliveries.keys():
@@ -208,8 +212,10 @@ def _read_consumers(source: RdbInput, version: int) -> Iterator[list[bytes]]:
             if time_ms < 0:
                 raise CorruptEncoding("a delivery before 1970")
             delivery = Delivery(stream_id, time_ms, delivery_count, owner_by_id[stream_id])
-            if stream_id in released:
-                delivery = Delivery.make_released(stream_id, released[stream_id], delivery_count)
+            if stream_id in release_rank_by_id:
+                delivery = Delivery.make_released(
+                    stream_id, release_rank_by_id[stream_id], delivery_count
+                )
             parts.append(encode_delivery_part(delivery.encode()))
         yield parts
 
@@ -224,7 +230,11 @@ def lossless_version_of(stream: Stream) -> int:
 
 
 def write_stream(stream: Stream, version: int, *, has_short_backlens: bool) -> Iterator[bytes]:
-    """Yield a stream in a version (2 to 5) of the RDB encoding."""
+    """Yield a stream in a version (2 to 5) of the RDB encoding.
+
+    `has_short_backlens` selects the listpack variant of Redis 8.8 and Valkey 9.1, whose reverse
+    length field is one byte shorter for a few element sizes.
+    """
     nodes = list(_split_into_listpack_nodes(stream.entries))
     yield encode_length(len(nodes))
     for records in nodes:
@@ -235,8 +245,8 @@ def write_stream(stream: Stream, version: int, *, has_short_backlens: bool) -> I
     for stream_id in (stream.last_id, stream.entries.first_id, stream.max_deleted_id):
         yield _encode_id(stream_id)
     yield encode_length(stream.added_count) + encode_length(len(stream.groups))
-    for name, group in stream.groups.items():
-        yield encode_string(name) + _encode_id(group.last_id)
+    for group_name, group in stream.groups.items():
+        yield encode_string(group_name) + _encode_id(group.last_id)
         yield encode_length(group.entries_read % _UINT64_LIMIT) + encode_length(len(group.pending))
         for record in group.pending:
             delivery = Delivery.decode(record)

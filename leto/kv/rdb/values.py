@@ -187,7 +187,7 @@ def _packed_reader(unpack: Unpack, strings_per_element: int = 1) -> _ValueReader
         )
         for chunk in chunks:
             if len(chunk) % strings_per_element:
-                raise CorruptEncoding("half an element")
+                raise CorruptEncoding("an incomplete element")
             yield chunk
 
     return read
@@ -299,7 +299,10 @@ _VALKEY_NO_EXPIRY: Final = -1
 
 
 def rdb_type_of(value: Value, dialect: RdbDialect) -> int:
-    """Return the RDB type number of the encoding in which `dialect` stores this value."""
+    """Return the RDB type number with which this value is written.
+
+    `dialect` says which servers must load it: a version of Redis, or Valkey.
+    """
     match value:
         case bytes() | PagedString():
             return STRING
@@ -322,7 +325,10 @@ def rdb_type_of(value: Value, dialect: RdbDialect) -> int:
 
 
 def write_value(value: Value, dialect: RdbDialect) -> Iterator[bytes]:
-    """Yield a value in small parts, in the encoding from `rdb_type_of`, without its type byte."""
+    """Yield a value in small parts, in the encoding from `rdb_type_of`, without its type byte.
+
+    `dialect` says which servers must load it: a version of Redis, or Valkey.
+    """
     if isinstance(value, STRING_TYPES):
         yield encode_length(len(value))
         yield from iter_parts(value)

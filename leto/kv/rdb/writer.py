@@ -1,9 +1,11 @@
 """A streaming writer for RDB files that redis-server can load at startup.
 
+The *dialect* is the variant of the format: for a version of Redis, or for Valkey.
+
 This module writes the records around the values: database selection, expiry times, function
 libraries and the checksum. Redis 5 can read the file unless it contains streams or functions, which
-need Redis 7.0, expiring hash fields, which need 7.4, or the state of XADD IDMP or XNACK, which
-need 8.6 and 8.8. Redis 5's stream encoding is not used, because it would lose a stream's counters.
+need Redis 7.0, expiring hash fields, which need 7.4, or the state of XADD IDMP or XNACK, which need
+8.6 and 8.8. Redis 5's stream encoding is not used, because it would lose a stream's counters.
 """
 
 from collections.abc import Iterator

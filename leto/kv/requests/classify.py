@@ -22,9 +22,14 @@ def session_inner_request(request: Request) -> Request:
 
 
 def session_routing_key(request: Request) -> bytes | None:
-    """Return the key after FOR in SESSION REGISTER or SESSION CLOSE, or None if there is none."""
-    length = _LENGTHS_WITH_KEY.get(request[1].upper())
-    return request[-1] if len(request) == length and request[-2].upper() == b"FOR" else None
+    """Return the key after FOR in SESSION REGISTER or SESSION CLOSE, or None if there is none.
+
+    In a sharded cluster, that key selects the shard that holds the session.
+    """
+    length_with_key = _LENGTHS_WITH_KEY.get(request[1].upper())
+    return (
+        request[-1] if len(request) == length_with_key and request[-2].upper() == b"FOR" else None
+    )
 
 
 def required_command_level(request: Request) -> int:

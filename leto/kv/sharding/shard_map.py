@@ -107,8 +107,10 @@ class ShardMap:
 
     def slots_of(self, shard: Shard) -> range:
         """Return the range of slots that a shard owns."""
-        ends = [*self._first_slots, SLOT_COUNT]
-        return range(shard.first_slot, ends[bisect_right(self._first_slots, shard.first_slot)])
+        slot_boundaries = [*self._first_slots, SLOT_COUNT]
+        return range(
+            shard.first_slot, slot_boundaries[bisect_right(self._first_slots, shard.first_slot)]
+        )
 
     def owns_key(self, key: bytes) -> bool:
         """Return whether this shard owns the slot of a key."""
@@ -151,10 +153,10 @@ def encode_shards(rows: Iterable[Shard]) -> bytes:
     return json.dumps([attrs.astuple(row) for row in rows], separators=(",", ":")).encode()
 
 
-def decode_shards(data: bytes) -> tuple[Shard, ...] | None:
+def decode_shards(encoded: bytes) -> tuple[Shard, ...] | None:
     """Decode a complete shard map from `encode_shards`. Return None if the data is invalid."""
     try:
-        encoded_rows = json.loads(data)
+        encoded_rows = json.loads(encoded)
         rows = tuple([_decode_shard(row_fields) for row_fields in encoded_rows])
     except (ValueError, TypeError, RecursionError):
         return None

@@ -1,7 +1,8 @@
 """The state that all shards share: ACL users, function libraries and cluster settings.
 
 Each shard has a copy in its own log. The shard that owns slot 0, the *owner*, makes all changes and
-then gives its copy a new version. The other shards adopt newer versions as a whole.
+then *stamps* its copy with a new version. The other shards *adopt* newer versions as a whole.
+
 `leto.server.sharding.shared_state` drives this with two log requests:
 
     DATABASE 0 SHARED STAMP          give this shard's copy a new version; the reply is the copy
@@ -74,6 +75,7 @@ def decode_shared_state(encoded: bytes) -> SharedState | None:
 
 
 def _decode_table(table: Mapping[str, str]) -> dict[bytes, bytes]:
+    """Convert a JSON object back to bytes; each character stands for one byte."""
     return {name.encode("latin-1"): value.encode("latin-1") for name, value in table.items()}
 
 
@@ -113,7 +115,7 @@ class StoredSharedState:
         )
 
     def stamp(self, owner_id: int, unix_ms: int) -> None:
-        """Give this shard's copy a new version."""
+        """Give this shard's copy a new version: the time, or else the next higher number."""
         self._store_version(SharedVersion(max(self.version.number + 1, unix_ms), owner_id))
 
     def replace(self, state: SharedState) -> None:
@@ -124,21 +126,23 @@ class StoredSharedState:
         self._store_table(SETTINGS_DB, state.settings)
 
     def _store_version(self, version: SharedVersion) -> None:
+        """Store the copy's version number and its owner's shard id, next to the shard map."""
         text = b"%d %d" % (version.number, version.owner_id)
         self._databases[SHARD_MAP_DB].put(_VERSION_KEY, text)
 
     def _load_table(self, db_index: int) -> dict[bytes, bytes]:
+        """Return the keys and string values of an internal database, sorted by key."""
         stored = self._databases.get_if_used(db_index)
         if stored is None:
             return {}
-        return {name: stored.get_string(name) or b"" for name in sorted(stored)}
+        return {key: stored.get_string(key) or b"" for key in sorted(stored)}
 
     def _store_table(self, db_index: int, table: dict[bytes, bytes]) -> None:
         """Make an internal database equal to `table`, touching only the entries that differ."""
         current = self._load_table(db_index)
-        for name in current:
-            if name not in table:
-                self._databases[db_index].remove(name)
-        for name, value in table.items():
-            if current.get(name) != value:
-                self._databases[db_index].put(name, value)
+        for key in current:
+            if key not in table:
+                self._databases[db_index].remove(key)
+        for key, value in table.items():
+            if current.get(key) != value:
+                self._databases[db_index].put(key, value)

@@ -1,12 +1,14 @@
 """Statistics on how recently and how often the keys of one keyspace are used, for eviction.
 
+A key's *usage* is one integer: the Unix time of its last access in milliseconds, above eight bits
+for its *frequency*, which is Redis's logarithmic LFU counter.
+
 The statistics are local to a node and approximate. They are not part of a snapshot or a digest, and
 a keyspace has them only while an eviction policy is set. `leto.server.keys.usage_tracker` keeps
 them up to date.
 
-A key's *usage* is one integer: the Unix time of its last access, above eight bits for its
-*frequency*. The frequency is Redis's logarithmic LFU counter with the default parameters: it starts
-at 5, reaches 10 after about 100 accesses, and falls by one for each idle minute.
+The frequency has Redis's default parameters: it starts at 5, reaches 10 after about 100 accesses,
+and falls by one for each idle minute.
 
 The keys that may be evicted have a table of their own, so that finding victims takes the same time
 however rare such keys are.

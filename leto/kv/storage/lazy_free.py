@@ -31,7 +31,7 @@ class LazyFreeQueue:
 
     def cancel_free(self, value: Value) -> None:
         """Take a value out of the queue, because its deletion is being undone."""
-        self._collections = [other for other in self._collections if other is not value]
+        self._collections = [queued for queued in self._collections if queued is not value]
         self._recount()
 
     def take_buckets(self) -> list[dict[bytes, Value]]:

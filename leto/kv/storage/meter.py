@@ -43,12 +43,13 @@ class Headroom(NamedTuple):
 
 class ResourceMeter:
     """The CPU work counter and the memory limits that all databases of a machine share.
+
     No memory limit is enforced while `temporary_bytes_left` is None. `refusal` holds the error for
     the last limit that was exceeded.
 
     Attributes:
         work_done: The units of work so far.
-        is_step_full: True if so much work was done since `reset_work_since_pause` that the caller
+        is_pause_due: True if so much work was done since `reset_work_since_pause` that the caller
             must yield.
         temporary_bytes_left: The limit for replies and temporary values, or None if there are no
             limits at all.

@@ -101,8 +101,8 @@ class JsonCodec:
         self._lua = lua
         self._overrides = overrides
 
-    def _setting(self, name: bytes) -> Value:
-        return self._overrides.get(name, _DEFAULTS[name])
+    def _setting(self, setting_name: bytes) -> Value:
+        return self._overrides.get(setting_name, _DEFAULTS[setting_name])
 
     def configure(self, name: bytes, value: Value = None) -> Value:
         """Set the setting `name` if a value is given, and return its current value."""
@@ -123,9 +123,9 @@ class JsonCodec:
         ]
         return bool(converts_sparse_to_object), ratio, safe_size
 
-    def _is_too_deep(self, depth: int, name: bytes) -> bool:
-        """Return whether `depth` exceeds the setting `name` or Leto's own limit."""
-        depth_max = self._setting(name)
+    def _is_too_deep(self, depth: int, limit_setting: bytes) -> bool:
+        """Return whether `depth` exceeds the value of `limit_setting`, or Leto's own limit."""
+        depth_max = self._setting(limit_setting)
         return depth > _DEPTH_MAX or (isinstance(depth_max, int) and depth > depth_max)
 
     def encode(self, value: Value, depth: int = 0) -> bytes:

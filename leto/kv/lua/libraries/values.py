@@ -94,9 +94,9 @@ def serializable_pairs(lua: LuaContext, value: Value) -> list[tuple[Value, Value
 
 def highest_array_index(pairs: list[tuple[Value, Value]]) -> int:
     """Return the highest key if all keys are positive integers, and otherwise 0."""
-    size = 0
+    highest_index = 0
     for key, _ in pairs:
         if not isinstance(key, int) or isinstance(key, bool) or key < 1:
             return 0
-        size = max(size, key)
-    return size
+        highest_index = max(highest_index, key)
+    return highest_index
