@@ -168,7 +168,7 @@ def _create_context(
 
     def reject_encrypted_key() -> NoReturn:  # otherwise OpenSSL prompts at the terminal
         raise TlsUnusable(
-            f"-tls-key {tls_files.key} is encrypted, and a node starts without being asked: decrypt it"
+            f"-tls-key {tls_files.key} is encrypted, but a node cannot prompt for a passphrase: decrypt it"
             " with openssl pkey -in OLD -out NEW"
         )
 
@@ -193,7 +193,7 @@ def _create_context(
 
 _REMEDIES: Final = {
     "certificate has expired": "renew it",
-    "certificate is not yet valid": "look at this machine's clock",
+    "certificate is not yet valid": "check this machine's clock",
     "unsuitable certificate purpose": "nodes need one for servers and clients (extendedKeyUsage)",
 }
 
@@ -220,7 +220,9 @@ def _verify_by_self_handshake(
         ) from error
     # The public `get_verified_chain` needs Python 3.13, and does not decode the certificates.
     chain = client._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
-    return min(ssl.cert_time_to_seconds(link.get_info()["notAfter"]) for link in chain)
+    return min(
+        ssl.cert_time_to_seconds(certificate.get_info()["notAfter"]) for certificate in chain
+    )
 
 
 def _advance_handshake(side: ssl.SSLObject) -> bool:

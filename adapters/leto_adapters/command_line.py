@@ -144,8 +144,8 @@ def run_node(
         exit_stack.enter_context(closing(LogThread(*log)))
         if log[0] != "text":  # the log is parsed by programs, so there is no banner
             write(LogLine(LogLevel.INFO, "process begins", _banner_fields(settings, directory)))
-        for name, hint in unknown_variables(os.environ).items():
-            fields = (("name", name), ("remedy", hint))
+        for variable_name, hint in unknown_variables(os.environ).items():
+            fields = (("name", variable_name), ("remedy", hint))
             write(LogLine(LogLevel.WARNING, "unknown environment variable is ignored", fields))
         for flag in flags_with_outer_spaces(settings):
             fields = (("flag", flag), ("remedy", "remove the space unless it is intended"))
@@ -266,7 +266,10 @@ def _listen_for_clients(settings: Settings, exit_stack: ExitStack) -> Sequence[s
 
 
 def _explain_listen_failure(flag: str, error: CannotListen) -> CannotStart:
-    """Return the startup error, with its exit code, for a flag whose address cannot be bound."""
+    """Return the startup error for a flag whose address cannot be bound.
+
+    The exit code distinguishes a port in use, a temporary failure (`may_pass`) and a wrong address.
+    """
     exit_code = EXIT_TEMPORARY_FAILURE if error.may_pass else EXIT_WRONG_FLAGS
     exit_code = EXIT_PORT_USED if error.in_use else exit_code
     return CannotStart(f"{error}; choose another {flag}", exit_code)
@@ -418,8 +421,8 @@ def _print_settings(options: Options) -> int:
     Operators also run this before installing a node, so the id and the secrets may be missing.
     """
     _print_output(options.format_as_toml())
-    for name, hint in unknown_variables(os.environ).items():
-        print(f"leto: {name} is not a setting and is ignored: {hint}", file=sys.stderr)
+    for variable_name, hint in unknown_variables(os.environ).items():
+        print(f"leto: {variable_name} is not a setting and is ignored: {hint}", file=sys.stderr)
     placeholders = {"requirepass": "", "secret": "", "id": options.values["id"] or "any"}
     checked_options = attrs.evolve(options, values={**options.values, **placeholders})
     try:
@@ -436,18 +439,19 @@ def _print_settings(options: Options) -> int:
 
 
 def _format_help() -> str:
+    """Return the text of `leto -h`: the node's flags, followed by the subcommands."""
     commands = [f"  leto {name:<10} {summary}" for name, summary in COMMANDS.items()]
-    return "\n".join([usage(), "", "Commands, each with a -h of its own:", *commands])
+    return "\n".join([usage(), "", "Commands (run one with -h for its options):", *commands])
 
 
-def _run_command(name: str, *arguments: str) -> int:
-    """Import and run the subcommand `name`, and return its exit code."""
-    name = ALIASES.get(name, name)
-    if name not in COMMANDS:
+def _run_command(subcommand_name: str, *arguments: str) -> int:
+    """Import and run a subcommand, and return its exit code."""
+    subcommand_name = ALIASES.get(subcommand_name, subcommand_name)
+    if subcommand_name not in COMMANDS:
         remedy = f"every flag is written -flag value; there are {', '.join(COMMANDS)}"
-        print(f"leto: unexpected argument {name!r}: {remedy}", file=sys.stderr)
+        print(f"leto: unexpected argument {subcommand_name!r}: {remedy}", file=sys.stderr)
         return EXIT_WRONG_FLAGS
-    exit_code: int = import_module(f"leto_adapters.commands.{name}").main(arguments)
+    exit_code: int = import_module(f"leto_adapters.commands.{subcommand_name}").main(arguments)
     return exit_code
 
 

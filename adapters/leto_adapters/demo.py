@@ -131,6 +131,7 @@ class Demo:
                 print(_describe_exit(node), flush=True)
 
     def _stop_nodes(self) -> None:
+        """Send SIGTERM to all started nodes, wait for them, and print the rest of their logs."""
         print("\nstopping ...", flush=True)
         running = [node for node in self._nodes if node.process is not None]
         for node in running:
@@ -180,7 +181,9 @@ def _free_ports(wanted_ports: Sequence[int]) -> Iterator[int]:
     for port in wanted_ports:
         candidate = port
         while not all(_is_free(address) for address in _addresses(candidate)):
-            candidate = next(other for other in count(candidate + 1) if other not in reserved)
+            candidate = next(
+                later_port for later_port in count(candidate + 1) if later_port not in reserved
+            )
         reserved.add(candidate)
         yield candidate
 
@@ -217,6 +220,7 @@ def _describe_exit(node: NodeProcess) -> str:
 
 
 def _size_bytes(file: Path) -> int:
+    """Return the size of a file, or 0 if it does not exist."""
     return file.stat().st_size if file.exists() else 0
 
 

@@ -87,10 +87,10 @@ async def _open_connection(
     """Connect to one IP address, falling back to plain TCP if TLS is optional and unsupported."""
     loop = asyncio.get_running_loop()
     if tls is not None:
-        stream = DialledStream(protocol_factory(), tls.dial_context)
-        await loop.create_connection(lambda: stream, host, port)
+        tls_stream = DialledStream(protocol_factory(), tls.dial_context)
+        await loop.create_connection(lambda: tls_stream, host, port)
         try:
-            await stream.handshake()
+            await tls_stream.handshake()
         except HandshakeFailed as failure:
             if not (tls.is_optional and failure.is_unencrypted):
                 raise

@@ -147,15 +147,15 @@ class Files:
         Only open files are checked, which includes all that a node uses. They stay usable through
         their descriptors until the process ends.
         """
-        missing = {file for file in self._descriptors if not self._exists(file)}
-        names = tuple(sorted(missing - self._reported_deleted))
-        self._reported_deleted = missing
+        missing_files = {file for file in self._descriptors if not self._exists(file)}
+        newly_missing_files = tuple(sorted(missing_files - self._reported_deleted))
+        self._reported_deleted = missing_files
         was_directory_deleted = self.is_directory_deleted
-        if missing and os.fstat(self._directory).st_nlink == 0:
+        if missing_files and os.fstat(self._directory).st_nlink == 0:
             self.is_directory_deleted = True
-        if not names and self.is_directory_deleted == was_directory_deleted:
+        if not newly_missing_files and self.is_directory_deleted == was_directory_deleted:
             return None
-        return FilesDeleted(names, self.is_directory_deleted)
+        return FilesDeleted(newly_missing_files, self.is_directory_deleted)
 
     def _exists(self, file: str) -> bool:
         """Return False if the directory certainly has no such file."""
@@ -181,6 +181,7 @@ class Files:
         return descriptor
 
     def _close_file(self, file: str) -> None:
+        """Close a file's cached descriptor, if it has one, and forget the file's state."""
         self._reported_deleted.discard(file)
         self._synced_files.discard(file)
         descriptor = self._descriptors.pop(file, None)
@@ -232,13 +233,13 @@ class Files:
             data += more
         return data
 
-    def _read_uncached(self, step: ReadAt) -> bytes:
+    def _read_uncached(self, read_op: ReadAt) -> bytes:
         """Read from the device rather than the page cache; return no data for a bad sector."""
         if sys.platform == "linux":
-            descriptor = self._descriptor(step.file)
-            os.posix_fadvise(descriptor, step.offset, step.size_bytes, os.POSIX_FADV_DONTNEED)
+            descriptor = self._descriptor(read_op.file)
+            os.posix_fadvise(descriptor, read_op.offset, read_op.size_bytes, os.POSIX_FADV_DONTNEED)
         try:
-            return self._read(step.file, step.offset, step.size_bytes)
+            return self._read(read_op.file, read_op.offset, read_op.size_bytes)
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
@@ -356,13 +357,17 @@ class Disk:
         self._files.close()
 
     def _next_job(self) -> DiskJob | None:
-        """Wait for the next job, measuring free space meanwhile; return None after `close`."""
+        """Wait for the next job, and return it; return None after `close`.
+
+        Meanwhile, periodically report deleted files and the free space. A deleted directory is
+        reported as 0 free bytes, so that the server rejects writes.
+        """
         while True:
-            measured = self._space_monitor.measure_if_due(self._files.written_bytes)
-            if measured is not None:
+            free_space = self._space_monitor.measure_if_due(self._files.written_bytes)
+            if free_space is not None:
                 self._report_deletions()
-                is_usable = not self._files.is_directory_deleted
-                self._post_outcome(measured if is_usable else DiskSpaceMeasured(0))
+                directory_exists = not self._files.is_directory_deleted
+                self._post_outcome(free_space if directory_exists else DiskSpaceMeasured(0))
             try:
                 job = self._jobs.get(timeout=MEASURE_IDLE_S)
             except Empty:
@@ -422,7 +427,7 @@ class Disk:
                 ):  # opening the file failed, so the step had no effect
                     if not has_warned:
                         fields = (("file", _describe_step(step)), ("reason", str(error.strerror)))
-                        logs.write(LogLine(LogLevel.ERROR, "the disk waits: no file opens", fields))
+                        logs.write(LogLine(LogLevel.ERROR, "cannot open a file; retrying", fields))
                         has_warned = True
                 elif error.errno in NO_SPACE_ERRNOS and not isinstance(
                     step, SyncFile | SyncDirectory

@@ -49,6 +49,7 @@ def collect_garbage_between_turns(loop: asyncio.AbstractEventLoop) -> Iterator[N
             loop.call_soon_threadsafe(collect_and_freeze)
 
     def collect_and_freeze() -> None:
+        """Run a full collection, and exclude all surviving objects from later ones."""
         nonlocal is_scheduled
         gc.collect()
         gc.freeze()

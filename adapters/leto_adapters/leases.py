@@ -58,9 +58,7 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], ABC, Generic[ResultT]):
                 be held concurrently.
         """
         if ttl_s < TTL_MIN_S:
-            raise ValueError(
-                f"ttl_s={ttl_s}: what is held for less than {TTL_MIN_S} s is soon lost"
-            )
+            raise ValueError(f"ttl_s={ttl_s}: a lease must last at least {TTL_MIN_S} s")
         self._ttl_s = ttl_s
         self._ttl_ms = round(ttl_s * 1000)
         self._holder_id = secrets.token_hex(8)

@@ -95,22 +95,28 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
     return settings
 
 
-def _parse_choice(flags: Mapping[str, str], name: str, choices: type[ChoiceT]) -> ChoiceT:
-    """Return the member of the enum `choices` that the flag `name` selects."""
+def _parse_choice(flags: Mapping[str, str], flag_name: str, choices: type[ChoiceT]) -> ChoiceT:
+    """Return the member of the enum `choices` that a flag's value selects."""
     allowed_values = [choice.value for choice in choices]
-    if flags[name] not in allowed_values:
-        raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(allowed_values)}")
-    return choices(flags[name])
+    if flags[flag_name] not in allowed_values:
+        raise WrongOption(
+            f"-{flag_name} {flags[flag_name]!r} is none of {', '.join(allowed_values)}"
+        )
+    return choices(flags[flag_name])
 
 
-def _parse_yes_no(flags: Mapping[str, str], name: str) -> bool:
-    if flags[name] not in {"yes", "no"}:
-        raise WrongOption(f"-{name} {flags[name]!r} is neither yes nor no")
-    return flags[name] == "yes"
+def _parse_yes_no(flags: Mapping[str, str], flag_name: str) -> bool:
+    """Return True if a flag's value is `yes` and False if it is `no`; reject other values."""
+    if flags[flag_name] not in {"yes", "no"}:
+        raise WrongOption(f"-{flag_name} {flags[flag_name]!r} is neither yes nor no")
+    return flags[flag_name] == "yes"
 
 
 def _parse_socket_path(text: str) -> str:
-    """Validate `-unixsocket`, which replies such as that of MONITOR show within one line."""
+    """Return the path of `-unixsocket`, after checking that it is printable.
+
+    Replies such as that of MONITOR show the path within one line.
+    """
     if not text.isprintable():
         raise WrongOption(f"-unixsocket {text!r} contains a character that is not printable")
     return text
@@ -123,11 +129,13 @@ def _parse_socket_mode(text: str) -> int:
     return int(text, 8)
 
 
-def _parse_size_flag(flags: Mapping[str, str], name: str, examples: str) -> int:
-    """Return the flag `name` as a size in bytes. `examples` is for the error message."""
-    size_bytes = parse_size(flags[name])
+def _parse_size_flag(flags: Mapping[str, str], flag_name: str, examples: str) -> int:
+    """Return a flag's value as a size in bytes. `examples` is for the error message."""
+    size_bytes = parse_size(flags[flag_name])
     if size_bytes is None:
-        raise WrongOption(f"-{name} {flags[name]!r} is not a size: write it as {examples}")
+        raise WrongOption(
+            f"-{flag_name} {flags[flag_name]!r} is not a size: write it as {examples}"
+        )
     return size_bytes
 
 
@@ -140,7 +148,7 @@ def parse_indexes(text: str) -> tuple[int, ...]:
     indexes = [index.strip() for index in text.split(",")] if text else []
     for index in indexes:
         if not (index.isascii() and _is_whole_number(index)):
-            raise WrongOption(f"-pass-over {text!r}: {index!r} is not an index of an entry")
+            raise WrongOption(f"-pass-over {text!r}: {index!r} is not a log index")
     return tuple(map(int, indexes))
 
 
@@ -181,9 +189,9 @@ def flags_with_outer_spaces(settings: Settings) -> list[str]:
     return [flag for flag, texts in values.items() if any(text != text.strip() for text in texts)]
 
 
-def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
+def _read_value_lines(flags: Mapping[str, str], flag_name: str) -> tuple[str, ...]:
     """Return the lines of the file if the flag's value is `file:PATH`, else the value itself."""
-    text = flags[name]
+    text = flags[flag_name]
     if not text.startswith(_FILE_PREFIX):
         return (text,)
     path = Path(text.removeprefix(_FILE_PREFIX))
@@ -191,14 +199,16 @@ def _read_value_lines(flags: Mapping[str, str], name: str) -> tuple[str, ...]:
         lines = read_secret_file(path)
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
-        raise FileMissing(f"-{name} {path}: {reason}") from error
+        raise FileMissing(f"-{flag_name} {path}: {reason}") from error
     if not lines or not lines[0]:
-        raise FileMissing(f"-{name} {path}: its first line is empty")
+        raise FileMissing(f"-{flag_name} {path}: its first line is empty")
     return lines
 
 
 def _raft_config_from(flags: Mapping[str, str]) -> Config:
     """Parse the flags that configure the Raft core.
+
+    `-hand-back` is how long a node of higher priority must keep up before it gets the leadership.
 
     Raises:
         WrongOption: A value is invalid.

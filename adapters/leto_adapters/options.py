@@ -298,9 +298,11 @@ def read_file(path: Path) -> dict[str, str]:
         WrongOption: The file is unreadable, is not TOML, or has an unknown setting.
     """
     try:
-        data = path.read_bytes()
-        encoding = next((name for bom, name in _BYTE_ORDER_MARKS if data.startswith(bom)), "utf-8")
-        text = data.decode(encoding).replace("\r\n", "\n").replace("\r", "\n")
+        content = path.read_bytes()
+        encoding = next(
+            (name for bom, name in _BYTE_ORDER_MARKS if content.startswith(bom)), "utf-8"
+        )
+        text = content.decode(encoding).replace("\r\n", "\n").replace("\r", "\n")
     except OSError as error:
         raise WrongOption(f"-config {path}: {error.strerror}") from error
     except UnicodeDecodeError as error:
@@ -350,6 +352,7 @@ def _suggest_name(unknown_name: str, names: Mapping[str, str]) -> str:
 
 
 def _normalize_name(name: str) -> str:
+    """Return a setting's name in lower case, without hyphens and underscores."""
     return name.lower().replace("-", "").replace("_", "")
 
 

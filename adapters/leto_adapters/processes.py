@@ -59,10 +59,10 @@ class NodeProcess:
         with socket.create_connection(("127.0.0.1", self.port), timeout_s) as connection:
             connection.sendall(encode_request([argument.encode() for argument in arguments]))
             while not (replies := parser.take(1)):
-                data = connection.recv(65_536)
-                if not data:
+                received = connection.recv(65_536)
+                if not received:
                     raise ConnectionError(f"{self.name} closed the connection")
-                parser.feed(data)
+                parser.feed(received)
         return replies[0]
 
     def is_ready(self) -> bool:

@@ -72,7 +72,9 @@ class Reloader:
         try:
             secrets = self._read_secrets()
         except WrongOption as error:
-            logs.log(LogLevel.ERROR, "secret kept as it was", reason=str(error))
+            logs.log(
+                LogLevel.ERROR, "cannot reload the secrets; keeping the old ones", reason=str(error)
+            )
             return False
         if secrets == self._secrets:
             return False

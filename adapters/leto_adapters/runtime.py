@@ -193,6 +193,7 @@ class Runtime:
                 connection.close(abort=True)
 
         def accept() -> Connection:
+            """Create the protocol object for a connection that has just been accepted."""
             return self._new_connection(on_opened, is_client=port is Port.CLIENT)
 
         if tls is None:

@@ -306,18 +306,18 @@ class HandshakeQueue:
         self._queued_steps: deque[Callable[[], None]] = deque()
         self._log_counts: Counter[tuple[Port, str, str]] = Counter()
 
-    def add(self, step: Callable[[], None]) -> None:
+    def add(self, handshake_step: Callable[[], None]) -> None:
         """Queue a handshake step for a later event loop iteration."""
-        self._queued_steps.append(step)
+        self._queued_steps.append(handshake_step)
         if len(self._queued_steps) == 1:
             asyncio.get_running_loop().call_soon(self._run_next)
 
     def _run_next(self) -> None:
         """Run the oldest queued handshake step, and leave the next for a later iteration."""
-        step = self._queued_steps.popleft()
+        handshake_step = self._queued_steps.popleft()
         if self._queued_steps:
             asyncio.get_running_loop().call_soon(self._run_next)
-        step()
+        handshake_step()
 
     def log(self, level: LogLevel, port: Port, host: str, reason: str) -> None:
         """Log a failed or skipped handshake, but only its 1st, 2nd, 4th, 8th ... occurrence."""
@@ -370,12 +370,14 @@ class AcceptedStream(TlsStream):
         """Continue in plaintext if TLS is optional; otherwise reject the connection."""
         if self._is_optional:
             self._is_unencrypted = True
-            self._handshakes.log(LogLevel.INFO, self._port, self._peer_host(), "it speaks none")
+            self._handshakes.log(
+                LogLevel.INFO, self._port, self._peer_host(), "the peer does not use TLS"
+            )
             self._flush_early_writes()
         else:
             if self._port is Port.CLIENT:
                 self._socket.write(_TLS_REQUIRED_REPLY)
-            self._fail("it speaks none")
+            self._fail("the peer does not use TLS")
 
     def _on_handshake_data(self) -> None:
         """Queue the next handshake step, unless one is already queued."""
@@ -407,6 +409,7 @@ class AcceptedStream(TlsStream):
         self._handshakes.log(LogLevel.WARNING, self._port, self._peer_host(), reason)
 
     def _peer_host(self) -> str:
+        """Return the IP address of the other end for the log, or "unknown"."""
         peer = self.get_extra_info("peername")
         return str(peer[0]) if isinstance(peer, tuple) else "unknown"
 
@@ -454,8 +457,8 @@ class DialledStream(TlsStream):
 
     def _on_unencrypted(self) -> None:
         """Fail the handshake, because the dialled peer does not speak TLS."""
-        self._end_handshake(HandshakeFailed("it speaks none", is_unencrypted=True))
-        self._fail("it speaks none")
+        self._end_handshake(HandshakeFailed("the peer does not use TLS", is_unencrypted=True))
+        self._fail("the peer does not use TLS")
 
     def _on_established(self) -> None:
         """Connect the protocol now that the handshake has succeeded, and let `handshake` return."""

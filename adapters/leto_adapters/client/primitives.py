@@ -123,9 +123,13 @@ class ReplicatedDict(Primitive, Generic[T]):
         """Encode a value as JSON, or raise `NotPlain` if it has the wrong type."""
         return to_bytes(self._codec.encode(value))
 
-    def _decode_value(self, data: bytes | None) -> T | None:
+    def _decode_value(self, encoded_value: bytes | None) -> T | None:
         """Decode a stored JSON value to the dict's value type; None (a missing key) stays None."""
-        return None if data is None else cast("T", self._codec.decode(from_bytes(data)))
+        return (
+            None
+            if encoded_value is None
+            else cast("T", self._codec.decode(from_bytes(encoded_value)))
+        )
 
 
 class LockContext(LeaseContext[int]):
@@ -196,9 +200,11 @@ class Queue(Primitive, Generic[T]):
 
     async def put(self, item: T) -> int:
         """Append `item` to the queue and return its sequence number."""
-        data = to_bytes(self.codec.encode(item))
+        encoded_item = to_bytes(self.codec.encode(item))
         keys = (self._name, f"{self._name}:last")
-        return int(await self._session.write("EVAL", scripts.PUT_JOB, len(keys), *keys, data))
+        return int(
+            await self._session.write("EVAL", scripts.PUT_JOB, len(keys), *keys, encoded_item)
+        )
 
     async def length(self) -> int:
         """Return the number of waiting items, not counting those that workers have claimed."""
@@ -255,8 +261,8 @@ class JobContext(LeaseContext[Job[T]]):
         reply = await self._run_script(scripts.TAKE_JOB, self._ttl_ms)
         if reply is None:
             return None
-        number, _, data = reply.partition(b" ")
-        return Job(int(number), cast("T", self._codec.decode(from_bytes(data))))
+        sequence_number, _, encoded_item = reply.partition(b" ")
+        return Job(int(sequence_number), cast("T", self._codec.decode(from_bytes(encoded_item))))
 
     async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_holder_id` identifies it
         """Extend this worker's claim; return False if the job has returned to the queue."""

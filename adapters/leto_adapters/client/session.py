@@ -187,4 +187,5 @@ class Session:
 
 
 def _is_error_with_prefix(reply: object, prefix: str) -> bool:
+    """Return whether `reply` is a Redis error whose message starts with `prefix`."""
     return isinstance(reply, ResponseError) and str(reply).startswith(prefix)

@@ -230,11 +230,15 @@ class Client:
                         " its log and /readyz have the details"
                     )
                 if reply.message.startswith("LOADING"):
-                    hint = ", but its disk is full: make room" if reply == LOADING_DISK_FULL else ""
+                    hint = (
+                        ", but its disk is full: free some space"
+                        if reply == LOADING_DISK_FULL
+                        else ""
+                    )
                     raise Unreachable(f"{address} is still starting{hint}")
                 has_spaces = credentials.password != credentials.password.strip()
                 hint = " (the password begins or ends with a space)" if has_spaces else ""
-                raise Failed(f"{address} does not let us in: {reply.message}{hint}")
+                raise Failed(f"{address} rejected the login: {reply.message}{hint}")
 
     def __enter__(self) -> Self:
         return self

@@ -95,14 +95,18 @@ def create_empty_node(path: Path, *, name: str, address: str, cluster_id: Cluste
 def _create_node(
     path: Path, member: Member, cluster_id: ClusterId, first_snapshot: SnapshotMark | None
 ) -> None:
-    """Write a new node's identity and first snapshot, or raise `FileExistsError`."""
+    """Create a node's directory, with a log that has its identity and any first snapshot.
+
+    That snapshot holds the cluster's initial configuration. Raise `FileExistsError` if the
+    directory already has a log (`recovered.head`).
+    """
     with closing(DataDirectory(path)) as directory, closing(Files(directory.descriptor)) as files:
         recovered = _recover_log(directory, files)
         if recovered.head is not None:
             raise FileExistsError(f"{path} already belongs to a node")
         owner = Owner(member.node_id, member.name)
-        opened = create_log(recovered, owner, cluster_id=cluster_id, founding=first_snapshot)
-        _perform_steps(files, opened.steps)
+        new_log = create_log(recovered, owner, cluster_id=cluster_id, founding=first_snapshot)
+        _perform_steps(files, new_log.steps)
 
 
 class Disk:

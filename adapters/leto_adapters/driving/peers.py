@@ -39,7 +39,7 @@ def greeting(disk: Disk) -> bytes:
 def other_members(raft: Node) -> list[Member]:
     """Return the members of the current configuration, except this node."""
     status = raft.status
-    return [m for m in status.configuration.members if m.node_id != status.node_id]
+    return [member for member in status.configuration.members if member.node_id != status.node_id]
 
 
 def listen_address(raft: Node) -> tuple[str, int]:
@@ -94,7 +94,7 @@ class Inbox:
                 case Ping() | Goodbye() | None:
                     pass
                 case _ if self._peer_hello is None:
-                    raise ConnectionError("it did not say hello first")
+                    raise ConnectionError("the peer sent a message before its Hello")
                 case _ if isinstance(message, Message):  # other types are only for `leto.server`
                     received.append(MessageReceived(self._peer_hello.node_id, message))
         if self._frames.error is not None:

@@ -143,6 +143,16 @@ def _check_machine(machine: object) -> None:
         )
 
 
+def _check_timeouts(join_timeout_s: object, call_timeout_s: object) -> None:
+    """Raise `InvalidSettings` if the argument `patience_s` or `timeout_s` is invalid."""
+    if join_timeout_s is not None and not isinstance(join_timeout_s, int | float):
+        raise _invalid_argument("patience_s", join_timeout_s, "a number of seconds, or None")
+    if call_timeout_s is not None and (
+        not isinstance(call_timeout_s, int | float) or call_timeout_s <= 0
+    ):
+        raise _invalid_argument("timeout_s", call_timeout_s, "a number of seconds, or None")
+
+
 def _check_initial(initial: object, join_addresses: str | None, *, is_on_disk: bool) -> None:
     """Raise `InvalidSettings` unless this node can bootstrap a cluster from the file `initial`."""
     if not isinstance(initial, str | PathLike):

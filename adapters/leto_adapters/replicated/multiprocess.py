@@ -439,7 +439,7 @@ class RemoteNode(NodeHandle[Any]):
         for _, on_reply in writes.values():
             on_reply(errors.UNKNOWN)
         for on_read_response in reads.values():
-            on_read_response("another process has the node")
+            on_read_response("another process has taken over the node")
 
     def _send(self, frame_type: bytes, request_id: int, payload: bytes) -> None:
         """Send a request frame to the node's process, or drop it while there is no connection."""

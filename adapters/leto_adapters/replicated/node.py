@@ -280,7 +280,7 @@ class ReplicatedNode(NodeHandle[MachineT]):
     def status(self) -> Status:
         """The Raft core's status: role, term, log indexes, configuration and followers."""
         raft = self._server.status.raft or self._status_before_restart
-        assert raft is not None, "a node is handed out once it has booted"
+        assert raft is not None, "the program gets a node's handle only after it has booted"
         return raft
 
     @property

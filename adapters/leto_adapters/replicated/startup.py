@@ -454,7 +454,9 @@ def _describe_join_timeout(server: Server, join_timeout_s: float) -> str:
     text = f"no node at {settings.join} has admitted this one in {join_timeout_s:g} s"
     own_address = str(settings.advertised or settings.listen_address)
     if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
-        text += f"; to found a cluster, each node's join has to name all of them, {own_address} too"
+        text += (
+            f"; to bootstrap a cluster, each node's join has to name all of them, {own_address} too"
+        )
     return text
 
 
