@@ -96,6 +96,9 @@ STORE_ID_LEVEL: Final = 7
 HELD_SHARDS_LEVEL: Final = 7
 """A restored shard can wait for RAFT MEET before it serves; see `leto.kv.sharding.changes`."""
 
+FORMER_SHARDS_LEVEL: Final = 7
+"""A restored shard stores which shards it has replaced; see `leto.kv.sharding.changes`."""
+
 NESTED_ROLLBACK_LEVEL: Final = 7
 """A failed command's changes inside frozen values are rolled back (`leto.replicated`)."""
 

@@ -11,6 +11,7 @@ Each request starts with `DATABASE 0 GROUPS`. `own-id` is the id of the shard th
     RESTORED own-id unix-ms         the first command in the log of a restored shard
     HOLD own-id first stop slot     the same, for a shard that serves only after RAFT MEET or SERVE
     IDENTIFY own-id store-id        set the store id
+    FORMER own-id rows              the cluster's map just before this restored shard joined it
 
 The *store id* is common to all shards of a cluster. It is the id that the only shard had at the
 first split, so earlier backups contain it too. A *held* shard owns no slots, until a BEGIN gives it
@@ -47,6 +48,7 @@ _SWEEP: Final = b"SWEEP"
 _RESTORED: Final = b"RESTORED"
 _HOLD: Final = b"HOLD"
 _IDENTIFY: Final = b"IDENTIFY"
+_FORMER: Final = b"FORMER"
 
 HOLD_MARKER: Final = b"\r\nGROUPS\r\n$4\r\nHOLD\r\n"
 """The bytes by which an encoded log entry with a HOLD request can be found without parsing it."""
@@ -59,6 +61,7 @@ _PENDING_SPLIT_SLOT_KEY: Final = b"awaited"
 _SWEPT_BUCKETS_KEY: Final = b"swept"  # the number of buckets swept so far, until the sweep ends
 _STORE_ID_KEY: Final = b"store"
 _HELD_SLOTS_KEY: Final = b"held"  # the arguments of HOLD, until the shard owns slots
+_FORMER_ROWS_KEY: Final = b"former"  # the arguments of FORMER
 
 
 @attrs.frozen
@@ -119,6 +122,11 @@ def set_store_id_command(own_shard_id: int, store_id: int) -> Request:
     return control_command(CHANGE_SHARD_MAP, _IDENTIFY, b"%d" % own_shard_id, b"%d" % store_id)
 
 
+def store_former_rows_command(own_shard_id: int, rows: Iterable[Shard]) -> Request:
+    """Build the request that stores the cluster's map from before this restored shard joined."""
+    return control_command(CHANGE_SHARD_MAP, _FORMER, b"%d" % own_shard_id, encode_shards(rows))
+
+
 class StoredShardMap:
     """The shard map and the progress of a split, as stored in a machine's databases."""
 
@@ -149,6 +157,16 @@ class StoredShardMap:
         start, stop, chosen_slot = map(int, text.split())
         return HeldSlots(range(start, stop), None if chosen_slot == NO_SLOT else chosen_slot)
 
+    @property
+    def former_rows(self) -> tuple[Shard, ...]:
+        """The cluster's map from before this restored shard joined it; empty for other shards.
+
+        A shard that was restored or split from this one has the same key, but another id.
+        """
+        shard_id, _, rows = self._get_bytes(_FORMER_ROWS_KEY).partition(b" ")
+        is_own = bool(rows) and shard_id == self._get_bytes(_OWN_SHARD_ID_KEY)
+        return _decode_logged_rows(rows) if is_own else ()
+
     def load(self) -> ShardMap | None:
         """Load the shard map, and hide other shards' keys if they have not been swept yet.
 
@@ -172,6 +190,9 @@ class StoredShardMap:
             self._sweep(range(int(args[1]), int(args[2])))
         elif args[0] == _IDENTIFY:
             self._databases[SHARD_MAP_DB].put(_STORE_ID_KEY, args[2])
+        elif args[0] == _FORMER:
+            if shard_map is not None:
+                self._databases[SHARD_MAP_DB].put(_FORMER_ROWS_KEY, b" ".join(args[1:]))
         elif args[0] == _HOLD:
             self._hold(args[1], b" ".join(args[2:]))
         else:

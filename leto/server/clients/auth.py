@@ -44,7 +44,7 @@ from leto.server.clients.connection_state import (
     SubscriptionKind,
 )
 from leto.server.log.errors import LOADING, LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
-from leto.server.log.pending import PendingBlocked, PendingReply, PendingWrite
+from leto.server.log.pending import PendingAdminReply, PendingBlocked, PendingReply, PendingWrite
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -320,7 +320,9 @@ class AccessControl:
         old_users, self.users = self.users, self._load_users()
         if self.bootstrap_password and self.bootstrap_password not in self.default_user.passwords:
             self.bootstrap_password = b""
-            self._turn.log_warning("-requirepass is not the password of this cluster, which counts")
+            self._turn.log_warning(
+                "-requirepass is not the password of this cluster, and is ignored"
+            )
         for connection in list(self._connected.values()):
             identity = connection.identity
             user = self.users.get(identity.name)
@@ -456,8 +458,11 @@ def _is_acl_write(pending: PendingReply | bytes) -> bool:
     """Return whether an item of a connection's reply queue is a pending change of ACL users.
 
     Such a write is an internal command, whose name follows a prefix of two words. In a sharded
-    cluster, it is an ACL command that waits for the other shards.
+    cluster, it is an ACL command that waits for the other shards, or a RAFT MEET, which replaces
+    the users of a restored shard.
     """
+    if isinstance(pending, PendingAdminReply):
+        return [arg.upper() for arg in pending.requests[0][:2]] == [b"RAFT", b"MEET"]
     if isinstance(pending, PendingBlocked):
         return pending.requests[0][0].upper() == b"ACL"
     return isinstance(pending, PendingWrite) and pending.requests[0][2:3] == (CHANGE_USERS,)

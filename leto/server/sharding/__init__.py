@@ -11,7 +11,8 @@ Reading order:
 - `meet` puts restored shards into service, with the checks of `meet_plan`. `restored_log` builds
   the log with which such a shard starts.
 - `foreign_nodes` notices other clusters at a shard's addresses, and `fence` keeps this node from
-  serving keys that another shard may own.
+  serving keys that another shard may own. `replaced_shards` notifies the nodes that this shard has
+  replaced.
 - `redirect` decides which shard serves a request, and `proxy` relays requests to that shard.
 - `request_router` chooses between this shard, the proxy and several shards.
 - `proxy` runs on `calls` (and `blocking_call`), which retry along `routes`. `inbound` is its other

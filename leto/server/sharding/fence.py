@@ -3,7 +3,9 @@
 There are two reasons for it:
 
 - The node has just started. While its shard was down, a restored shard may have replaced it. So it
-  first asks the other shards, but serves anyway if they do not answer.
+  first asks the other shards. If none answers, it waits for a notice from such a replacement
+  (`leto.server.sharding.replaced_shards`). After a timeout it serves anyway, because a healthy
+  shard must be able to restart while the others are down.
 - Another shard has reported that this node's name and address belong to a shard of its cluster,
   but this node is in a cluster that has never split. Typically, all nodes of that shard have lost
   their disks, and have bootstrapped an empty cluster. This fence stays until the process ends.
@@ -54,7 +56,8 @@ class Fence:
     def await_confirmation(self, cluster_view: ClusterView) -> None:
         """Reject requests for keys after a restart, until gossip confirms this shard's slots.
 
-        The wait ends when each other shard has answered or failed, or after a timeout.
+        The wait ends when one other shard has answered and each of the rest has answered or failed,
+        or after a timeout.
         """
         self._cluster_view = cluster_view
         self._confirm_by = self._host.turn.now + _CONFIRMATION_TIMEOUT_US
@@ -85,18 +88,20 @@ class Fence:
             self._set_error(None)
 
     def _poll_confirmation(self) -> None:
-        """Stop rejecting requests once all other shards are polled or time is up; else retry."""
+        """Stop rejecting requests once gossip has confirmed the slots or time is up; else retry."""
         cluster_view, remotes = self._cluster_view, self._gossip.remote_shards.values()
         assert cluster_view is not None, "`await_confirmation` must be called before polling"
+        has_report = any(remote.report is not None for remote in remotes)
+        are_all_polled = all(remote.has_been_polled for remote in remotes)
         # Without any addresses so far, the rest of the log may still contain some.
-        is_confirmed = (
-            all(remote.has_been_polled for remote in remotes)
-            if remotes
-            else cluster_view.has_replayed_log
-        )
+        is_confirmed = (has_report and are_all_polled) if remotes else cluster_view.has_replayed_log
         is_wait_over = is_confirmed or self._host.turn.now >= self._confirm_by
         if not is_wait_over:
             self._timer.set_in(_CONFIRMATION_POLL_US)
+        elif remotes and not has_report:
+            self._host.turn.log_warning(
+                "no other shard has answered, so this node serves its slots unconfirmed"
+            )
         if not self.lost_shard_warning:
             self._set_error(None if is_wait_over else _UNCONFIRMED)
 

@@ -213,9 +213,9 @@ class ShardInfo:
             yield Condition(
                 "shard_foreign_nodes",
                 Severity.PROBLEM,
-                f"another cluster answers at {addresses} instead of the shard of the slots"
-                f" {slots_text}, and gets no clients. If it is that shard's restored backup, send"
-                f" it RAFT MEET. Otherwise stop it; if the shard's data is lost, {restore_remedy}",
+                f"a restored node or another cluster answers at {addresses} instead of the shard"
+                f" of the slots {slots_text}, and gets no clients. If you have restored it, send it"
+                f" RAFT MEET. Otherwise stop it; if the shard's data is lost, {restore_remedy}",
                 slots_text,
             )
         elif remote.is_silent:

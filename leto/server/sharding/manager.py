@@ -45,6 +45,7 @@ from leto.server.sharding.info import ShardInfo
 from leto.server.sharding.meet import MeetCommands
 from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
+from leto.server.sharding.replaced_shards import ReplacedShardNotifier
 from leto.server.sharding.request_router import ShardRouter
 from leto.server.sharding.shared_changes import SharedChanges
 from leto.server.sharding.shared_state import SharedStateSync
@@ -93,6 +94,7 @@ class ShardManager:
         self._machine = machine
         self.gossip = ShardGossip(host, machine)
         self.fence = Fence(host, self.gossip)
+        self._replaced_shard_notifier = ReplacedShardNotifier(host, log, machine, self.gossip)
         self.redirector = Redirector(host.turn, self.gossip, self.fence)
         self.proxy = ShardProxy(host, log, machine, self.gossip)
         self._shared_state = SharedStateSync(log, machine, self.proxy.routes)
@@ -203,17 +205,17 @@ class ShardManager:
         self.fence.on_shard_map_change()
         self.router.update_checked_commands()
         self._shared_state.on_shard_map_change()
+        self._replaced_shard_notifier.on_shard_map_change()
         self._machine.on_publish = None if shard_map is None else self._on_publish
         if self._splitter is not None:
             self._splitter.schedule_poll()
         if shard_map is not None and shard_map.own_slots != self._own_slots:
             self._own_slots = shard_map.own_slots
             self.router.on_own_slots_change()
-            self._host.turn.log_info(
-                "slots of this shard",
-                first=shard_map.own_slots.start,
-                last=shard_map.own_slots.stop - 1,
-            )
+            if slots := shard_map.own_slots:
+                self._host.turn.log_info("slots of this shard", first=slots[0], last=slots[-1])
+            else:
+                self._host.turn.log_info("this shard owns no slots")
             self._host.timers.call_in(0, self.on_slots_changed)  # not while applying an entry
 
     def _on_publish(self, publish_request: Request) -> None:
@@ -396,7 +398,9 @@ class ShardManager:
         splitter, subcommand, args = self._splitter, request[1].upper(), request[2:]
         assert splitter is not None, "`on_boot` must have been called"
         assert self._member is not None, "`on_boot` must have been called"
-        meet_commands = MeetCommands(self._host, self._member.identity, self._machine, splitter)
+        meet_commands = MeetCommands(
+            self._host, self._member.identity, self._machine, splitter, self._shared_state
+        )
         if not self._log.log_clock.is_leader_clock_running:
             on_reply(errors.LOADING)  # this leader may not have applied the last split yet
         elif subcommand == b"WEIGH" and not args:

@@ -1,6 +1,6 @@
 """RAFT MEET and RAFT SERVE, with which an operator puts a restored shard into service.
 
-RAFT MEET also reconnects shards whose addresses have all changed. The leader executes it in three
+RAFT MEET also reconnects shards whose addresses have all changed. The leader executes it in four
 steps:
 
 1. It fetches the shard map of the node at the given address.
@@ -8,6 +8,8 @@ steps:
    node of the other side for a report, to find out which shards are alive.
 3. It proposes the joined map, if `leto.server.sharding.meet_plan` accepts it. Gossip then carries
    the map to the other shards.
+4. It gives the cluster's current users to the newcomer, and replies only then. So the passwords of
+   the backup no longer work when the operator sees OK.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,6 +40,7 @@ from leto.server.sharding.meet_plan import (
     plan_replacement,
     plan_serving_alone,
 )
+from leto.server.sharding.shared_state import SharedStateSync
 from leto.server.sharding.split import ReplyCallback, ShardSplitter, admin_error
 
 _REPORT_TIMEOUT_US: Final = 1_500_000  # two rounds must fit into the deadline of a reply
@@ -86,6 +89,7 @@ class MeetCommands:
     _identity: NodeIdentity
     _machine: KeyValueMachine
     _splitter: ShardSplitter  # writes the shard map
+    _shared_state: SharedStateSync
 
     def serve_alone(self, on_reply: ReplyCallback) -> None:
         """Serve RAFT SERVE: let a restored shard serve its slots without meeting another shard.
@@ -268,7 +272,8 @@ class MeetCommands:
             own_map.own_slots if held_slots is None else choose_slots(held_slots, survey.shard_map)
         )
         own_row = own_map.own_shard or self._new_own_row(slots)
-        self._propose_rows(request, _join_maps(request, own_row, slots, own_map, survey), store_id)
+        rows = _join_maps(request, own_row, slots, own_map, survey)
+        self._propose_rows(request, rows, store_id, survey.shard_map.rows)
 
     def _admit_newcomer(
         self, request: _MeetRequest, newcomer_map: ShardMap, survey: Survey
@@ -283,9 +288,16 @@ class MeetCommands:
         self._propose_rows(request, rows)
 
     def _propose_rows(
-        self, request: _MeetRequest, rows: Sequence[Shard], store_id: int = 0
+        self,
+        request: _MeetRequest,
+        rows: Sequence[Shard],
+        store_id: int = 0,
+        former_rows: Sequence[Shard] = (),
     ) -> None:
-        """Propose to merge `rows` into this shard's map, and to adopt `store_id` unless it is 0."""
+        """Propose to merge `rows` into this shard's map.
+
+        A newcomer also stores the cluster's `store_id`, and its map so far, `former_rows`.
+        """
         own_map = self._splitter.shard_map
         joined_map = ShardMap((*own_map.rows, *rows), own_map.own_shard_id)
         if joined_map.own_shard is None:
@@ -293,7 +305,18 @@ class MeetCommands:
         is_held = self._machine.stored_shard_map.held_slots is not None
         build_command = changes.release_shard_command if is_held else changes.merge_rows_command
         command = build_command(own_map.own_shard_id, joined_map.rows)
-        self._splitter.propose(command, request.on_reply, store_id=store_id)
+
+        def on_applied(reply: Reply) -> None:  # called while the entry is being applied
+            self._host.timers.call_in(0, partial(self._reply_after_catch_up, request, reply))
+
+        self._splitter.propose(command, on_applied, store_id=store_id, former_rows=former_rows)
+
+    def _reply_after_catch_up(self, request: _MeetRequest, reply: Reply) -> None:
+        """Send `reply`; if it is OK, first give the newest users to all shards that answer."""
+        if reply != OK or self._machine.shard_map is None:
+            request.on_reply(reply)
+        else:
+            self._shared_state.run(self._shared_state.catch_up(), lambda _: request.on_reply(OK))
 
 
 def _summarize_reports(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:

@@ -38,7 +38,7 @@ from leto.kv import KeyValueMachine
 from leto.kv.sharding import changes
 from leto.kv.sharding.shard_map import NO_SHARD, Shard, ShardMap, ShardNode
 from leto.kv.storage.keyspace import BUCKET_COUNT
-from leto.levels import SHARDING_LEVEL, STORE_ID_LEVEL
+from leto.levels import FORMER_SHARDS_LEVEL, SHARDING_LEVEL, STORE_ID_LEVEL
 from leto.raft.actions import Committed, Outcome, Refused
 from leto.raft.configuration import ChangeRole, ConfigurationChange, MemberRole, RemoveMember
 from leto.raft.configuration import Member as RaftMember
@@ -136,18 +136,29 @@ class ShardSplitter:
         self.schedule_poll()
 
     def propose(
-        self, request: Request, on_reply: ReplyCallback = lambda _reply: None, *, store_id: int = 0
+        self,
+        request: Request,
+        on_reply: ReplyCallback = lambda _reply: None,
+        *,
+        store_id: int = 0,
+        former_rows: Sequence[Shard] = (),
     ) -> None:
         """Propose a sharding command in the current term only, and pass its reply to `on_reply`.
 
         The command is preceded by one that raises the log to the command level for sharding, and by
-        one that sets `store_id`, unless that is 0 or the log's level is too low for it.
+        one that sets `store_id`. It is followed by one that stores `former_rows`. The last two are
+        left out if their value is 0 or empty, or if the log's level is too low for them.
         """
-        requests = [level_command(SHARDING_LEVEL), request]
+        requests, own_id = (
+            [level_command(SHARDING_LEVEL), request],
+            self._member.identity.cluster_id,
+        )
         if store_id and self._log.upgrade.effective_level >= STORE_ID_LEVEL:
-            own_id = self._member.identity.cluster_id
             store_id_request = changes.set_store_id_command(own_id, store_id)
             requests = [level_command(STORE_ID_LEVEL), store_id_request, request]
+        if former_rows and self._log.upgrade.effective_level >= FORMER_SHARDS_LEVEL:
+            former_request = changes.store_former_rows_command(own_id, former_rows)
+            requests += [level_command(FORMER_SHARDS_LEVEL), former_request]
         replies: list[Reply] = []
 
         def collect_reply(reply: Reply) -> None:

@@ -155,7 +155,7 @@ def test_a_cluster_has_the_password_that_it_was_founded_with(world):
     world.run(1_000)
 
     assert OK == world.client(first).execute("AUTH secret")
-    assert first.messages("-requirepass is not the password of this cluster, which counts")
+    assert first.messages("-requirepass is not the password of this cluster, and is ignored")
 
 
 def from_elsewhere(world, machine):

@@ -26,6 +26,7 @@ SILENCE_MS = 11_000
 @attrs.define
 class Operator:
     world: object
+    secret: str = ""
 
     def send(self, machine, command):
         return self.world.client(machine).execute(command)
@@ -33,7 +34,11 @@ class Operator:
     def new_machine(self, join=None):
         number = len(self.world.machines) + 1
         return self.world.machine(
-            number, join=join, peer_bind=f":{number}779", writes=WriteMode.FORWARD
+            number,
+            join=join,
+            peer_bind=f":{number}779",
+            writes=WriteMode.FORWARD,
+            secret=self.secret,
         )
 
     def start(self, *machines):
@@ -338,7 +343,7 @@ def test_a_replaced_shard_acknowledges_no_write_after_its_start(operator, world,
     copy = operator.restore(operator.back_up(upper))
     operator.lose(upper)
     assert OK == operator.meet(copy, lower)
-    lower.is_frozen = True
+    lower.is_frozen = copy.is_frozen = True
 
     upper.start()
     world.run(600)
@@ -348,14 +353,49 @@ def test_a_replaced_shard_acknowledges_no_write_after_its_start(operator, world,
     assert reply.message.startswith("LOADING")
 
 
+@pytest.mark.parametrize("held", [None, HeldSlots(UPPER)])
+def test_a_replaced_shard_hears_from_its_replacement_while_the_others_are_down(
+    operator, world, lower, upper, held
+):
+    copy = operator.restore(operator.back_up(upper), held)
+    operator.lose(upper)
+    assert OK == operator.meet(copy, lower)
+    lower.kill()
+    copy.kill()
+    operator.start(copy)
+
+    upper.start()
+    world.run(100)
+    operator.send(upper, "SET a early")
+    world.run(2_500)
+
+    assert ["shard_replaced"] == list(conditions(upper))
+    assert OK == operator.send(upper, "SET d late")
+    assert b"late" == operator.send(copy, "GET d")
+    assert b"early" not in b"".join(store(upper).snapshot())
+
+
+def test_a_copy_of_a_replacement_does_not_contact_the_replaced_shard(operator, world, lower, upper):
+    replacement = operator.restore(operator.back_up(upper))
+    operator.lose(upper)
+    assert OK == operator.meet(replacement, lower)
+    operator.restore(operator.back_up(replacement))
+    operator.lose(lower, replacement)
+
+    operator.start(upper)
+
+    assert "shard_replaced" not in conditions(upper)
+
+
 def test_a_shard_serves_after_its_start_although_the_others_are_down(operator, world, lower, upper):
     upper.kill()
     lower.kill()
 
     upper.start()
-    world.run(500)
+    world.run(2_500)
 
     assert OK == operator.send(upper, "SET a alone")
+    assert upper.messages("no other shard has answered, so this node serves its slots unconfirmed")
 
 
 # --- reports ---
@@ -433,6 +473,29 @@ def test_a_restored_owner_of_slot_0_adopts_the_newest_users(operator, lower, ori
 
     for machine in restored, upper:
         assert (b"default", b"newer", b"newest") == operator.send(machine, "ACL USERS")
+
+
+def test_the_password_of_the_backup_is_invalid_once_meet_has_replied(world):
+    operator = Operator(world, secret="shared by all nodes")
+    lower = operator.new_cluster()
+    upper = operator.split(lower, 8192)
+    admin = world.client(lower)
+    assert OK == admin.execute("CONFIG SET requirepass old")
+    backup = operator.back_up(upper)
+    assert OK == admin.execute("CONFIG SET requirepass new")
+    operator.lose(upper)
+    restored = operator.restore(backup, HeldSlots(UPPER))
+    admin = world.client(restored)
+    assert OK == admin.execute("AUTH old")
+
+    admin.end.other.receive(f"RAFT MEET {address(lower)}\r\n".encode())
+    replies = []
+    world.step_until(lambda: replies.extend(admin.received()) or replies)
+
+    assert [OK] == replies
+    assert store(lower).shared_digests() == store(restored).shared_digests()
+    assert "WRONGPASS" in operator.send(restored, "AUTH old").message
+    assert admin.is_closed
 
 
 def test_a_restored_owner_changes_nothing_until_all_shards_have_answered(operator, lower, upper):
