@@ -192,10 +192,10 @@ class ShardInfo:
             f"the split waits for {name_list}, and the log grows until then: start {name_list}."
         )
         if self._machine.stored_shard_map.pending_split_slot is None:
-            return f"{problem} If {node_names[0]} is lost for good, send LEAVE {node_names[0]} to the new shard"
+            return f"{problem} If {node_names[0]} is permanently lost, send LEAVE {node_names[0]} to the new shard"
         return (
             f"{problem} The slots of the new shard are not served until a majority of its nodes runs. Only if"
-            " all of them are lost for good: RAFT SPLIT CANCEL"
+            " all of them are permanently lost: RAFT SPLIT CANCEL"
         )
 
     def _check_shard(self, shard: Shard, slots_text: str) -> Iterator[Condition]:

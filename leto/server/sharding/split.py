@@ -353,7 +353,7 @@ class ShardSplitter:
         if alive_names:
             on_reply(
                 admin_error(
-                    f"{alive_names[0]} is alive. If the other new nodes are lost for good, wait until it has moved to"
+                    f"{alive_names[0]} is alive. If the other new nodes are permanently lost, wait until it has moved to"
                     " the new shard, and send RAFT RECOVER LOST with their names to it"
                 )
             )
