@@ -110,7 +110,7 @@ def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
     incarnation = machine.incarnation
     if incarnation is None or not incarnation.has_started:
         return
-    pipeline = limits.pipeline_commands_max + 1  # plus one for a protocol error
+    pipeline_max = limits.pipeline_commands_max + 1  # plus one for a protocol error
     bounds: Bounds = {
         **memory.CORE_BUSY_BOUNDS,
         "Turn._orders": 0,  # must be empty between turns
@@ -118,9 +118,9 @@ def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
         "KeyValueClientTable.flush_queue": 0,
         "Links.outgoing": 0,
         "Link.outgoing": 0,
-        "ClientConnection.pending": pipeline
+        "ClientConnection.pending": pipeline_max
         + _PENDING_PIPELINES_MAX,  # plus Pub/Sub messages and other pushes
-        "ClientConnection.unbatched_reads": pipeline,
+        "ClientConnection.unbatched_reads": pipeline_max,
         # Chunks queued behind a forwarded command. They are limited in bytes, and may be tiny.
         "RequestParser._unjoined_chunks": 10_000,
         "FrameReader._buffer": FRAME_BYTES_MAX,
@@ -140,6 +140,7 @@ def make_idle_check(cluster: ServerCluster) -> IdleMemoryCheck:
     """
 
     def find() -> Iterator[Excess]:
+        """Yield each container that exceeds its idle bound, and each obsolete file."""
         for machine in cluster.machines:
             if machine.incarnation is not None and machine.incarnation.has_started:
                 container_sizes = _WALKER.container_sizes(machine.incarnation.server, "server")
@@ -153,6 +154,7 @@ def make_idle_check(cluster: ServerCluster) -> IdleMemoryCheck:
 
 
 def _segment_count(machine: ServerMachine) -> int:
+    """Return the number of log segment files in the machine's data directory."""
     return sum(segment_number(file.name) is not None for file in machine.directory.listing())
 
 
@@ -163,34 +165,34 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
     the whole cluster, and the scenario's `divisions` are its shard splits.
     """
     process, incarnation = machine.running
-    connections = len(process.sockets.ends)
+    connection_count = len(process.sockets.ends)
     member_count = len(incarnation.status.configuration.members)
-    hosts = {other.host for other in cluster.machines}
+    hosts = {cluster_machine.host for cluster_machine in cluster.machines}
     # A connection stays half-open if the notice that its client closed was lost.
-    half_open = sum(
+    half_open_count = sum(
         end.peer.is_gone or end.peer.sockets.host not in hosts
         for end in process.sockets.ends.values()
     )
-    per_client_max = DEFAULT_SIZE_MAX if half_open else 0
+    per_client_max = DEFAULT_SIZE_MAX if half_open_count else 0
     bounds = {
         **memory.core_idle_bounds(incarnation),
-        "ConnectionTable._endpoints": connections,
-        "ClientTable.connected": half_open,
-        "ClientTable._buffered_bytes_by_client": half_open,
-        "KeyValueClientTable.connected": half_open,
-        "KeyValueClientTable._buffered_bytes_by_client": half_open,
+        "ConnectionTable._endpoints": connection_count,
+        "ClientTable.connected": half_open_count,
+        "ClientTable._buffered_bytes_by_client": half_open_count,
+        "KeyValueClientTable.connected": half_open_count,
+        "KeyValueClientTable._buffered_bytes_by_client": half_open_count,
         "ClientConnection.pending": per_client_max,
         "ClientConnection.library_info": per_client_max,  # the client library's name and version
         "RequestParser._unjoined_chunks": per_client_max,
         "RequestParser._arguments": per_client_max,
-        "Links._links": connections,
+        "Links._links": connection_count,
         "Links._newest_links": member_count,
         "PeerDialer._routes": member_count,
         "Links._ever_members": cluster.incarnation_count,
         "_CheckRound.awaited_nodes": member_count,  # nodes that missed a consistency check
         "_CheckRound.digests": member_count,
         "HashCollisionCounter._counts": DEFAULT_SIZE_MAX,  # for the last script
-        "ClientTracking._connected": half_open,
+        "ClientTracking._connected": half_open_count,
         "Links._rejection_counts": DEFAULT_SIZE_MAX,  # one per reason for rejecting a peer
         "Links.peers_with_readers": member_count,  # kept for a minute after the last read
         "PeerDiscovery._probed": cluster.incarnation_count,  # addresses that are probed in turn
@@ -223,12 +225,12 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
     }
     if cluster.scenario.divisions:
         # Nodes of other shards connect as clients, also on behalf of their own remaining clients.
-        bounds |= dict.fromkeys(_FOR_EACH_CONNECTION, connections)
+        bounds |= dict.fromkeys(_FOR_EACH_CONNECTION, connection_count)
         bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.incarnation_count)
         bounds |= {
-            "ShardProxy._pools": half_open,
-            "ShardProxy._rerouted": half_open,
-            "InboundProxyConnections._senders": connections,
+            "ShardProxy._pools": half_open_count,
+            "ShardProxy._rerouted": half_open_count,
+            "InboundProxyConnections._senders": connection_count,
             "ShardConnection._handshake": DEFAULT_SIZE_MAX,
         }
     return bounds

@@ -178,12 +178,12 @@ class ClientConnectionChecker:
 
     def _check_reply(self, client: _Client, request: Request, reply: Reply) -> None:
         """Check that EXEC runs all queued commands, and that a full node rejects no read."""
-        name, queued, commands = request[0].upper(), client.queued, [request]
-        if name == b"MULTI" and reply == OK:
+        command_name, queued, commands = request[0].upper(), client.queued, [request]
+        if command_name == b"MULTI" and reply == OK:
             client.queued = []
-        elif queued is not None and name in _TRANSACTION_END_COMMANDS:
+        elif queued is not None and command_name in _TRANSACTION_END_COMMANDS:
             client.queued, commands = None, [command for command, _ in queued]
-            if name == b"EXEC" and isinstance(reply, tuple) and len(reply) != len(queued):
+            if command_name == b"EXEC" and isinstance(reply, tuple) and len(reply) != len(queued):
                 rejected = [
                     (command[0], queued_reply)
                     for command, queued_reply in queued
@@ -201,7 +201,9 @@ class ClientConnectionChecker:
             and all(_access_kind_of(command) is Kind.READ for command in commands)
         ):
             raise node_violation(
-                READS_WORK_WHEN_FULL, self._node, f"answers {name!r} of {commands} with {reply!r}"
+                READS_WORK_WHEN_FULL,
+                self._node,
+                f"answers {command_name!r} of {commands} with {reply!r}",
             )
 
     def on_restored(self) -> None:

@@ -51,11 +51,15 @@ class InjectedDeletion:
     is_missing: bool = False  # it was removed at a start, and no Raft node has started since
 
     def is_present_in(self, directory: SimulatedDirectory) -> bool:
-        """Return whether the server may still depend on the file."""
+        """Return whether the deletion still affects the machine.
+
+        That is so while the file is still in the directory, awaiting its removal at the next start,
+        and after that removal until a Raft node has started without it.
+        """
         return self.is_missing or bool(directory.names_of(self.file))
 
     def take_effect(self, directory: SimulatedDirectory) -> None:
-        """Remove the file before a server starts, unless the last one has deleted it too."""
+        """Remove the file before a server starts, unless the previous server has deleted it."""
         if directory.names_of(self.file):
             directory.remove_durably(self.file)
             self.is_missing = True
@@ -114,7 +118,10 @@ def inject_damage(
 
 
 def inject_deletion(machine: DamageableMachine, rng: Random) -> InjectedDeletion | None:
-    """Delete a random segment or the snapshot; return None if there is no such file."""
+    """Record the deletion of a random log segment or the snapshot, and return that record.
+
+    The file disappears at the server's next start. Return None if there is no such file.
+    """
     names = [name for name, _ in _damageable_files(machine) if is_wal_or_snapshot_file(name)]
     if not names:
         return None
@@ -123,7 +130,10 @@ def inject_deletion(machine: DamageableMachine, rng: Random) -> InjectedDeletion
 
 
 def replacement_files(directory: SimulatedDirectory) -> list[str]:
-    """Return the durable files that exist only during a node's replacement, in sorted order."""
+    """Return the sorted names of the durable files that show an unfinished repair.
+
+    They exist only while a node with damaged data is being replaced by one with a new id.
+    """
     prefixes = (REPLACING_FILE, DAMAGED_PREFIX)
     return sorted(name for name in directory.durable_files if name.startswith(prefixes))
 

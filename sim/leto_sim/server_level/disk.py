@@ -52,6 +52,7 @@ class SimulatedFile:
         self.content.extend(bytes(size_bytes - len(self.content)))
 
     def sync(self) -> None:
+        """Make the current content and length durable."""
         self._old_sectors.clear()
         self.synced_size = len(self.content)
 
@@ -61,15 +62,15 @@ class SimulatedFile:
             return bytes(self.content[offset : self.synced_size])
         return bytes(self._with_sectors(self._old_sectors, self.synced_size)[offset:])
 
-    def damage(self, offset: int, data: bytes) -> None:
+    def damage(self, offset: int, damaged_bytes: bytes) -> None:
         """Overwrite both the cached and the durable content, to simulate corruption."""
-        self.content[offset : offset + len(data)] = data
-        for position, byte in enumerate(data, offset):
+        self.content[offset : offset + len(damaged_bytes)] = damaged_bytes
+        for position, byte in enumerate(damaged_bytes, offset):
             sector, sector_offset = divmod(position, SECTOR_BYTES)
-            old = self._old_sectors.get(sector)
-            if old is not None and sector_offset < len(old):
+            old_content = self._old_sectors.get(sector)
+            if old_content is not None and sector_offset < len(old_content):
                 self._old_sectors[sector] = (
-                    old[:sector_offset] + bytes([byte]) + old[sector_offset + 1 :]
+                    old_content[:sector_offset] + bytes([byte]) + old_content[sector_offset + 1 :]
                 )
 
     def cut_power(self, rng: Random, loss_probability: float) -> None:
@@ -78,22 +79,24 @@ class SimulatedFile:
         The file's length becomes the old one, the new one or something in between.
         """
         lost_sectors = {
-            sector: old
-            for sector, old in self._old_sectors.items()
+            sector: old_state
+            for sector, old_state in self._old_sectors.items()
             if rng.random() < loss_probability
         }
-        old, new = self.synced_size, len(self.content)
-        intermediate_size = rng.randint(min(old, new), max(old, new))
-        self.content = self._with_sectors(lost_sectors, rng.choice((old, new, intermediate_size)))
+        old_state, new = self.synced_size, len(self.content)
+        intermediate_size = rng.randint(min(old_state, new), max(old_state, new))
+        self.content = self._with_sectors(
+            lost_sectors, rng.choice((old_state, new, intermediate_size))
+        )
         self.sync()
 
     def _with_sectors(self, sectors: dict[int, bytes], size_bytes: int) -> bytearray:
         """Return a copy of the content with `sectors` substituted, resized to `size_bytes`."""
         image = self.content.copy()
-        for sector, old in sectors.items():
+        for sector, sector_content in sectors.items():
             start = sector * SECTOR_BYTES
             image.extend(bytes(max(0, start + SECTOR_BYTES - len(image))))
-            image[start : start + SECTOR_BYTES] = old.ljust(SECTOR_BYTES, b"\0")
+            image[start : start + SECTOR_BYTES] = sector_content.ljust(SECTOR_BYTES, b"\0")
         image.extend(bytes(max(0, size_bytes - len(image))))
         del image[size_bytes:]
         return image
@@ -118,12 +121,16 @@ class SimulatedDirectory:
         self._unsynced: list[tuple[str, SimulatedFile | None]] = []
 
     def listing(self) -> tuple[world.FileFound, ...]:
+        """Return the name and size of each file, sorted by name."""
         return tuple(
             world.FileFound(name, len(file.content)) for name, file in sorted(self._names.items())
         )
 
     def names_of(self, file: SimulatedFile) -> list[str]:
-        """Return the name that a file has now and its durable name, as far as it has them."""
+        """Return the file's current name and its durable name, without duplicates.
+
+        They differ after a rename that is not synced yet. A deleted file may have neither.
+        """
         entries = (*self._names.items(), *self.durable_files.items())
         return list(dict.fromkeys(name for name, named_file in entries if named_file is file))
 
@@ -188,10 +195,12 @@ class SimulatedDirectory:
         self._unsynced.append((name, file))
 
     def _make_durable(self, change: tuple[str, SimulatedFile | None]) -> None:
+        """Make one directory change durable: a name with its new file, or None for a deletion."""
         _bind_name(self.durable_files, *change)
         self.durable_changes += 1
 
     def _file(self, name: str) -> SimulatedFile:
+        """Return the file with this name, or raise `StepFailed`."""
         file = self._names.get(name)
         if file is None:
             raise StepFailed(f"there is no file {name!r}")
@@ -208,8 +217,10 @@ def _bind_name(names: dict[str, SimulatedFile], name: str, file: SimulatedFile |
     if file is None:
         names.pop(name, None)
         return
-    for former in [former for former, bound_file in names.items() if bound_file is file]:
-        del names[former]
+    for former_name in [
+        former_name for former_name, bound_file in names.items() if bound_file is file
+    ]:
+        del names[former_name]
     names[name] = file
 
 
@@ -312,6 +323,7 @@ class DiskQueue:
             self._deliver(self._perform(self._queue.popleft()))
 
     def _is_out_of_space(self, step: disk_ops.Step) -> bool:
+        """Return whether the operation is a write, and the disk is completely full."""
         return self.free_space is FreeSpace.NONE and isinstance(step, disk_ops.WriteAt)
 
     def _perform(self, job: world.DiskJob) -> world.Fact:
@@ -335,6 +347,7 @@ class DiskQueue:
         return world.DiskJobFailed(job.job, reason)
 
     def _perform_step(self, step: disk_ops.Step) -> bytes | None:
+        """Perform one disk operation; a read fails while `cannot_read` is set."""
         if self.cannot_read and isinstance(step, disk_ops.ReadAt):
             raise StepFailed(f"input/output error while reading {step.file}")
         return self._directory.perform(step)

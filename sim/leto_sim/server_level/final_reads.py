@@ -108,13 +108,14 @@ class FinalReader:
 
     @property
     def is_done(self) -> bool:
+        """True once every local read has a reply."""
         return len(self.replies) == len(self._local_reads)
 
-    def compare_with(self, other: "FinalReader") -> None:
+    def compare_with(self, other_reader: "FinalReader") -> None:
         """Check that this node's local reads equal those of another node."""
         for args, reply in self.replies.items():
-            if reply != other.replies[args]:
-                other_text = f"{other.replies[args]!r} on {other.machine.name}"
+            if reply != other_reader.replies[args]:
+                other_text = f"{other_reader.replies[args]!r} on {other_reader.machine.name}"
                 message = f"{b' '.join(args)!r} is {reply!r} on {self.machine.name}, {other_text}"
                 raise PropertyViolated(SAME_CONTENT, message, node=self.machine.name)
 
@@ -151,6 +152,7 @@ class FinalReader:
         """Return a linearizable GET that is recorded in the history."""
 
         def on_outcome(outcome: RequestOutcome, _: KeyReply) -> None:
+            """Mark the key as read, if the GET was answered."""
             if outcome is RequestOutcome.ACKNOWLEDGED:
                 self._unread_keys.remove(key)
 

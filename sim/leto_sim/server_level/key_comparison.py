@@ -39,6 +39,7 @@ class ReplyComparer:
     _uncompared: deque[tuple[Request, Reply]] = attrs.Factory(deque)  # oldest first
 
     def record(self, request: Request, reply: Reply) -> None:
+        """Buffer the reply that this node computed for a logged request."""
         self._uncompared.append((request, reply))
 
     def compare(
@@ -157,6 +158,7 @@ def restore_machine(content: bytes) -> KeyValueMachine:
 
 
 def _all_keys(machine: KeyValueMachine) -> Iterator[tuple[int, bytes]]:
+    """Yield the database index and the name of every key in the store."""
     for db_index, keyspace in machine.keyspaces():
         for key, _, _ in keyspace.freeze().entries():
             yield db_index, key
@@ -164,8 +166,8 @@ def _all_keys(machine: KeyValueMachine) -> Iterator[tuple[int, bytes]]:
 
 def _dump_key(machine: KeyValueMachine, db_index: int, key: bytes) -> bytes:
     """Return a key's value and expiry time as bytes that can be compared and displayed."""
-    name, *options = _READS.get(machine.type_of(db_index, key).text, (b"EXISTS",))
-    reply = machine.read((DATABASE, b"%d" % db_index, *name.split(), key, *options), 0)
+    read_command, *options = _READS.get(machine.type_of(db_index, key).text, (b"EXISTS",))
+    reply = machine.read((DATABASE, b"%d" % db_index, *read_command.split(), key, *options), 0)
     expires_at_ms = machine.key_expires_at_ms(db_index, key)
     return encode_reply(reply, RESP3) + (
         b"" if expires_at_ms is None else b" until %d" % expires_at_ms

@@ -33,6 +33,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
     """The nemesis of server-level runs, which adds faults of disks, processes and connections."""
 
     def __init__(self, cluster: ServerCluster, operator: ServerOperator) -> None:
+        """Schedule the faults of the scenario's plan. `operator` sends administrative commands."""
         super().__init__()
         self.cluster: ServerCluster = cluster
         self.operator: ServerOperator = operator
@@ -93,8 +94,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
                 elif also_crashes:
                     self._crash_and_restart(name, 0)
             case f.ResetConnections():
-                for other in self.endpoint_names:
-                    self.cluster.network.reset(machine.host, self._endpoint(other))
+                for endpoint_name in self.endpoint_names:
+                    self.cluster.network.reset(machine.host, self._endpoint(endpoint_name))
             case f.CorruptKey():
                 corrupt_key = partial(self._corrupt_key, name)
                 args = (b"HSETNX", CORRUPTED_KEY, b"field", b"right")
@@ -159,13 +160,16 @@ class ServerNemesis(Nemesis[ServerMachine]):
         return self.cluster.machines
 
     def process(self, name: str) -> Process | None:
+        """Return the named node's server process, or None if it is down."""
         return self.machine(name).process
 
     @property
     def endpoint_names(self) -> Sequence[str]:
+        """The names of all nodes and clients, between which links can be cut."""
         return [*super().endpoint_names, *self.cluster.clients]
 
     def crash(self, name: str, *, with_power: bool = True) -> None:
+        """End the named node's process, by a power cut or by killing it, unless it is down."""
         if self.process(name):
             (self.cluster.cut_power if with_power else self.cluster.kill)(self.machine(name))
 
@@ -177,9 +181,11 @@ class ServerNemesis(Nemesis[ServerMachine]):
             machine.process.on_clock_changed()
 
     def take_snapshot(self, name: str) -> None:
+        """Send the named node the command that makes it take a snapshot."""
         self._send_command([self.machine(name).client_address], "SNAPSHOT")
 
     def fail_disk(self, name: str) -> None:
+        """Make the named node's next disk job fail, and allow its server to exit."""
         if disk_queue := self._prepare_disk_failure(name):
             disk_queue.fail()
 
@@ -190,10 +196,12 @@ class ServerNemesis(Nemesis[ServerMachine]):
             disk_queue.cannot_read = True
 
     def stall_disk(self, name: str, for_us: Micros) -> None:
+        """Delay the named node's queued disk jobs by `for_us`."""
         if disk_queue := self.machine(name).disk_queue:
             disk_queue.stall(for_us)
 
     def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
+        """Fill or free the named node's disk. The server's reserve stays free unless included."""
         free_space = FreeSpace.NONE if including_reserve else FreeSpace.RESERVE
         self.cluster.set_disk_space(self.machine(name), free_space if is_full else FreeSpace.ENOUGH)
 
@@ -224,6 +232,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
             self.start(name)
 
     def transfer_leadership(self, to: str | None = None) -> None:
+        """Send RAFT TRANSFER, to pass the leadership to the node `to` or to any follower."""
         self._send_command(
             self.cluster.addresses, "RAFT", "TRANSFER", *(() if to is None else (to,))
         )

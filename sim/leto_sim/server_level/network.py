@@ -122,11 +122,13 @@ class ConnectionEnd:
     is_gone: bool = False
 
     def __attrs_post_init__(self) -> None:
+        """Give this end a connection id, and register it with its process's sockets."""
         self.connection = world.ConnectionId(next(self.sockets.connection_ids))
         self.sockets.ends[self.connection] = self
 
     @property
     def peer(self) -> "ConnectionEnd":
+        """The other end of the connection."""
         return self.outgoing.target
 
 
@@ -142,6 +144,7 @@ class _Dial:
 
     @property
     def return_link(self) -> Link:
+        """The link from the dialled host back to the dialling one."""
         return self.forward_link[::-1]
 
 
@@ -162,6 +165,7 @@ class StreamNetwork(Links[str]):
     # --- Socket operations ---
 
     def listen(self, sockets: Sockets, port: world.Port, address: str) -> None:
+        """Let the process that owns `sockets` accept connections at `address`."""
         self._listeners[address] = (sockets, port)
 
     def unlisten(self, address: str) -> None:
@@ -284,9 +288,11 @@ class StreamNetwork(Links[str]):
         self.on_reset(host_a, host_b)
 
     def is_blocked(self, link: Link) -> bool:
+        """Return whether the link is cut, or one of its hosts is switched off."""
         return link in self._cuts or link[0] in self._powered_off or link[1] in self._powered_off
 
     def _rng_for(self, link: Link) -> _LinkRng:
+        """Return the link's own source of random delays and chunk sizes, creating it if needed."""
         if link not in self._link_rngs:
             self._link_rngs[link] = _LinkRng(self._seed, link)
         return self._link_rngs[link]
@@ -396,6 +402,7 @@ class StreamNetwork(Links[str]):
         self._fail_dial(dial)
 
     def _fail_dial(self, dial: _Dial, reason: str = "timed out") -> None:
+        """Report a failed connection attempt to its process, unless that has ended."""
         if not dial.sockets.is_closed:
             dial.sockets.deliver(world.DialFailed(dial.id, reason, refused=reason == _REFUSED))
 
@@ -493,6 +500,7 @@ class StreamNetwork(Links[str]):
         self._scheduler.after(delay, self._on_reset_arrived, end)
 
     def _on_reset_arrived(self, sender: ConnectionEnd) -> None:
+        """Close the end that receives a reset from `sender`, unless the link loses the reset."""
         if not self.is_blocked(sender.outgoing.link):
             self._close_and_notify(sender.peer, "connection reset by peer")
 

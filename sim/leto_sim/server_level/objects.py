@@ -49,11 +49,13 @@ def new_object() -> ReplicatedMachine:
 
         @command
         def add_and_raise(self, token: str) -> None:
+            """Append the token and then fail, so that the change must be rolled back."""
             self.tokens.append(token)
             raise ValueError(token)
 
         @command
         def add_outside(self, token: str) -> None:
+            """Append the token to a class variable, which is wrong because it is not replicated."""
             self.outside.append(token)
 
     return ReplicatedMachine(Ledger())

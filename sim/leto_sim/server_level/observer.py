@@ -142,6 +142,7 @@ class ServerIncarnation:
 
     @property
     def has_started(self) -> bool:
+        """True once the server has loaded its log and created its Raft node."""
         return self._status is not None
 
     @property
@@ -180,7 +181,10 @@ class ServerIncarnation:
 
     @property
     def _may_be_replaced(self) -> bool:
-        """True if the server may start with a new log, because its disk has ever been damaged."""
+        """True if the server may start with a new id and log, because it repairs damaged data.
+
+        That requires a scenario with repairs, and a disk on which files were damaged or deleted.
+        """
         machine = self._machine
         return self._cluster.scenario.repairs and bool(machine.damages or machine.deletions)
 
@@ -267,6 +271,7 @@ class ServerIncarnation:
         self._cluster.on_server_stopped(self._machine, stop)
 
     def on_ended(self) -> None:
+        """Tell the checkers that the node's process has ended, if its Raft node had started."""
         if self.has_started:
             self._checkers.on_node_ended(self)
 
@@ -284,10 +289,11 @@ class ServerIncarnation:
             self._checkers.on_node_started(self)
 
     def _read_log_after_damage(self, running_id: NodeId) -> None:
-        """Read the log with which the node `running_id` has started. It may be a new node's log.
+        """Read the log with which the node `running_id` has started after damage to its disk.
 
-        The name then passes to the new id. The checkers keep the old id's durable state, since to
-        Raft that node has only crashed.
+        A repair may have replaced the node by one with a new id and an empty log; then follow that
+        log. The checkers keep the old id's durable state, since to Raft that node has only crashed.
+        Deleted files no longer count as missing.
         """
         machine = self._machine
         if running_id != self._disk.node_id:
@@ -364,8 +370,8 @@ class ServerIncarnation:
         self._checkers.safety.on_applied(self, entries)
         self._applied_until = entries[-1].id.index
         self._cluster.reply_checker.on_applied(entries)
-        machine = self.server.status.machine
-        unix_ms = machine.stamp_ms + machine.correction_ms
+        state_machine = self.server.status.machine
+        unix_ms = state_machine.stamp_ms + state_machine.correction_ms
         self._cluster.latest_unix_ms = max(self._cluster.latest_unix_ms, unix_ms)
         if self.user_machine is not None:
             self.user_machine.compare(self, entries, self._checkers.determinism)
@@ -387,11 +393,15 @@ class ServerIncarnation:
             cluster.cluster_id = cluster_view.identity.cluster_id
         elif not cluster.has_shard(cluster_view.identity.cluster_id):
             raise node_violation(
-                ONE_CLUSTER, self, f"is in another one, of {self._committed_configuration}"
+                ONE_CLUSTER,
+                self,
+                f"is in another cluster, with the members {self._committed_configuration}",
             )
         own_member = self._committed_configuration.member(self.node_id)
         if own_member is not None and self._replaced_node_id is not None:
             if self._committed_configuration.member(self._replaced_node_id) is not None:
-                message = f"is a member beside {self._replaced_node_id}, whose name it bears"
+                message = (
+                    f"is a member together with {self._replaced_node_id}, which has the same name"
+                )
                 raise node_violation(WIPED_NODE_REJECTED, self, message)
             self._replaced_node_id = None

@@ -78,10 +78,12 @@ class ServerOperator(Operator[ServerMachine]):
 
     @property
     def is_idle(self) -> bool:
+        """True if no change is in progress, and all machines are voters at their current ports."""
         return self.has_no_pending_change and self._cluster.is_fully_formed
 
     @property
     def has_no_pending_change(self) -> bool:
+        """True if no address change, removal or forced recovery is in progress."""
         return not (self._pending_moves or self.is_recovering or self._removal)
 
     @property
@@ -92,6 +94,7 @@ class ServerOperator(Operator[ServerMachine]):
 
     @property
     def stable_configuration(self) -> Configuration | None:
+        """The leader's configuration, or None if there is no leader or a change is in progress."""
         leader = self._cluster.leader
         return None if leader is None or not self.is_idle else leader.status.configuration
 
@@ -112,14 +115,21 @@ class ServerOperator(Operator[ServerMachine]):
         )
 
     def machine_states(self) -> Sequence[MachineState]:
+        """Return the state of each machine that has not been destroyed."""
         return [
             self.machine_state(machine) for machine in self._cluster.machines if not machine.is_gone
         ]
 
     def may_lose_disk(self, machine: ServerMachine) -> bool:
         """Return whether it is safe to destroy this machine's disk: no other one may be damaged."""
-        others = [other for other in self._cluster.machines if other is not machine]
-        return super().may_lose_disk(machine) and not any(other.is_damaged for other in others)
+        other_machines = [
+            other_machine
+            for other_machine in self._cluster.machines
+            if other_machine is not machine
+        ]
+        return super().may_lose_disk(machine) and not any(
+            other_machine.is_damaged for other_machine in other_machines
+        )
 
     # --- Commands ---
 
@@ -137,12 +147,14 @@ class ServerOperator(Operator[ServerMachine]):
         disconnecting the client.
         """
         self._request_count += 1
-        name, unsent = f"operator{self._request_count}", [tuple(args)]
+        client_name, unsent = f"operator{self._request_count}", [tuple(args)]
 
         def next_requests() -> Sequence[ClientRequest]:
+            """Return the command if it still has to be sent or repeated, and otherwise nothing."""
             return [ClientRequest(unsent.pop(), on_reply)] if unsent else ()
 
         def on_reply(reply: Reply) -> None:
+            """Disconnect and report a final reply; otherwise queue the command again."""
             if is_final(reply):
                 disconnect()
                 on_final_reply(reply)
@@ -150,10 +162,11 @@ class ServerOperator(Operator[ServerMachine]):
                 unsent.append(tuple(args))
 
         def disconnect() -> None:
-            if name in self._cluster.clients:
-                self._cluster.scheduler.after(0, self._cluster.clients.pop(name).kill)
+            """Kill the client's process in a later event, unless it has already been removed."""
+            if client_name in self._cluster.clients:
+                self._cluster.scheduler.after(0, self._cluster.clients.pop(client_name).kill)
 
-        self._cluster.run_client(name, addresses, next_requests, behaviour)
+        self._cluster.run_client(client_name, addresses, next_requests, behaviour)
         return disconnect
 
     def move_server(self, machine: ServerMachine) -> bool:
@@ -162,6 +175,7 @@ class ServerOperator(Operator[ServerMachine]):
             return False
 
         def on_reply(_: Reply) -> None:
+            """Count the address change as acknowledged."""
             self._pending_moves -= 1
 
         self._cluster.change_peer_port(machine)
@@ -191,6 +205,7 @@ class ServerOperator(Operator[ServerMachine]):
             return
 
         def report() -> None:
+            """Notify the server that the file was deleted, unless it has removed it itself."""
             if process is not None and (names := directory.names_of(deletion.file)):
                 process.deliver(FilesDeleted((names[0],)))
 
@@ -200,12 +215,19 @@ class ServerOperator(Operator[ServerMachine]):
         self._cluster.scheduler.after(notice_after_us, report)
 
     def _may_damage(self, machine: ServerMachine) -> bool:
-        """Return whether the cluster can afford damage to this disk, which may be in repair."""
+        """Return whether the cluster can afford damage to this machine's disk.
+
+        Further damage to a disk that already needs repair is allowed, if it is the only such disk.
+        """
         if self.may_lose_disk(machine):
             return True
-        damaged = [other for other in self._cluster.machines if other.needs_repair]
+        damaged_machines = [
+            candidate for candidate in self._cluster.machines if candidate.needs_repair
+        ]
         return (
-            self._cluster.scenario.repairs and damaged == [machine] and self.has_no_pending_change
+            self._cluster.scenario.repairs
+            and damaged_machines == [machine]
+            and self.has_no_pending_change
         )
 
     def replace_node(self, machine: ServerMachine) -> None:
@@ -214,11 +236,13 @@ class ServerOperator(Operator[ServerMachine]):
             self._request_leave(machine, self._wipe_and_restart, _REMOVAL_GRACE_US)
 
     def _add_blank_node(self) -> None:
+        """Start a new machine with an empty disk, which joins through the leader."""
         leader = self._cluster.leader
         assert leader is not None, "a stable configuration implies a leader"
         self._cluster.add_machine(self._cluster.machine_of(leader).client_address)
 
     def _remove(self, machine: ServerMachine) -> None:
+        """Remove the machine's node from the cluster with LEAVE, without replacing it."""
         self._request_leave(machine, self._on_removed, _REMOVAL_GRACE_US)
 
     def _on_removed(self, machine: ServerMachine) -> None:
@@ -253,11 +277,13 @@ class ServerOperator(Operator[ServerMachine]):
         removal = self._removal = _PendingRemoval(machine)
 
         def finish() -> None:
+            """End the removal and call `on_removed`, unless the removal was cancelled."""
             if self._removal is removal:  # otherwise the removal was cancelled
                 self._removal = None
                 on_removed(machine)
 
         def on_reply(_: Reply) -> None:
+            """Finish the confirmed removal after `after_us`, unless it was cancelled."""
             if self._removal is removal:
                 self._cluster.log_event(f"{machine.name} has left")
                 if after_us:
@@ -266,9 +292,9 @@ class ServerOperator(Operator[ServerMachine]):
                     finish()
 
         addresses = [
-            other.client_address
-            for other in self._cluster.machines
-            if not other.awaits_old_member_removal
+            candidate.client_address
+            for candidate in self._cluster.machines
+            if not candidate.awaits_old_member_removal
         ]
         removal.disconnect = self.send_command(
             addresses, (b"LEAVE", machine.name.encode()), confirms_leave, on_reply
@@ -276,8 +302,12 @@ class ServerOperator(Operator[ServerMachine]):
 
     def _wipe_and_restart(self, machine: ServerMachine) -> None:
         """Give a machine an empty disk, and restart it to join through a random other one."""
-        others = [other for other in self._cluster.machines if other is not machine]
-        self._cluster.wipe(machine, self._rng.choice(others).client_address)
+        other_machines = [
+            other_machine
+            for other_machine in self._cluster.machines
+            if other_machine is not machine
+        ]
+        self._cluster.wipe(machine, self._rng.choice(other_machines).client_address)
         self._cluster.start(machine)
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
@@ -315,7 +345,10 @@ class ServerOperator(Operator[ServerMachine]):
             self._cluster.scheduler.after(delay_us, self._cluster.start, machine)
 
     def _check_unrepairable(self, machine: ServerMachine, stop: Stop) -> None:
-        """Fail the run if a server exits because of damage that it should have repaired."""
+        """Fail the run if a server exits because of damage that it should have repaired.
+
+        `_UNREPAIRABLE_MESSAGES` lists the kinds of damage for which an exit is correct.
+        """
         is_excused = any(text in stop.message for text in _UNREPAIRABLE_MESSAGES)
         if self._cluster.scenario.repairs and stop.exit_code == EXIT_BAD_DATA and not is_excused:
             message = f"{machine.name} does not repair itself: {stop.message}"
@@ -338,14 +371,18 @@ class ServerOperator(Operator[ServerMachine]):
 
     def attempt_needless_recovery(self, machine: ServerMachine) -> None:
         """Request a forced recovery from a node that still has a leader, and so must refuse it."""
-        others = [other.name for other in self._cluster.machines if other is not machine]
+        other_names = [
+            other_machine.name
+            for other_machine in self._cluster.machines
+            if other_machine is not machine
+        ]
         has_leader = (
             machine.is_active
             and machine.incarnation
             and machine.incarnation.status.leader is not None
         )
-        if has_leader and others and self.is_idle and not self._cluster.runs_user_machine:
-            self._request_recovery(machine.name, [self._rng.choice(others)])
+        if has_leader and other_names and self.is_idle and not self._cluster.runs_user_machine:
+            self._request_recovery(machine.name, [self._rng.choice(other_names)])
 
     def _destroy_node(self, node_id: NodeId) -> None:
         """Destroy the node's machine, and cancel all pending requests that concern it."""
@@ -375,7 +412,9 @@ class ServerOperator(Operator[ServerMachine]):
         """Request `INFO raft` from every survivor, unless earlier requests are still pending."""
         if not self._recovery_requests:
             self._survivors = {}
-            for machine in [other for other in self._cluster.machines if not other.is_gone]:
+            for machine in [
+                candidate for candidate in self._cluster.machines if not candidate.is_gone
+            ]:
                 name, address = machine.name, [machine.client_address]
                 on_reply = partial(self._on_survivor_info, name)
                 self._recovery_requests[name] = self.send_command(
@@ -394,37 +433,38 @@ class ServerOperator(Operator[ServerMachine]):
                 [survivor for name, survivor in self._survivors.items() if name in remaining_names]
             )
 
-    def _request_recovery(self, name: str, lost: Sequence[str]) -> None:
-        """Send `RAFT RECOVER LOST` to the named node, and check that an OK has removed `lost`.
+    def _request_recovery(self, name: str, lost_names: Sequence[str]) -> None:
+        """Send `RAFT RECOVER LOST` to the named node; check that an OK has removed `lost_names`.
 
         The request is registered with the checker of forced recoveries while it may still take
         effect, because that checker rejects any recovery that was not requested.
         """
-        machine = next(other for other in self._cluster.machines if other.name == name)
+        machine = next(candidate for candidate in self._cluster.machines if candidate.name == name)
         node_id, forced_recoveries = machine.node_id, self._cluster.checker_set.forced_recoveries
-        if node_id is None or not lost:
+        if node_id is None or not lost_names:
             return
         self._request_count += 1
         event = ConfigurationForced(RequestId(self._request_count), ())
         forced_recoveries.add_request(node_id, event)
 
         def on_reply(reply: Reply) -> None:
+            """Log the reply, and check that an OK has removed the lost nodes."""
             self._recovery_requests.pop(name, None)
             if request_outcome_of(reply) is not RequestOutcome.UNKNOWN:
                 forced_recoveries.remove_request(node_id, event.request_id)
             reply_text = reply.message if isinstance(reply, ErrorReply) else str(reply)
-            self._cluster.log_event(f"{name}, without {', '.join(lost)}: {reply_text}")
+            self._cluster.log_event(f"{name}, without {', '.join(lost_names)}: {reply_text}")
             if reply == OK and all(
-                any(map(recovery.configuration.named, lost))
+                any(map(recovery.configuration.named, lost_names))
                 for recovery in forced_recoveries.recoveries
             ):
                 raise PropertyViolated(
-                    RECOVERY_REMOVES_LOST, f"no node goes on without {', '.join(lost)}"
+                    RECOVERY_REMOVES_LOST, f"no node goes on without {', '.join(lost_names)}"
                 )
             if "a quorum seems to be alive" in reply_text:
                 self._cluster.checker_set.coverage.record(CoveragePoint.FORCING_REFUSED)
 
-        args = (b"RAFT", b"RECOVER", b"LOST", *(lost_name.encode() for lost_name in lost))
+        args = (b"RAFT", b"RECOVER", b"LOST", *(lost_name.encode() for lost_name in lost_names))
         self._recovery_requests[name] = self.send_command(
             [machine.client_address], args, lambda _: True, on_reply
         )
@@ -440,7 +480,9 @@ class ServerOperator(Operator[ServerMachine]):
         assert leader is not None, "a recovered cluster has a leader"
         address = self._cluster.machine_of(leader).client_address
         live_addresses = [
-            other.client_address for other in self._cluster.machines if not other.is_gone
+            candidate.client_address
+            for candidate in self._cluster.machines
+            if not candidate.is_gone
         ]
         for machine in [machine for machine in self._cluster.machines if machine.is_gone]:
             if machine.node_id in {
@@ -456,6 +498,7 @@ class ServerOperator(Operator[ServerMachine]):
             )
 
     def _replace_if_destroyed(self, machine: ServerMachine, address: str, _: Reply) -> None:
+        """Once LEAVE is answered, restart a destroyed machine empty, to join at `address`."""
         if machine.is_gone:
             self._cluster.replace_destroyed(machine, address)
 
@@ -484,8 +527,10 @@ def confirms_move(reply: Reply) -> bool:
 
 
 def is_acknowledged(reply: Reply) -> bool:
+    """Return whether the reply shows that the request was executed."""
     return request_outcome_of(reply) is RequestOutcome.ACKNOWLEDGED
 
 
 def is_not_rejected(reply: Reply) -> bool:
+    """Return whether the request was executed, or may have been."""
     return request_outcome_of(reply) is not RequestOutcome.REJECTED

@@ -72,6 +72,7 @@ class ProgramClient(Client[ServerMachine, str]):
     """A client that submits proposals and reads. It identifies the leader by its address."""
 
     def __init__(self, name: str, client_pool: ProgramClientPool) -> None:
+        """Create a client with its own random numbers, which shares the pool's history."""
         cluster, profile = client_pool.cluster, client_pool.profile
         rng = stream(cluster.scenario.seed, "program", name)
         workload, history = client_pool.workload, client_pool.history

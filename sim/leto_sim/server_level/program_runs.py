@@ -92,13 +92,16 @@ class MachineRun(WorkloadRun, ServerLevelRun):
             )
 
     def _are_clients_answered(self) -> bool:
+        """Return whether every request of the programs has been answered."""
         return self.client_pool.is_idle and super()._are_clients_answered()
 
     def _run_final_checks(self) -> None:
+        """Run the common final checks, and check that each acknowledged write was applied."""
         super()._run_final_checks()
         self.cluster.reply_checker.check_acknowledged_applied()
 
     def _commands_in(self, data: bytes) -> Sequence[bytes]:
+        """Return the user's commands in a log entry's data."""
         return commands_in(data)
 
     # --- Requests from a user's test, made through a node's embedded server ---
@@ -112,6 +115,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         reply_checker.on_request(data)
 
         def on_done(result: bytes | NotDone) -> None:
+            """Record the proposal's outcome, and pass its result or an exception to `on_result`."""
             client_pool.end_request(request_id)
             reply_checker.on_outcome(data, outcome_of_result(result))
             on_result(result if isinstance(result, bytes) else self._to_exception(result))
@@ -126,6 +130,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         request_id = client_pool.begin_request(process)
 
         def on_done(result: Readable | NotDone) -> None:
+            """Pass the node's state machine to `on_result` if the read barrier has passed."""
             client_pool.end_request(request_id)
             if isinstance(result, Readable) and incarnation.user_machine is not None:
                 on_result(incarnation.user_machine.machine)
@@ -155,6 +160,7 @@ class ObjectRun(ServerLevelRun):
     def __init__(
         self, scenario: ServerScenario, parts: SystemUnderTest, *, traced: bool = False
     ) -> None:
+        """Set up a run of the system `parts`, with enough log entries kept after a snapshot."""
         # A node resubmits its open calls after each snapshot that it receives. Keep enough entries
         # after a snapshot that it can eventually catch up from the log.
         trailing = {
@@ -164,10 +170,12 @@ class ObjectRun(ServerLevelRun):
         super().__init__(evolve_nested(scenario, {"config": trailing}), parts, traced=traced)
 
     def _start_clients(self) -> None:
+        """Use a replicated object as the reference model, and start the programs' calls."""
         self.cluster.checker_set.safety.set_reference(ReferenceObject)
         self._callers = Callers(self.cluster, stream(self._scenario.seed, "callers"))
 
     def _await_progress(self) -> None:
+        """Run until one more call has returned a result."""
         count_before = self._callers.result_count
         self.run_until(lambda: self._callers.result_count > count_before, "no call is done")
 
@@ -180,6 +188,7 @@ class ObjectRun(ServerLevelRun):
         self.nemesis.heal_all()
 
     def _stop_clients(self) -> None:
+        """Make the programs start no further calls."""
         self._callers.is_over = True
 
     def _are_clients_answered(self) -> bool:
@@ -192,5 +201,6 @@ class ObjectRun(ServerLevelRun):
                 self._callers.check(machine.incarnation)
 
     def _run_final_checks(self) -> None:
+        """Wait until the nodes agree, and check each node's object against the calls' outcomes."""
         self._await_agreement()
         self.compare_contents()

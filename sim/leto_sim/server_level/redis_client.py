@@ -68,6 +68,7 @@ class RequestSource:
     is_done: bool = attrs.field(default=True, init=False)  # False while a request needs a retry
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return the next pipeline of requests, which is empty if there is nothing to send now."""
         raise NotImplementedError
 
 
@@ -127,6 +128,7 @@ def flatten_reply(reply: Reply) -> Iterator[Reply]:
 
 
 def strings_in(reply: Reply) -> list[bytes]:
+    """Return all bulk strings in a reply, including nested ones."""
     return [value for value in flatten_reply(reply) if isinstance(value, bytes)]
 
 
@@ -167,6 +169,7 @@ class RedisClient:
 
     @property
     def is_idle(self) -> bool:
+        """True if no request is waiting for its reply."""
         return not self._outstanding
 
     @property
@@ -264,6 +267,7 @@ class RedisClient:
         """Register a pending QUIT, and return the bytes to send for it."""
 
         def on_reply(reply: Reply) -> None:
+            """Check that QUIT is answered with OK, unless the connection was lost."""
             if reply not in (OK, CONNECTION_LOST):
                 raise PropertyViolated(ONE_REPLY, f"QUIT is answered {reply!r}")
 
@@ -343,6 +347,7 @@ class RedisClient:
         """
 
         def on_reply(reply: Reply) -> None:
+            """Store the master's address, or a random node's if the Sentinel knows no master."""
             address = b":".join(strings_in(reply)).decode()
             self._master_address = address or self._rng.choice(self._addresses)
 
@@ -364,6 +369,7 @@ class RedisClient:
             self._schedule_next_action(self._behaviour.retry_us)
 
     def _abort_and_reconnect(self) -> None:
+        """Abort the connection, and schedule a new one to a random node."""
         self._close_connection(abort=True)
         self._retry_random_node()
 

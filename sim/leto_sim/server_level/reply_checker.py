@@ -109,7 +109,7 @@ class ReplyChecker:
 
     def on_request(self, token: bytes) -> None:
         """Record that a client is sending the write with this token."""
-        assert token not in self._outcomes, f"{token!r} is used twice"
+        assert token not in self._outcomes, f"the token {token!r} must identify only one write"
         self._outcomes[token], self._sent_at[token] = RequestOutcome.OPEN, self.clocks()
 
     def register_script(self, text: bytes, arguments: Request) -> tuple[bytes, Request]:

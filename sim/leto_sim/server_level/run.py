@@ -218,10 +218,12 @@ class ServerLevelRun(Run):
         self.execute(write, [*self.cluster.addresses, *healed_addresses * len(self.node_names)])
 
     def _stop_clients(self) -> None:
+        """Make all Redis clients start no further requests; they may still retry pending ones."""
         for source in self._redis_clients:
             source.is_over = True
 
     def _are_clients_answered(self) -> bool:
+        """Return whether no Redis client awaits a reply, or has a request to retry."""
         return all(
             client.is_idle and source.is_done for source, client in self._redis_clients.items()
         )
@@ -229,6 +231,7 @@ class ServerLevelRun(Run):
     # --- Final checks ---
 
     def _kill_clients(self) -> None:
+        """End the processes of all clients, which closes their connections."""
         for process in self.cluster.clients.values():
             process.kill()
 
@@ -274,6 +277,7 @@ class ServerLevelRun(Run):
         return [machine.name for machine in self.cluster.machines]
 
     def _make_idle_check(self) -> IdleMemoryCheck:
+        """Return the check that idle servers keep no excess memory or obsolete files."""
         return make_idle_check(self.cluster)
 
     def _check_memory(self, number: int) -> None:
@@ -282,4 +286,5 @@ class ServerLevelRun(Run):
         check_busy_memory(machines[number % len(machines)], self._scenario.limits)
 
     def _on_violation(self) -> None:
+        """Add the interrupted event to the trace, because a failed check is ending the run."""
         self.cluster.event_recorder.flush_partial_event()

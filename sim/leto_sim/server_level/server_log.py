@@ -150,6 +150,7 @@ class DurableLog:
         return file.synced_content()
 
     def _violation(self, message: str) -> PropertyViolated:
+        """Return the error for a log on disk that contradicts itself or what was written before."""
         return PropertyViolated(DURABLE_IS_RECOVERED, f"{self._name}: {message}", node=self._name)
 
 
@@ -161,6 +162,7 @@ class ReferenceKeyValueMachine:
         self._scripts = scripts  # by the token that their replies contain
 
     def begin_entry(self, index: Index) -> None:
+        """Tell the store the index of the log entry whose requests follow."""
         self.machine.begin_entry(index)
 
     def apply(self, command: bytes) -> bytes:
@@ -206,6 +208,7 @@ class ReferenceKeyValueMachine:
             )
 
     def snapshot(self) -> bytes:
+        """Return the store's complete snapshot as one byte string."""
         return b"".join(self.machine.snapshot())
 
 
@@ -226,4 +229,5 @@ def timestamp_of(data: bytes) -> int:
 
 
 def _format_position(position: wal.Position) -> str:
+    """Format a position in the log as `segment+offset`."""
     return f"{position.segment}+{position.offset}"

@@ -55,6 +55,7 @@ class EventRecorder:
             self._trace(process.name)
 
     def on_stop(self, process: Process, _stop: world.Stop) -> None:
+        """Record the process's last turn, in which it has exited."""
         self.after_turn(process)
 
     def flush_partial_event(self) -> None:
@@ -73,10 +74,12 @@ class EventRecorder:
 
 
 def describe_fact(value: world.Fact | world.Order) -> str:
+    """Describe a process's input event or I/O action in words, for the trace."""
     return _FORMATTERS[type(value)](value)
 
 
 def _describe_log(log: world.LogLine) -> str:
+    """Describe a log line with its fields, for the trace."""
     details = ", ".join(f"{name} {field}" for name, field in log.fields)
     return f"logs {log.event}{': ' if details else ''}{details}"
 
@@ -186,32 +189,35 @@ class FrameRecorder:
         self._dials: dict[tuple[str, str], MessageFlight] = {}  # the last dial by source and target
         self._streams: dict[Pipe, _Stream] = {}
 
-    def record(self, process: Process, value: world.Fact | world.Order) -> None:
+    def record(self, process: Process, fact_or_order: world.Fact | world.Order) -> None:
         """Record the departure or arrival of the dial or the frames in a fact or order."""
-        event = self._journal.events + 1  # the current event is only counted when it ends
-        match value:
+        event_number = self._journal.events + 1  # the current event is only counted when it ends
+        match fact_or_order:
             case world.Dial(address=address):
                 endpoints = (process.name, self._name_at(address))
-                if flight := self._record_departure(*endpoints, DIALS, event):
+                if flight := self._record_departure(*endpoints, DIALS, event_number):
                     self._dials[endpoints] = flight
             case world.ConnectionAccepted(remote=remote):
                 if flight := self._dials.pop((self._name_at(remote), process.name), None):
-                    flight.arrivals.append(Arrival(event, event))
+                    flight.arrivals.append(Arrival(event_number, event_number))
             case world.Transmit(connection=connection, data=data):
                 if end := process.sockets.ends.get(connection):
-                    stream = self._stream(end.outgoing)
-                    stream.in_flight.extend(
+                    frame_stream = self._stream(end.outgoing)
+                    frame_stream.in_flight.extend(
                         self._record_departure(
-                            stream.source, stream.target, _describe_frame(frame), event
+                            frame_stream.source,
+                            frame_stream.target,
+                            _describe_frame(frame),
+                            event_number,
                         )
-                        for frame in stream.transmitted.feed(data)
+                        for frame in frame_stream.transmitted.feed(data)
                     )
             case world.BytesReceived(connection=connection, data=data):
                 if end := process.sockets.ends.get(connection):
-                    stream = self._stream(end.incoming)
-                    for _ in stream.received.feed(data):
-                        if flight := stream.in_flight.popleft():
-                            flight.arrivals.append(Arrival(event, event))
+                    frame_stream = self._stream(end.incoming)
+                    for _ in frame_stream.received.feed(data):
+                        if flight := frame_stream.in_flight.popleft():
+                            flight.arrivals.append(Arrival(event_number, event_number))
             case _:
                 pass
 
@@ -230,6 +236,7 @@ class FrameRecorder:
         return flight
 
     def _stream(self, pipe: Pipe) -> _Stream:
+        """Return the record of the frames in one direction of a connection; create it if new."""
         if pipe not in self._streams:
             source, target = map(self._name_at, pipe.link)
             self._streams[pipe] = _Stream(source, target)

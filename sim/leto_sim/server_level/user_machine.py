@@ -25,6 +25,7 @@ class UserMachine(StateMachine):
     """
 
     def __init__(self, name: str, system: SystemUnderTest, journal: Journal) -> None:
+        """Create the user's state machine for the node `name`."""
         self.machine = system.new_machine()
         self.returns_wrong_results = False  # set to simulate a node that diverges
         self._name = name
@@ -48,9 +49,11 @@ class UserMachine(StateMachine):
         return result + b"!" if self.returns_wrong_results else result
 
     def snapshot(self) -> bytes:
+        """Return the user's snapshot; a misbehaving `snapshot` method fails the run."""
         return call_checked(self._name, "snapshot", self.machine.snapshot)
 
     def restore(self, content: bytes) -> None:
+        """Restore the user's state machine from a snapshot, with checks, and record that."""
         self._journal.on_restored(self._name)
         restore_checked(self._name, self.machine, content, is_compared=self._compares_contents)
 
@@ -86,9 +89,11 @@ class ReferenceUserMachine:
         return b""
 
     def snapshot(self) -> bytes:
+        """Return the user's snapshot, with the format prefix that a server adds to it."""
         return SNAPSHOT_FORMAT + self._machine.snapshot()
 
     def restore(self, content: bytes) -> None:
+        """Restore the user's state machine from a server's snapshot, without its format prefix."""
         self._machine.restore(content.removeprefix(SNAPSHOT_FORMAT))
 
 

@@ -108,6 +108,11 @@ def recorded_key_request(
         reply_checker.on_request(token)
 
     def on_reply(reply: Reply) -> None:
+        """Complete the operation in the history, and report a write's outcome to the checker.
+
+        A server must never answer a read with UNKNOWN. A write that was answered with an ordinary
+        error may or may not be in the log.
+        """
         outcome = request_outcome_of(reply)
         if (
             command.verb is Verb.GET
@@ -178,6 +183,7 @@ class RandomKeyClient(RequestSource):
         return [self._draw_request(key) for key in keys]
 
     def connected(self, _address: str) -> None:
+        """Count a new connection, because stale reads are ordered only within one connection."""
         self._connection_count += 1
 
     def _ordered_pipeline(self, key: bytes) -> Iterator[ClientRequest]:
@@ -241,6 +247,7 @@ class RandomKeyClient(RequestSource):
         )
 
         def on_reply(reply: Reply) -> None:
+            """Check that ECHO returns its token, and that any other command returns no error."""
             is_expected = (
                 reply == echo_token if command_line == "ECHO" else not isinstance(reply, ErrorReply)
             )
@@ -266,6 +273,7 @@ class RandomKeyClient(RequestSource):
         )
 
     def _new_token(self) -> bytes:
+        """Return a string that identifies one write of this client, such as `<c1.7>`."""
         self._token_count += 1
         return f"<{self._name}.{self._token_count}>".encode()
 
@@ -296,6 +304,7 @@ class SessionCounterClient(RequestSource):
     """
 
     def __init__(self, name: str, workload: Workload, history: History, rng: Random) -> None:
+        """Create a client that has no session yet."""
         super().__init__()
         self._name = name
         self._counter_keys = counter_keys(workload)
@@ -354,7 +363,7 @@ class SessionCounterClient(RequestSource):
             return
         self._last_active_ms = sent_ms
         if self.is_done:  # this is the reply to SESSION REGISTER
-            assert isinstance(reply, int), "a session is a number"
+            assert isinstance(reply, int), "SESSION REGISTER must reply with an integer id"
             self._session_id, self._sequence = reply, 0
         else:
             self.is_done, self._last_acknowledged = True, args

@@ -138,6 +138,7 @@ class GuestClient(RequestSource):
     _is_authenticated: bool = False
 
     def connected(self, address: str) -> None:
+        """Note the address of a new connection, on which the client has not logged in yet."""
         self._address, self._is_authenticated = address, False
 
     def __call__(self) -> Sequence[ClientRequest]:
@@ -162,10 +163,15 @@ class GuestClient(RequestSource):
         ]
 
     def on_push(self, push: Reply) -> None:
+        """Check that a Pub/Sub message reveals no secret."""
         self._check_reply((b"SUBSCRIBE",), push.members if isinstance(push, Push) else push)
 
     def _on_auth_reply(
-        self, user_and_node: tuple[int, object], password: int, newest_accepted: int, reply: Reply
+        self,
+        user_and_node: tuple[int, object],
+        password_number: int,
+        newest_accepted: int,
+        reply: Reply,
     ) -> None:
         """Record a successful login, and fail the run if its password was already superseded.
 
@@ -176,11 +182,13 @@ class GuestClient(RequestSource):
         if isinstance(reply, ErrorReply):
             return
         self._is_authenticated = True
-        if password < newest_accepted and user_and_node[1] == self._owner.node_at(self._address):
-            message = f"guest{user_and_node[0]} is let in with pw{password} where pw{newest_accepted} was taken before"
+        if password_number < newest_accepted and user_and_node[1] == self._owner.node_at(
+            self._address
+        ):
+            message = f"guest{user_and_node[0]} logs in with pw{password_number} although pw{newest_accepted} was accepted earlier"
             raise PropertyViolated(OLD_LOGIN_REJECTED, f"{message}, at {self._address}")
         self._owner.newest_accepted[user_and_node] = max(
-            password, self._owner.newest_accepted.get(user_and_node, 0)
+            password_number, self._owner.newest_accepted.get(user_and_node, 0)
         )
 
     def _check_reply(self, read_request: Request, reply: Reply) -> None:

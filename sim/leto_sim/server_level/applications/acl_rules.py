@@ -104,9 +104,11 @@ class RestrictedUserFuzzer(CommandFuzzer):
         ] = {}  # one client per node, for the final checks
 
     def is_set_up(self) -> bool:
+        """Return whether the user and the protected keys have been created."""
         return not self._pending_setup
 
     def connected(self, address: str) -> None:
+        """Note a new connection, on which the client has not logged in yet."""
         super().connected(address)
         self._is_authenticated = False
 
@@ -123,6 +125,7 @@ class RestrictedUserFuzzer(CommandFuzzer):
         ]
 
     def _allows(self, syntax: CommandSyntax) -> bool:
+        """Return whether this client may send the command; it must stay logged in as `bob`."""
         return super()._allows(syntax) and syntax.name not in _EXCLUDED_COMMANDS
 
     def _draw_syntax(self, context: str) -> CommandSyntax:
@@ -137,6 +140,7 @@ class RestrictedUserFuzzer(CommandFuzzer):
         """Return the next setup pipeline. Send one at a time, since a busy node may reject more."""
 
         def on_reply(reply: Reply) -> None:
+            """Mark this setup pipeline as done, unless its last request has failed."""
             if not isinstance(reply, ErrorReply) and self._pending_setup[:1] == [requests]:
                 del self._pending_setup[0]
 
@@ -144,16 +148,17 @@ class RestrictedUserFuzzer(CommandFuzzer):
         return *map(ClientRequest, leading_requests), ClientRequest(last_request, on_reply)
 
     def _on_auth_reply(self, reply: Reply) -> None:
+        """Record the reply to AUTH, and whether the login has succeeded."""
         self.auth_reply = reply
         self._is_authenticated = reply == OK
 
     def connect_to_each_node(self, world: World) -> None:
         """Start a client of the restricted user at each node; `check` examines them later."""
-        for name in world.node_names:
-            self._clients_by_node[name] = RestrictedUserFuzzer(
+        for node_name in world.node_names:
+            self._clients_by_node[node_name] = RestrictedUserFuzzer(
                 self._cluster, self._rng, burst_size=BURST_SIZE
             )
-            world.start_client(f"bob-{name}", name, self._clients_by_node[name])
+            world.start_client(f"bob-{node_name}", node_name, self._clients_by_node[node_name])
 
     def check(self, world: World) -> None:
         """Check that every node accepted the user, and that no protected key was changed.
@@ -161,17 +166,17 @@ class RestrictedUserFuzzer(CommandFuzzer):
         The expected values come from applying the setup's writes to a fresh state machine at time
         0.
         """
-        for name, client in self._clients_by_node.items():
+        for node_name, client in self._clients_by_node.items():
             if client.auth_reply != OK:
-                message = f"{name} answers {client.auth_reply!r}"
-                raise PropertyViolated(USERS_REPLICATED, message, node=name)
-        machine = KeyValueMachine()
+                message = f"{node_name} answers {client.auth_reply!r}"
+                raise PropertyViolated(USERS_REPLICATED, message, node=node_name)
+        reference_store = KeyValueMachine()
         for request in _PROTECTED_WRITES:
-            machine.apply(request, 0)
+            reference_store.apply(request, 0)
         for read_request in _PROTECTED_READS:
             actual, expected = (
                 world.execute(read_request),
-                encode_reply(machine.read(read_request, 0), RESP2),
+                encode_reply(reference_store.read(read_request, 0), RESP2),
             )
             if encode_reply(actual, RESP2) != expected:
                 message = (

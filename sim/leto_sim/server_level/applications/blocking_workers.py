@@ -75,6 +75,7 @@ class _Worker:
 
     @property
     def is_blocked(self) -> bool:
+        """True if the worker is still connected, and its node holds its unanswered request."""
         return not self.replies and not self.has_disconnected and self._is_pending()
 
     @property
@@ -135,6 +136,7 @@ class _Subscriber:
             )
 
     def _on_exists_reply(self, reply: Reply) -> None:
+        """Cache the reply to EXISTS, until an invalidation message arrives."""
         self._cached = reply
 
     def __call__(self) -> Sequence[ClientRequest]:
@@ -143,6 +145,7 @@ class _Subscriber:
         return requests
 
     def _on_subscribed(self, reply: Reply) -> None:
+        """Start an empty list of expected messages, once the subscription has succeeded."""
         if not isinstance(reply, ErrorReply):
             self.expected = []
 
@@ -227,6 +230,7 @@ class WorkerRound:
         pushed = self._pushed
 
         def on_reply(reply: Reply) -> None:
+            """Record the request's jobs as pushed, unless it has failed."""
             if not isinstance(reply, ErrorReply):  # an error means that nothing was pushed
                 pushed.extend(jobs_in(request))
 
@@ -244,6 +248,7 @@ class WorkerRound:
         expected = self._subscriber.expected
 
         def on_reply(reply: Reply) -> None:
+            """Expect the published job, if the subscription existed and the publish succeeded."""
             if expected is not None and not isinstance(reply, ErrorReply):
                 expected.extend(jobs_in(request))
 
@@ -264,6 +269,7 @@ class WorkerRound:
         )
 
     def _new_job(self) -> bytes:
+        """Return a job name that is unique among all rounds."""
         self._job_count += 1
         return b"job%d" % (self._round_index * _JOBS_MAX + self._job_count)
 
@@ -277,6 +283,7 @@ class WorkerRound:
 
     @property
     def has_ended(self) -> bool:
+        """True once the subscriber has had the reply to its final read."""
         return self._subscriber.has_received_all
 
     def check(self, was_sent: Callable[[bytes], bool], *, deletes: bool = False) -> None:

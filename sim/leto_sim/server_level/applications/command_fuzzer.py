@@ -113,6 +113,7 @@ class CommandFuzzer(RequestSource):
         self._session_sequence = 0  # the last sequence number used in its session
 
     def connected(self, address: str) -> None:
+        """Note the address of the node to which the client has connected."""
         self._address = address
 
     def _allows(self, syntax: CommandSyntax) -> bool:
@@ -172,6 +173,7 @@ class CommandFuzzer(RequestSource):
         request_with_coverage = self._with_reply_handler(syntax, script, IN_A_SCRIPT)
 
         def on_reply(reply: Reply) -> None:
+            """Report the script's outcome to the reply checker, and record its coverage."""
             # A successful script may have run as a read, which is not logged, so report UNKNOWN.
             is_rejected = request_outcome_of(reply) is RequestOutcome.REJECTED
             reply_checker.on_outcome(
@@ -217,6 +219,7 @@ class CommandFuzzer(RequestSource):
         """
 
         def on_reply(reply: Reply) -> None:
+            """Record coverage, and keep session ids, dumps and setting names for later requests."""
             if syntax.is_always_rejected == isinstance(reply, ErrorReply):
                 self._record_coverage(syntax.name, context)
             if syntax.name == "session" and b"REGISTER" in request:
@@ -234,6 +237,7 @@ class CommandFuzzer(RequestSource):
         return ClientRequest(request, on_reply, is_last=is_last)
 
     def _on_session_registered(self, reply: Reply) -> None:
+        """Keep the session id from a reply to SESSION REGISTER, for use in later requests."""
         if isinstance(reply, int):
             self._generator.values_from_replies["session"] = b"%d" % reply
 
@@ -245,13 +249,13 @@ class CommandFuzzer(RequestSource):
                 if syntax.is_always_rejected == isinstance(command_reply, ErrorReply):
                     self._record_coverage(syntax.name, IN_MULTI)
 
-    def _counting_handler(self, name: str, context: str) -> Callable[[Reply], None]:
+    def _counting_handler(self, command_name: str, context: str) -> Callable[[Reply], None]:
         """Return a reply handler that records coverage of the command if it succeeds."""
         return lambda reply: (
-            None if isinstance(reply, ErrorReply) else self._record_coverage(name, context)
+            None if isinstance(reply, ErrorReply) else self._record_coverage(command_name, context)
         )
 
-    def _record_coverage(self, name: str, context: str) -> None:
+    def _record_coverage(self, command_name: str, context: str) -> None:
         """Count one execution of the command, by its context and the role of the connected node."""
         role = _AT_THE_LEADER if self._cluster.is_leader_at(self._address) else _AT_A_FOLLOWER
-        self._cluster.checker_set.coverage.commands[f"{name}{context}{role}"] += 1
+        self._cluster.checker_set.coverage.commands[f"{command_name}{context}{role}"] += 1

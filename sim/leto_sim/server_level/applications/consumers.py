@@ -84,6 +84,7 @@ class DeliveryChecker:
         request_index, sent_ms = self._request_count, self._times_ms()
 
         def check_delivery(entries: Sequence[bytes]) -> None:
+            """Fail the run if a delivered entry was acknowledged, or is redelivered too soon."""
             span = _RequestSpan(sent_ms, self._times_ms(), idle_ms)
             for entry in () if self._may_be_lost() else entries:
                 if request_index > self._acknowledged.get(entry, request_index):
@@ -98,6 +99,7 @@ class DeliveryChecker:
         return check_delivery
 
     def _times_ms(self) -> Sequence[int]:
+        """Return the current reading of the cluster's clock, and of true simulated time."""
         return [clock() for clock in self._clocks]
 
     def on_ack_reply(self, entry: bytes, reply: Reply) -> None:
@@ -125,6 +127,7 @@ class ConsumerClient(RequestSource):
         check_delivery = self._deliveries.begin_request(_IDLE_MS if is_claim else inf)
 
         def on_reply(reply: Reply) -> None:
+            """Check the delivery of the entries in the reply, and keep them for a later XACK."""
             # The first element of XAUTOCLAIM's reply is a cursor, not a delivered entry.
             entries_reply = reply[1] if is_claim and isinstance(reply, tuple) else reply
             entries = [value for value in strings_in(entries_reply) if _ENTRY_ID.fullmatch(value)]
@@ -135,4 +138,5 @@ class ConsumerClient(RequestSource):
         return add, ClientRequest(self._build_request(_CLAIM if is_claim else _READ), on_reply)
 
     def _build_request(self, text: bytes) -> Request:
+        """Split a request's template into arguments, with this consumer's name for `OWN`."""
         return tuple(text.replace(b"OWN", self._name.encode()).split())

@@ -42,6 +42,7 @@ class _Key:
 
     @property
     def latest_expiry_us(self) -> Micros:
+        """The time by which the key must have expired: its TTL after the reply to its SET."""
         return self.replied_us + self.ttl_us
 
 
@@ -93,6 +94,7 @@ class ExpiryClient(RequestSource):
         name, ttl_ms = b"life:%d" % self._shared.count, self._rng.choice(TTLS_MS)
 
         def on_reply(reply: Reply) -> None:
+            """Record the key for later reads, if the SET has succeeded."""
             if reply == OK:
                 key = _Key(name, ttl_ms * MS, sent_us, self._shared.now(), self._shared.elections())
                 self._shared.keys.append(key)

@@ -76,6 +76,7 @@ class CommandSyntax:
 
 @cache
 def load_syntaxes() -> Sequence[CommandSyntax]:
+    """Parse `requests.txt`, and return the syntax of each command."""
     lines = files(__package__).joinpath("requests.txt").read_text(encoding="utf-8").splitlines()
     return [_parse_line(line.split()) for line in lines if not line.startswith("#")]
 
@@ -129,9 +130,11 @@ class RequestGenerator:
         any_of = rng.choice
 
         def between(low: int, high: int) -> Callable[[], bytes]:
+            """Return a function that draws an integer from `low` to `high`, as an argument."""
             return lambda: b"%d" % rng.randint(low, high)
 
         def one_of(text: str) -> Callable[[], bytes]:
+            """Return a function that draws one of the space-separated words in `text`."""
             choices = text.encode().split()
             return lambda: any_of(choices)
 
@@ -219,19 +222,20 @@ class RequestGenerator:
         chosen = [self._rng.choice(term.options) for _ in range(times)]
         return [arg for option in chosen for subterm in option for arg in self._expand(subterm)]
 
-    def _key_generator(self, name: str | None) -> Callable[[], bytes]:
-        """Return a function that draws keys which usually hold the data type `name`.
+    def _key_generator(self, data_type: str | None) -> Callable[[], bytes]:
+        """Return a function that draws keys which usually hold a value of `data_type`.
 
-        If `name` is None, any type will do. Recent keys are sometimes reused, whatever their type.
+        If that is None, any type will do. Recent keys are sometimes reused, whatever their type.
         """
 
         def draw() -> bytes:
+            """Return a recently used key, or else a random key named after its data type."""
             rng = self._rng
             if self.recent_keys and rng.random() < (
-                _WRONG_TYPE_SHARE if name else _RECENT_KEY_SHARE
+                _WRONG_TYPE_SHARE if data_type else _RECENT_KEY_SHARE
             ):
                 return rng.choice(self.recent_keys)
-            prefix, key_type = rng.choice(self._prefixes), name or rng.choice(KEY_TYPES)
+            prefix, key_type = rng.choice(self._prefixes), data_type or rng.choice(KEY_TYPES)
             key = b"%b%b%d" % (prefix, key_type.encode(), rng.randint(1, _KEYS_OF_A_TYPE))
             self.recent_keys.append(key)
             return key

@@ -69,6 +69,10 @@ class ListAppendHistory:
         invoked = next(self._positions)
 
         def on_reply(reply: Reply) -> None:
+            """Add the transaction to the history with what it has read, unless it was not executed.
+
+            If its outcome is unknown, record only its appends, without a time of return.
+            """
             appended = tuple((key, value) for key, value in steps if value is not None)
             transaction = Transaction(client=client, steps=appended, invoked=invoked)
             if isinstance(reply, tuple):
@@ -140,6 +144,7 @@ class ListAppendClient(RequestSource):
         watched_keys = [request[1] for request in read_requests]
 
         def on_exec_reply(reply: Reply) -> None:
+            """Merge the replies to the reads and to the appends, in the order of the steps."""
             if isinstance(reply, tuple):
                 is_watched = watch_replies[0] == OK  # otherwise the reads are not atomic
                 append_replies, read_replies = (
@@ -174,6 +179,7 @@ def _step_request(step: tuple[str, Value | None]) -> Request:
 def _wrap_in_multi(
     requests: Sequence[Request], on_reply: Callable[[Reply], None]
 ) -> Sequence[ClientRequest]:
+    """Return a pipeline of MULTI, the requests and EXEC, whose reply goes to `on_reply`."""
     return [*map(ClientRequest, ((b"MULTI",), *requests)), ClientRequest((b"EXEC",), on_reply)]
 
 

@@ -162,9 +162,9 @@ class Applications:
                     self._with_redirect_policy(behaviour),
                 )
 
-    def _rng_of(self, name: str) -> Random:
+    def _rng_of(self, client_name: str) -> Random:
         """Return the seeded random generator of the named client."""
-        return stream(self._cluster.scenario.seed, "errands", name)
+        return stream(self._cluster.scenario.seed, "errands", client_name)
 
     def _with_redirect_policy(self, behaviour: ClientBehaviour) -> ClientBehaviour:
         """Make the client follow redirects (`follows`), unless the nodes forward its writes."""
@@ -173,6 +173,7 @@ class Applications:
         )
 
     def _new_restricted_client(self, _name: str, rng: Random) -> RestrictedUserFuzzer:
+        """Create a fuzzer that runs as a restricted ACL user, and keep it for the final checks."""
         self._restricted_clients.append(RestrictedUserFuzzer(self._cluster, rng))
         return self._restricted_clients[-1]
 
@@ -233,7 +234,7 @@ class Applications:
                 restricted_client,
                 self._with_redirect_policy(_FAST_BEHAVIOUR),
             )
-            world.run_until(restricted_client.is_set_up, "a user is not made")
+            world.run_until(restricted_client.is_set_up, "the restricted user is not created")
             restricted_client.is_over = True
         # For odd seeds make memory full, because requests then take other code paths.
         world.execute((b"CONFIG", b"SET", b"maxmemory", b"%d" % (cluster.scenario.seed % 2)))
@@ -309,7 +310,7 @@ class Applications:
                 running_replay.started_count > transcript_count or running_replay.may_have_lost_data
                 for running_replay in replays
             ),
-            "conversations do not end",
+            "the transcript replays do not finish",
         )
         for client in clients:
             client.is_over = True

@@ -88,6 +88,7 @@ class TranscriptReplay:
     _last_writes: dict[bytes, str] = attrs.Factory(dict)  # descriptions by key, for reports
 
     def __attrs_post_init__(self) -> None:
+        """Load the first transcript."""
         self.start_next()
 
     def can_start(self) -> bool:
@@ -186,6 +187,7 @@ class TranscriptClient(RequestSource):
     _invalidated_keys: dict[bytes, None] = attrs.Factory(dict)  # during the current pipeline
 
     def connected(self, address: str) -> None:
+        """Note a new connection, which is not set up yet and has no cache or watched keys."""
         self._address, self._is_set_up, self._watch_generation = address, False, None
         self._cache.clear()
 
@@ -248,6 +250,7 @@ class TranscriptClient(RequestSource):
         self._replay.is_busy = True
 
         def on_reply(reply: Reply) -> None:
+            """Collect a reply; after the last one, unblock the other clients and pass all on."""
             replies.append(reply)
             if len(replies) == len(requests):
                 self._replay.is_busy = False
@@ -270,6 +273,7 @@ class TranscriptClient(RequestSource):
             requests += (b"FUNCTION", b"LOAD", b"REPLACE", _LIBRARY), (b"SCRIPT", b"LOAD", _SCRIPT)
 
         def on_replies(replies: Sequence[Reply]) -> None:
+            """Mark the connection as set up, and the library as loaded, if no request failed."""
             self._is_set_up = not any(isinstance(reply, ErrorReply) for reply in replies)
             replay.has_library |= self._is_set_up
 
@@ -285,6 +289,7 @@ class TranscriptClient(RequestSource):
         requests, keys = [step.request for step in steps], self._replay.keys
 
         def check_replies(replies: Sequence[Reply], context: str = "alone") -> Sequence[Step]:
+            """Compare replies with the transcript, update the cache, and return executed steps."""
             executed = self._replay.check_replies(
                 steps, replies, f"({context}, at {self._address})"
             )
@@ -361,6 +366,7 @@ class TranscriptClient(RequestSource):
         requests = [read for read in self._replay.expiring_reads if read not in self._cache]
 
         def on_replies(replies: Sequence[Reply]) -> None:
+            """Cache each read's reply, unless one of its keys was invalidated meanwhile."""
             for request, reply in zip(requests, replies, strict=True):
                 if _was_executed(reply) and not self._invalidated_keys.keys() & request:
                     self._cache[request] = reply

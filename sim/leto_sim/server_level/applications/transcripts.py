@@ -40,6 +40,7 @@ class Step:
 
     @property
     def name(self) -> bytes:
+        """The name of the request's command, in upper case."""
         return self.request[0].upper()
 
     @property
@@ -51,6 +52,7 @@ class Step:
 
     @property
     def is_read(self) -> bool:
+        """True if the request is a known read-only command."""
         command = command_for(self.request)
         return not isinstance(command, ErrorReply) and command.kind is Kind.READ
 
@@ -95,9 +97,9 @@ def _is_equivalent(expected: Reply, actual: Reply) -> bool:
     )
 
 
-def _normalize_number(reply: Reply, other: Reply) -> Reply | float:
+def _normalize_number(reply: Reply, compared_reply: Reply) -> Reply | float:
     """Convert `reply` to a float if either value is a double, which RESP2 sends as a string."""
-    match reply, other:
+    match reply, compared_reply:
         case Double(number=number), _:
             return number
         case bytes(), Double():

@@ -42,17 +42,20 @@ class SessionForKey(SessionCounterClient):
     def __init__(
         self, name: str, workload: Workload, history: History, rng: Random, session_ids: set[int]
     ) -> None:
+        """Choose one counter key. `session_ids` collects the session ids of all clients."""
         super().__init__(name, workload, history, rng)
         self._counter_keys = [rng.choice(self._counter_keys)]
         self._ids = session_ids  # the session IDs of all clients
 
     def __call__(self) -> Sequence[ClientRequest]:
+        """Return the next session requests, each addressed to the shard that owns the key."""
         return [self._route_by_key(request) for request in super().__call__()]
 
     def _route_by_key(self, request: ClientRequest) -> ClientRequest:
         """Add `FOR key` to session commands other than PERFORM; check that new IDs are unique."""
 
         def on_reply(reply: Reply) -> None:
+            """Check that a new session's id has not been issued before, and pass the reply on."""
             if isinstance(reply, int):
                 if reply in self._ids:
                     raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {reply} is opened again")
@@ -114,5 +117,6 @@ class Worker(RequestSource):
             ).append(job)
 
     def _on_pop_reply(self, reply: Reply) -> None:
+        """Record the popped job, if any, or count the pop if its outcome is unknown."""
         self._jobs.popped += jobs_in(reply)
         self._jobs.unknown_pops += request_outcome_of(reply) is RequestOutcome.UNKNOWN

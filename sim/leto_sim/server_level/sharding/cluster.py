@@ -56,6 +56,7 @@ class ShardedCluster(ServerCluster):
 
     @cached_property
     def first_shard(self) -> Shard:
+        """The original shard, which uses the cluster's own checkers."""
         return Shard("the first shard", self.checker_set)
 
     @property
@@ -63,6 +64,7 @@ class ShardedCluster(ServerCluster):
         return [self.first_shard, *self.new_shards.values()]
 
     def has_shard(self, cluster_id: int) -> bool:
+        """Return whether `cluster_id` belongs to the first shard, or to one that was split off."""
         return cluster_id in self.new_shards or super().has_shard(cluster_id)
 
     def shard_of(self, machine: ServerMachine) -> Shard:
@@ -86,12 +88,14 @@ class ShardedCluster(ServerCluster):
         return False
 
     def wipe(self, machine: ServerMachine, join: str) -> None:
+        """Give the machine an empty disk, which no longer belongs to any new shard."""
         super().wipe(machine, join)
         self.shard_on_disk.pop(machine.name, None)
 
     def _new_incarnation(
         self, machine: ServerMachine, user_machine: UserMachine | None
     ) -> ServerIncarnation:
+        """Create an observer that follows the server when a split moves it to another shard."""
         del user_machine  # only the key-value store can be split
         return _ShardIncarnation(self, machine)
 
@@ -103,6 +107,7 @@ class _ShardIncarnation(ServerIncarnation):
     _machine: ServerMachine
 
     def __init__(self, cluster: ShardedCluster, machine: ServerMachine) -> None:
+        """Create the observer, and report to the shard that the machine's disk belongs to."""
         super().__init__(cluster, machine)
         self.reply_comparer = ReplyComparer(self._on_reply)
         self._switch_shard(cluster.shard_of(machine))
@@ -122,10 +127,12 @@ class _ShardIncarnation(ServerIncarnation):
         super().on_order(process, order)
 
     def _switch_shard(self, shard: Shard) -> None:
+        """Report this server's events to the checkers of `shard` from now on."""
         self._shard = shard
         self._checkers = self.connection_checker.checkers = shard.checker_set
 
     def _report_phase(self, phase: SplitPhase) -> None:
+        """Tell the nemesis that this node has reached a split phase, which may trigger faults."""
         self._cluster.on_split_phase(phase, self._machine)
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:

@@ -96,10 +96,12 @@ class SplitNemesis(ServerNemesis):
             return
 
         def on_reply(reply: Reply) -> None:
+            """Call `on_result` with the first reply or timeout, and ignore any later one."""
             if pending_callbacks:
                 pending_callbacks.pop()(reply)
 
         def give_up() -> None:
+            """Cancel the command, and report a lost connection as its reply."""
             disconnect()
             on_reply(CONNECTION_LOST)
 
@@ -112,6 +114,7 @@ class SplitNemesis(ServerNemesis):
     # --- Splits ---
 
     def _schedule_next_split(self) -> None:
+        """Schedule the request for the next planned split, if one is left."""
         if self.pending_splits:
             self.cluster.scheduler.after(
                 self.pending_splits[0].after_us, self._request_split, self.pending_splits[0]
@@ -129,6 +132,7 @@ class SplitNemesis(ServerNemesis):
         shard = self.cluster.shard_of(machines[0])
 
         def on_reply(reply: Reply) -> None:
+            """Go on to the next split after OK; else follow any advice in the error, and retry."""
             advice = (
                 _SUGGESTED_COMMAND_PATTERN.search(reply.message)
                 if isinstance(reply, ErrorReply)
@@ -184,6 +188,7 @@ class SplitNemesis(ServerNemesis):
         """Send LEAVE for the node to each of `shards` in turn, then restart its machine empty."""
 
         def on_reply(reply: Reply) -> None:
+            """Continue with the next shard if this one has confirmed the LEAVE; else repeat it."""
             remaining_shards = shards[1:] if confirms_leave(reply) else shards
             self.cluster.scheduler.after(_RETRY_US, self._replace, machine, remaining_shards)
 

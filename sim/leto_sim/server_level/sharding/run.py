@@ -152,6 +152,7 @@ class SplitRun(ServerLevelRun):
         )
 
     def _have_all_joined(self) -> bool:
+        """Return whether the first shard's committed configuration includes every machine."""
         leader = self.cluster.leader
         members = leader.status.committed_configuration.members if leader else ()
         return len(members) == len(self.node_names)
@@ -256,6 +257,7 @@ class SplitRun(ServerLevelRun):
         replies: dict[int, Reply] = {}
 
         def on_reply(index: int, reply: Reply) -> None:
+            """Keep a reply if the request was executed, or redirected to another shard."""
             is_foreign = is_moved(reply) and not any(
                 f" {address}" in str(reply) for address in own_addresses
             )
@@ -324,8 +326,9 @@ class SplitRun(ServerLevelRun):
 
 
 def _store_of(incarnation: ServerIncarnation) -> KeyValueMachine:
+    """Return the key-value store of a running server."""
     store = incarnation.server.status.machine
-    assert isinstance(store, KeyValueMachine), "only keys and values are split"
+    assert isinstance(store, KeyValueMachine), "a sharded server must run the key-value store"
     return store
 
 

@@ -189,4 +189,5 @@ def _draw_phase_faults(
 
 
 def with_victim(fault: f.ServerFault, victim: f.Victim) -> f.ServerFault:
+    """Return a copy of `fault` that hits the node `victim`."""
     return evolve_nested(fault, {"victim": victim})
