@@ -39,7 +39,7 @@ def execute_transaction(
     `watched` holds the encoded WATCH tokens, and `requests` the encoded commands.
 
     `begin` starts one command. The `on_progress` hook gets the index of each command before it
-    runs, and -1 at the end. `meter.is_step_full` means that enough work was done to let other
+    runs, and -1 at the end. `meter.is_pause_due` means that enough work was done to let other
     clients be served.
     """
     rejection = yield from _check_preconditions(state, watched, requests)
@@ -145,7 +145,7 @@ def read_watch_tokens(keyspace: Keyspace, keys: Request) -> Reply | Incremental[
 def _watch_tokens_in_steps(keyspace: Keyspace, keys: Request) -> Steps[Reply]:
     """Compute the WATCH tokens of keys. Before the first pause, switch to a point-in-time view.
 
-    A key that is named twice is hashed once. `meter.is_step_full` means that enough work was done
+    A key that is named twice is hashed once. `meter.is_pause_due` means that enough work was done
     to let other clients be served.
     """
     tokens: dict[bytes, bytes] = {}

@@ -141,10 +141,10 @@ def undo_with_expiry(undo: Request, expires_at_ms: int, command_level: int) -> R
 
     The payload is built by running `undo` and then DUMP on an empty keyspace, at time 0.
     """
-    name, key, *_ = undo
+    command_name, key, *_ = undo
     scratch = Keyspace()
     scratch.command_level = command_level
-    _UNDO_FUNCTIONS[name](scratch, undo, 0)
+    _UNDO_FUNCTIONS[command_name](scratch, undo, 0)
     payload = dump(scratch, (b"DUMP", key), 0)
     assert isinstance(payload, bytes), "`undo` has created the key, so DUMP returns a payload"
     return b"RESTORE", key, b"%d" % expires_at_ms, payload, b"ABSTTL"
@@ -232,12 +232,12 @@ def pop_without_blocking(
 
 def _parse_blocking_xread(arguments: Request) -> tuple[BlockingCommand, int]:
     """Parse XREAD or XREADGROUP. Return it with its BLOCK timeout in milliseconds."""
-    options, name = XreadOptions(), arguments[0].upper()
-    options.read(arguments, is_group=name == b"XREADGROUP")
+    options, command_name = XreadOptions(), arguments[0].upper()
+    options.read(arguments, is_group=command_name == b"XREADGROUP")
     blocking = BlockingCommand(
         keys=tuple([key for key, _ in options.streams]),
         type_name=Stream.type_name,
-        name=name,
+        name=command_name,
         group=options.group,
         args=arguments[1:],
         is_stream_read=True,
@@ -253,26 +253,26 @@ def _has_timeout_first(arguments: Request) -> bool:
 
 def _parse_blocking_pop(arguments: Request) -> BlockingCommand:
     """Translate a blocking pop or move into its non-blocking form, without validating it."""
-    name = arguments[0].upper()
+    command_name = arguments[0].upper()
     if _has_timeout_first(arguments):  # BLMPOP and BZMPOP
         key_count = parse_integer(arguments[2]) or 0
         args = arguments[3 + max(key_count, 0) :]  # the end, and perhaps COUNT with a number
         return BlockingCommand(
             keys=arguments[3 : 3 + max(key_count, 0)],
-            type_name=_LIST if name == b"BLMPOP" else _SORTED_SET,
-            name=name[1:],
+            type_name=_LIST if command_name == b"BLMPOP" else _SORTED_SET,
+            name=command_name[1:],
             args=args,
             takes_at_most=(parse_integer(args[-1]) if args else None) or 1,
         )
-    if name in _POPS:
-        pop_command, type_name, end = _POPS[name]
+    if command_name in _POPS:
+        pop_command, type_name, end = _POPS[command_name]
         keys = arguments[1:-1]
         return BlockingCommand(
             keys=keys, type_name=type_name, name=pop_command, args=(end,), pops_one=True
         )
     # BLMOVE and BRPOPLPUSH
     return BlockingCommand(
-        keys=arguments[1:2], type_name=_LIST, name=name[1:], args=arguments[2:-1]
+        keys=arguments[1:2], type_name=_LIST, name=command_name[1:], args=arguments[2:-1]
     )
 
 

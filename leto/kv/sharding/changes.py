@@ -1,6 +1,8 @@
 """The log requests that change the shard map, and the storage of that map.
+
 The map has one *row* for each shard. A *split* gives a shard's upper hash slots to a new shard, and
-the *sweep* then deletes the keys of those slots, a range of hash buckets at a time.
+the *sweep* then deletes the keys of those slots, a range of hash buckets at a time. A shard that is
+restored from a backup can be *held*: it owns no slots until an operator joins it to a cluster.
 
 Each request starts with `DATABASE 0 GROUPS`. `own-id` is the id of the shard that owns the log.
 
@@ -14,8 +16,8 @@ Each request starts with `DATABASE 0 GROUPS`. `own-id` is the id of the shard th
     FORMER own-id rows              the cluster's map just before this restored shard joined it
 
 The *store id* is common to all shards of a cluster. It is the id that the only shard had at the
-first split, so earlier backups contain it too. A *held* shard owns no slots, until a BEGIN gives it
-a row. The sweep then deletes the keys of the backup that lie outside its slots.
+first split, so earlier backups contain it too. A held shard owns no slots, until a BEGIN gives it a
+row. The sweep then deletes the keys of the backup that lie outside its slots.
 
 The map is stored in an internal database, so snapshots, backups and consistency checks include it.
 That database is empty while the cluster has only one shard.
@@ -215,6 +217,7 @@ class StoredShardMap:
             self._clear()
 
     def _clear(self) -> None:
+        """Delete the stored shard map, and everything else in its internal database."""
         stored = self._databases[SHARD_MAP_DB]
         for key in sorted(stored):
             stored.remove(key)
@@ -274,8 +277,8 @@ class StoredShardMap:
         return int(text) if text else None
 
 
-def _decode_logged_rows(data: bytes) -> tuple[Shard, ...]:
-    rows = decode_shards(data)
+def _decode_logged_rows(encoded_rows: bytes) -> tuple[Shard, ...]:
+    rows = decode_shards(encoded_rows)
     assert rows is not None, "only nodes write rows into the log"
     return rows
 

@@ -679,9 +679,9 @@ class Keyspace:
         expiry = self._expiry
         if self._dirty_keys is not None:
             self._dirty_keys.update(dict.fromkeys(expiry.keys_expiring_by(self.stamp_ms)))
-        due_count = expiry.count_due_keys(self.stamp_ms)
-        self.expired_count += due_count - expiry.unswept_count
-        expiry.unswept_count = due_count
+        expired_key_count = expiry.count_due_keys(self.stamp_ms)
+        self.expired_count += expired_key_count - expiry.unswept_count
+        expiry.unswept_count = expired_key_count
 
     def set_time(self, stamp_ms: int) -> None:
         """Set the time, which may go back. Keys that have already expired stay expired."""
@@ -877,19 +877,19 @@ class Keyspace:
         client-side caches. A collection's `counted_bytes` and `indexed_expiry_ms` are the size and
         the next element expiry that this keyspace last recorded for it.
         """
-        old = bucket.values.get(key)
+        old_value = bucket.values.get(key)
         bucket.values[key] = value
         old_element_expiry_ms: int | None = None
-        if old is None:
+        if old_value is None:
             self._key_count += 1
             self._stored_bytes += len(key)
-        elif isinstance(old, STRING_TYPES):
-            self._stored_bytes -= len(old)
+        elif isinstance(old_value, STRING_TYPES):
+            self._stored_bytes -= len(old_value)
         else:
-            self._stored_bytes -= old.counted_bytes
-            old_element_expiry_ms = old.indexed_expiry_ms
-            if old is not value:
-                self.discard(old)
+            self._stored_bytes -= old_value.counted_bytes
+            old_element_expiry_ms = old_value.indexed_expiry_ms
+            if old_value is not value:
+                self.discard(old_value)
         if isinstance(value, bytes):
             self._stored_bytes += len(value)
         elif isinstance(value, PagedString):

@@ -226,14 +226,14 @@ def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
     its result is too large.
     """
     _, operation, destination, *keys = arguments
-    name = operation.upper()
-    is_known = name in {*_OPERATIONS, *_FIRST_VERSUS_REST_OPERATIONS, b"ONE", b"NOT"}
-    if not is_known or not _OPTION_LEVELS.allows(name, keyspace.command_level):
+    operation_name = operation.upper()
+    is_known = operation_name in {*_OPERATIONS, *_FIRST_VERSUS_REST_OPERATIONS, b"ONE", b"NOT"}
+    if not is_known or not _OPTION_LEVELS.allows(operation_name, keyspace.command_level):
         return errors.SYNTAX
-    if name == b"NOT" and len(keys) > 1:
+    if operation_name == b"NOT" and len(keys) > 1:
         return errors.BITOP_NOT
-    if name in _FIRST_VERSUS_REST_OPERATIONS and len(keys) == 1:
-        return errors.bitop_needs_two_keys(name.decode())
+    if operation_name in _FIRST_VERSUS_REST_OPERATIONS and len(keys) == 1:
+        return errors.bitop_needs_two_keys(operation_name.decode())
     values = [keyspace.get_stored_string(key) or b"" for key in keys]
     length = max(map(len, values))
     if not length:
@@ -243,36 +243,36 @@ def bitop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
         len(values) * length // 16
     )  # far faster than the bytes of a collection
     keyspace.meter.reserve_growth(length)
-    steps = _combine_and_store(keyspace, name, destination, values, length)
+    steps = _combine_and_store(keyspace, operation_name, destination, values, length)
     return _run_now_or_incrementally(keyspace, steps, len(values) * length)
 
 
 def _combine_and_store(
-    keyspace: Keyspace, name: bytes, destination: bytes, values: list[String], length: int
+    keyspace: Keyspace, operation: bytes, destination: bytes, values: list[String], length: int
 ) -> Steps[Reply]:
-    """Apply the BITOP operation `name` window by window, and store the result of `length` bytes."""
+    """Apply the BITOP `operation` window by window, and store the result of `length` bytes."""
     result: String = b""
     window_bytes = max(_WINDOW_BYTES // len(values), _WINDOW_BYTES_MIN)
     for start in range(0, length, window_bytes):
         stop = min(start + window_bytes, length)
         # In little-endian order, the missing bytes of a shorter value are leading zeros.
         operands = (int.from_bytes(read_range(value, start, stop), "little") for value in values)
-        combined = _apply_bitop(name, operands, stop - start).to_bytes(stop - start, "little")
+        combined = _apply_bitop(operation, operands, stop - start).to_bytes(stop - start, "little")
         result = overwrite_range(result, start, combined)
         yield
     keyspace.put(destination, result)
     return length
 
 
-def _apply_bitop(name: bytes, operands: Iterator[int], length: int) -> int:
-    """Apply the BITOP operation `name` to values of `length` bytes, given as integers."""
-    if name == b"NOT":
+def _apply_bitop(operation: bytes, operands: Iterator[int], length: int) -> int:
+    """Apply the BITOP `operation` to values of `length` bytes, given as integers."""
+    if operation == b"NOT":
         return next(operands) ^ (1 << 8 * length) - 1
-    if name == b"ONE":
+    if operation == b"ONE":
         return _bits_in_exactly_one(operands)
-    if name in _FIRST_VERSUS_REST_OPERATIONS:
-        return _FIRST_VERSUS_REST_OPERATIONS[name](next(operands), reduce(or_, operands))
-    return reduce(_OPERATIONS[name], operands)
+    if operation in _FIRST_VERSUS_REST_OPERATIONS:
+        return _FIRST_VERSUS_REST_OPERATIONS[operation](next(operands), reduce(or_, operands))
+    return reduce(_OPERATIONS[operation], operands)
 
 
 # Bit fields.
@@ -286,20 +286,20 @@ class _Bitfield:
     bits: int
     offset: int
 
-    def read(self, data: String) -> int:
-        """Return the field's value. Bits beyond the end of `data` read as 0."""
+    def read(self, bitmap: String) -> int:
+        """Return the field's value. Bits beyond the end of `bitmap` read as 0."""
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
-        part = read_range(data, start, stop).ljust(stop - start, b"\0")
+        part = read_range(bitmap, start, stop).ljust(stop - start, b"\0")
         return self.wrap(_extract_bits(part, (self.offset % 8, self.offset % 8 + self.bits)))
 
-    def write(self, data: String, number: int) -> String:
-        """Return `data`, which must be long enough, with the low bits of `number` in the field."""
+    def write(self, bitmap: String, number: int) -> String:
+        """Return `bitmap` (which must be long enough) with `number`'s low bits in the field."""
         start, stop = self.offset // 8, (self.offset + self.bits + 7) // 8
         shift = -(self.offset + self.bits) % 8
         mask = (1 << self.bits) - 1
-        surrounding_bits = int.from_bytes(read_range(data, start, stop), "big") & ~(mask << shift)
+        surrounding_bits = int.from_bytes(read_range(bitmap, start, stop), "big") & ~(mask << shift)
         part = (surrounding_bits | (number & mask) << shift).to_bytes(stop - start, "big")
-        return overwrite_range(data, start, part)
+        return overwrite_range(bitmap, start, part)
 
     def wrap(self, number: int) -> int:
         """Truncate a number to the field's width, with two's complement wraparound."""
@@ -323,21 +323,21 @@ class _BitfieldOperation:
     number: int
     overflow: bytes  # WRAP, SAT or FAIL
 
-    def apply(self, data: String) -> tuple[String, int | None]:
-        """Return `data` after the operation, with the new value for INCRBY, or else the old value.
+    def apply(self, bitmap: String) -> tuple[String, int | None]:
+        """Return `bitmap` after the operation, and the new value for INCRBY, or else the old one.
 
         The value is None, and nothing changes, if the result overflows in FAIL mode.
         """
-        old = self.field.read(data)
+        old = self.field.read(bitmap)
         if self.name == b"GET":
-            return data, old
+            return bitmap, old
         number = self.number + (old if self.name == b"INCRBY" else 0)
         if self.name == b"SET" and not self.field.is_signed:
             number %= 1 << 64  # Redis treats a negative value as a huge unsigned one
         new = self.field.wrap(number) if self.overflow == b"WRAP" else self.field.saturate(number)
         if self.overflow == b"FAIL" and new != number:
-            return data, None
-        return self.field.write(data, new), old if self.name == b"SET" else new
+            return bitmap, None
+        return self.field.write(bitmap, new), old if self.name == b"SET" else new
 
 
 @command(
@@ -393,24 +393,24 @@ def _read_bitfield_operations(arguments: Request) -> list[_BitfieldOperation]:
     overflow = b"WRAP"
     remaining = iter(arguments)
     for arg in remaining:
-        name = arg.upper()
-        if name == b"OVERFLOW" and (mode := next(remaining, None)) is not None:
+        operation_name = arg.upper()
+        if operation_name == b"OVERFLOW" and (mode := next(remaining, None)) is not None:
             overflow = mode.upper()
             if overflow not in {b"WRAP", b"SAT", b"FAIL"}:
                 raise CommandError(errors.OVERFLOW_TYPE)
             continue
-        operations.append(_read_bitfield_operation(name, remaining, overflow))
+        operations.append(_read_bitfield_operation(operation_name, remaining, overflow))
     return operations
 
 
 def _read_bitfield_operation(
-    name: bytes, args: Iterator[bytes], overflow: bytes
+    operation_name: bytes, args: Iterator[bytes], overflow: bytes
 ) -> _BitfieldOperation:
     """Parse the type, offset and value of one GET, SET or INCRBY, consuming them from `args`."""
-    has_number = name in {b"SET", b"INCRBY"}
+    has_number = operation_name in {b"SET", b"INCRBY"}
     type_text, offset_text = next(args, None), next(args, None)
     number_text = next(args, None) if has_number else b"0"
-    if not has_number and name != b"GET":
+    if not has_number and operation_name != b"GET":
         raise CommandError(errors.SYNTAX)
     if type_text is None or offset_text is None or number_text is None:
         raise CommandError(errors.SYNTAX)
@@ -424,4 +424,4 @@ def _read_bitfield_operation(
         _parse_bit_offset(offset_text.removeprefix(b"#"), unit_bits), errors.BIT_OFFSET
     )
     number = read_integer(number_text)
-    return _BitfieldOperation(name, _Bitfield(is_signed, bits, offset), number, overflow)
+    return _BitfieldOperation(operation_name, _Bitfield(is_signed, bits, offset), number, overflow)

@@ -160,18 +160,20 @@ def increx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     text = keyspace.get_short_string(key)
     number_type = options.number_type
     parse_error = errors.NOT_A_FLOAT if number_type is _DECIMALS else errors.NOT_AN_INTEGER
-    old = required(number_type.parse(b"0" if text is None else text), parse_error)
-    total = number_type.round_result(old + (1 if options.increment is None else options.increment))
-    new = min(max(total, bounds[0]), bounds[1])
-    if new != total and not options.saturates:
-        return number_type.to_reply(old), number_type.to_reply(0)
-    applied_increment = number_type.round_result(new - old)
+    old_value = required(number_type.parse(b"0" if text is None else text), parse_error)
+    total = number_type.round_result(
+        old_value + (1 if options.increment is None else options.increment)
+    )
+    new_value = min(max(total, bounds[0]), bounds[1])
+    if new_value != total and not options.saturates:
+        return number_type.to_reply(old_value), number_type.to_reply(0)
+    applied_increment = number_type.round_result(new_value - old_value)
     if not number_type.minimum <= applied_increment <= number_type.maximum:
         return errors.APPLIED_OVERFLOW
     had_expiry = keyspace.expires_at_ms(key) is not None
-    keyspace.replace(key, number_type.encode(new))
+    keyspace.replace(key, number_type.encode(new_value))
     if options.expiry == b"PERSIST":
         keyspace.persist(key)
     elif expires_at_ms is not None and not (options.keeps_existing_expiry and had_expiry):
         keyspace.expire_at(key, expires_at_ms)
-    return number_type.to_reply(new), number_type.to_reply(applied_increment)
+    return number_type.to_reply(new_value), number_type.to_reply(applied_increment)

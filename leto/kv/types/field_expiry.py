@@ -242,7 +242,7 @@ def hexpire(
 
 
 def _apply_to_fields(
-    names: Request, change: Callable[[bytes], Reply], editor: _HashEditor
+    field_names: Request, change: Callable[[bytes], Reply], editor: _HashEditor
 ) -> Reply | Incremental[Reply]:
     """Apply `change` to each field name, save the hash, and return the array of results.
 
@@ -252,25 +252,25 @@ def _apply_to_fields(
 
     def change_all() -> Steps[Reply]:
         replies: list[Reply] = []
-        for done_count, name in enumerate(names, 1):
-            replies.append(change(name))
+        for done_count, field in enumerate(field_names, 1):
+            replies.append(change(field))
             if done_count % ELEMENTS_PER_STEP == 0:
                 yield
         editor.save()
         return tuple(replies)
 
-    return run_or_defer(change_all(), len(names))
+    return run_or_defer(change_all(), len(field_names))
 
 
 def _read_field_names(args: Request) -> Request:
     """Parse `FIELDS numfields field ...`, which must be all of `args`, and return the names."""
-    keyword, count_text, *names = args
+    keyword, count_text, *field_names = args
     if keyword.upper() != b"FIELDS":
         raise CommandError(errors.MISPLACED_FIELDS)
     count = read_integer_in_range(count_text, 1, errors.FIELD_COUNT_NOT_POSITIVE)
-    if count != len(names):
+    if count != len(field_names):
         raise CommandError(errors.WRONG_FIELD_COUNT)
-    return tuple(names)
+    return tuple(field_names)
 
 
 @command(
@@ -280,14 +280,14 @@ def _read_field_names(args: Request) -> Request:
 )
 def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
-    names = _read_field_names(arguments[2:])
+    field_names = _read_field_names(arguments[2:])
 
     def persist(field: bytes) -> int:
         if field not in editor:
             return _NO_FIELD
         return 1 if editor.persist(field) else _NO_EXPIRY
 
-    return _apply_to_fields(names, persist, editor)
+    return _apply_to_fields(field_names, persist, editor)
 
 
 @command(
@@ -297,14 +297,14 @@ def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | 
 )
 def hgetdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
-    names = _read_field_names(arguments[2:])
+    field_names = _read_field_names(arguments[2:])
 
     def get_and_delete(field: bytes) -> bytes | None:
         value = editor.get(field)
         editor.remove(field)
         return value
 
-    return _apply_to_fields(names, get_and_delete, editor)
+    return _apply_to_fields(field_names, get_and_delete, editor)
 
 
 _HEXPIRE: Final = _Syntax(
@@ -354,14 +354,14 @@ def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Inc
     """
     options = _HSETEX.read(arguments[2:], stamp_ms)
     editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
-    names, values = (options.fields or ())[::2], (options.fields or ())[1::2]
+    field_names, values = (options.fields or ())[::2], (options.fields or ())[1::2]
     if options.condition and any(
-        (name in editor) is (options.condition == b"FNX") for name in names
+        (name in editor) is (options.condition == b"FNX") for name in field_names
     ):
         return 0
 
     def set_all() -> Steps[Reply]:
-        for done_count, (name, value) in enumerate(zip(names, values, strict=True), 1):
+        for done_count, (name, value) in enumerate(zip(field_names, values, strict=True), 1):
             editor.set(name, value, keeps_expiry=options.expiry == b"KEEPTTL")
             if options.expires_at_ms is not None:
                 editor.expire_at(name, options.expires_at_ms)
@@ -370,7 +370,7 @@ def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Inc
         editor.save()
         return 1
 
-    return run_or_defer(set_all(), len(names))
+    return run_or_defer(set_all(), len(field_names))
 
 
 @command(
@@ -403,7 +403,7 @@ def httl(
     editor = _HashEditor(
         keyspace, arguments[1], keyspace.get_collection(arguments[1], Hash) or Hash()
     )
-    names = _read_field_names(arguments[2:])
+    field_names = _read_field_names(arguments[2:])
 
     def expiry_of(field: bytes) -> int:
         if field not in editor:
@@ -415,4 +415,4 @@ def httl(
             else time_format.from_unix_ms(expires_at_ms, stamp_ms, time_format.unit_ms - 1)
         )
 
-    return build_reply(keyspace, map(expiry_of, names), len(names), tuple)
+    return build_reply(keyspace, map(expiry_of, field_names), len(field_names), tuple)

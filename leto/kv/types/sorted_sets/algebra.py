@@ -131,13 +131,13 @@ class _Operation:
         for name, values in split_options(args, arg_counts):
             self._read_option(name, values)
 
-    def _read_option(self, name: bytes, values: Request) -> None:
+    def _read_option(self, option: bytes, values: Request) -> None:
         """Apply one option with its arguments, or raise `CommandError`.
 
         AGGREGATE COUNT is a SUM in which every score counts as 1. It is a syntax error until the
         cluster's feature version (`command_level`) supports it.
         """
-        match name:
+        match option:
             case b"WEIGHTS":
                 for source, text in zip(self.inputs, values, strict=True):
                     source.weight = required(parse_double(text), errors.WEIGHT_NOT_A_FLOAT)

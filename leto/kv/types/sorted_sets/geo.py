@@ -160,44 +160,44 @@ class _Search:
         for name, values in split_options(args, arg_counts):
             self._read_option(name, values)
 
-    def _read_option(self, name: bytes, values: Request) -> None:
+    def _read_option(self, option: bytes, values: Request) -> None:
         """Apply one option; raise `CommandError` if it is unknown or conflicts with another."""
-        match name:
-            case b"FROMMEMBER" | b"FROMLONLAT" if self.center_option in {b"", name}:
-                self._read_center(name, values)
-            case b"BYRADIUS" | b"BYBOX" if self.shape in {b"", name}:
-                self._read_shape(name, values)
+        match option:
+            case b"FROMMEMBER" | b"FROMLONLAT" if self.center_option in {b"", option}:
+                self._read_center(option, values)
+            case b"BYRADIUS" | b"BYBOX" if self.shape in {b"", option}:
+                self._read_shape(option, values)
             case b"BYPOLYGON" if not self.shape and not self.center_option:
                 self._read_polygon(values)
             case b"ASC" | b"DESC":
-                self.order = name
+                self.order = option
             case b"COUNT":
                 self.count = read_at_least(values[0], 1, errors.COUNT_NOT_POSITIVE)
             case b"ANY":
                 self.accepts_any = True
             case b"WITHDIST" | b"WITHHASH" | b"WITHCOORD":
-                self.with_options[name] = None
+                self.with_options[option] = None
             case b"STORE" | b"STOREDIST":
-                self.stores_distances = name == b"STOREDIST"
+                self.stores_distances = option == b"STOREDIST"
                 self.destination = values[0] if values else self.destination
             case _:
                 raise CommandError(errors.SYNTAX)
 
-    def _read_center(self, name: bytes, values: Request) -> None:
+    def _read_center(self, option: bytes, values: Request) -> None:
         """Set the center from the arguments of FROMLONLAT or FROMMEMBER."""
-        self.center_option = name
-        if name == b"FROMLONLAT":
+        self.center_option = option
+        if option == b"FROMLONLAT":
             self.center = _read_position(*values)
         elif self.sorted_set:  # a missing key gives an empty result, not an unknown-member error
             self.center = decode_position(
                 required(self.sorted_set.score(values[0]), errors.NO_SUCH_GEO_MEMBER)
             )
 
-    def _read_shape(self, name: bytes, values: Request) -> None:
+    def _read_shape(self, option: bytes, values: Request) -> None:
         """Parse the dimensions and unit of BYRADIUS or BYBOX into distances from the center."""
-        self.shape = name
+        self.shape = option
         *texts, unit = values
-        dimensions = ("width", "height") if name == b"BYBOX" else ("radius",)
+        dimensions = ("width", "height") if option == b"BYBOX" else ("radius",)
         sizes: list[float] = []
         for dimension, text in zip(dimensions, texts, strict=True):
             size = parse_double(text)

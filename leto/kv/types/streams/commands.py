@@ -140,12 +140,12 @@ def split_off_producer(request: Request) -> tuple[Request, Request]:
         return request, ()
     if not options.has_explicit_id:
         return (), ()
-    start = options.producer_arg_index
-    end = start + 1 + _PRODUCER_OPTION_ARG_COUNTS[request[start].upper()]
+    option_start = options.producer_arg_index
+    option_end = option_start + 1 + _PRODUCER_OPTION_ARG_COUNTS[request[option_start].upper()]
     idempotent_id = options.idempotent_id or auto_idempotent_id(fields_and_values)
     entry_id = request[options.next_arg_index]
     record_request = (b"XIDMPRECORD", request[1], options.producer, idempotent_id, entry_id)
-    return request[:start] + request[end:], record_request
+    return request[:option_start] + request[option_end:], record_request
 
 
 @command(

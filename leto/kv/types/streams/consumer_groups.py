@@ -333,16 +333,16 @@ def _claim_and_deliver_new(
 
 
 def require_group(
-    keyspace: Keyspace, key: bytes, name: bytes, error_suffix: str = ""
+    keyspace: Keyspace, key: bytes, group_name: bytes, error_suffix: str = ""
 ) -> ConsumerGroup:
     """Return a consumer group for reading, or raise a NOGROUP `CommandError`.
 
     `error_suffix` is appended to the error message.
     """
     stream = keyspace.get_collection(key, Stream)
-    if stream is None or name not in stream.groups:
-        raise CommandError(errors.no_group(key, name, error_suffix))
-    return stream.groups[name]
+    if stream is None or group_name not in stream.groups:
+        raise CommandError(errors.no_group(key, group_name, error_suffix))
+    return stream.groups[group_name]
 
 
 def _deliver_new(

@@ -47,11 +47,11 @@ def _xinfo_groups(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
     return tuple([_describe_group(stream, *item) for item in sorted(stream.groups.items())])
 
 
-def _describe_group(stream: Stream, name: bytes, group: ConsumerGroup) -> Reply:
+def _describe_group(stream: Stream, group_name: bytes, group: ConsumerGroup) -> Reply:
     """Build one group's entry in the reply to XINFO GROUPS."""
     return MapReply.of(
         {
-            b"name": name,
+            b"name": group_name,
             b"consumers": len(group.consumers),
             b"pending": len(group.pending),
             b"last-delivered-id": format_id(group.last_id),
@@ -82,12 +82,12 @@ def _lag(stream: Stream, group: ConsumerGroup) -> int | None:
     return None if entries_read == UNKNOWN else stream.added_count - entries_read
 
 
-def _describe_consumer(name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
+def _describe_consumer(consumer_name: bytes, consumer: Consumer, stamp_ms: int) -> Reply:
     """Build one consumer's entry in the reply to XINFO CONSUMERS."""
     active_ms = consumer.active_ms
     return MapReply.of(
         {
-            b"name": name,
+            b"name": consumer_name,
             b"pending": len(consumer.pending),
             b"idle": max(stamp_ms - consumer.seen_ms, 0),
             b"inactive": UNKNOWN if active_ms == UNKNOWN else max(stamp_ms - active_ms, 0),
@@ -147,14 +147,14 @@ def _xinfo_stream(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
 
 
 def _describe_group_full(
-    stream: Stream, name: bytes, group: ConsumerGroup, limit: int | None
+    stream: Stream, group_name: bytes, group: ConsumerGroup, limit: int | None
 ) -> Reply:
     """Describe a group for XINFO STREAM FULL, with at most `limit` entries per pending list."""
     deliveries = [Delivery.decode(record) for record in islice(group.pending, limit)]
     consumers = sorted(group.consumers.items())
     return MapReply.of(
         {
-            b"name": name,
+            b"name": group_name,
             b"last-delivered-id": format_id(group.last_id),
             b"entries-read": _none_if_unknown(group.entries_read),
             b"lag": _lag(stream, group),
@@ -179,14 +179,14 @@ def _describe_group_full(
 
 
 def _describe_consumer_full(
-    group: ConsumerGroup, name: bytes, consumer: Consumer, limit: int | None
+    group: ConsumerGroup, consumer_name: bytes, consumer: Consumer, limit: int | None
 ) -> Reply:
     """Describe a consumer for XINFO STREAM FULL, with at most `limit` pending entries."""
     records = [group.pending.get(stream_id) for stream_id in islice(consumer.pending, limit)]
     deliveries = [Delivery.decode(record) for record in records if record is not None]
     return MapReply.of(
         {
-            b"name": name,
+            b"name": consumer_name,
             b"seen-time": consumer.seen_ms,
             b"active-time": consumer.active_ms,
             b"pel-count": len(consumer.pending),

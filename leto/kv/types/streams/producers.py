@@ -187,6 +187,6 @@ def legacy_auto_idempotent_id(fields_and_values: Request) -> bytes:
     return xxh3_128_digest(b"".join([xxh3_128_digest(pair) for pair in sorted(pairs)]))
 
 
-def _size_bytes(name: bytes) -> int:
+def _size_bytes(identifier: bytes) -> int:
     """Estimate the memory that one producer id or idempotent id uses."""
-    return len(name) + 2 * ELEMENT_OVERHEAD_BYTES
+    return len(identifier) + 2 * ELEMENT_OVERHEAD_BYTES

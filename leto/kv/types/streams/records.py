@@ -156,11 +156,15 @@ class Records:
         if stream_id > self.last_id:
             self._append(record)
             return
-        block_index, record_index, old = self._locate(stream_id)
+        block_index, record_index, existing_record = self._locate(stream_id)
         records = self.blocks[block_index].records
         self._replace_block(
             block_index,
-            (*records[:record_index], record, *records[record_index + (old is not None) :]),
+            (
+                *records[:record_index],
+                record,
+                *records[record_index + (existing_record is not None) :],
+            ),
         )
 
     def _append(self, record: bytes) -> None:

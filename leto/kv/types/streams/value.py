@@ -252,38 +252,38 @@ class Stream(Collection):
 
     # Consumer groups.
 
-    def add_group(self, name: bytes, group: ConsumerGroup) -> None:
+    def add_group(self, group_name: bytes, group: ConsumerGroup) -> None:
         """Add a consumer group, which must have no consumers yet."""
-        self.groups[name] = group
-        self.size_bytes += _name_overhead_bytes(name)
+        self.groups[group_name] = group
+        self.size_bytes += _name_overhead_bytes(group_name)
 
-    def remove_group(self, name: bytes) -> bool:
+    def remove_group(self, group_name: bytes) -> bool:
         """Remove a group with its consumers and pending entries; return whether it existed."""
-        group = self.groups.pop(name, None)
+        group = self.groups.pop(group_name, None)
         if group is None:
             return False
-        self.size_bytes -= _name_overhead_bytes(name) + group.size_bytes
+        self.size_bytes -= _name_overhead_bytes(group_name) + group.size_bytes
         return True
 
-    def touch_consumer(self, group: ConsumerGroup, name: bytes, stamp_ms: int) -> Consumer:
+    def touch_consumer(self, group: ConsumerGroup, consumer_name: bytes, stamp_ms: int) -> Consumer:
         """Return the named consumer, creating it if necessary, and update its seen time."""
-        consumer = group.consumers.get(name)
+        consumer = group.consumers.get(consumer_name)
         if consumer is None:
-            consumer = group.consumers[name] = Consumer(stamp_ms)
-            self.size_bytes += _name_overhead_bytes(name)
+            consumer = group.consumers[consumer_name] = Consumer(stamp_ms)
+            self.size_bytes += _name_overhead_bytes(consumer_name)
         consumer.seen_ms = stamp_ms
         return consumer
 
-    def remove_consumer(self, group: ConsumerGroup, name: bytes) -> int:
+    def remove_consumer(self, group: ConsumerGroup, consumer_name: bytes) -> int:
         """Remove a consumer and its pending entries, and return the number of those entries."""
-        consumer = group.consumers.get(name)
+        consumer = group.consumers.get(consumer_name)
         if consumer is None:
             return 0
         pending = list(consumer.pending)
         for stream_id in pending:
             self.acknowledge(group, stream_id)
-        del group.consumers[name]
-        self.size_bytes -= _name_overhead_bytes(name)
+        del group.consumers[consumer_name]
+        self.size_bytes -= _name_overhead_bytes(consumer_name)
         return len(pending)
 
     def deliver(self, group: ConsumerGroup, delivery: Delivery) -> None:
@@ -380,6 +380,7 @@ class Stream(Collection):
                     self.deliver(self._last_group, Delivery.decode(part))
 
     def _load_producers_part(self, string: bytes) -> None:
+        """Load the part of a dump that holds the state of idempotent producers (XADD IDMP)."""
         self._change_producers(lambda producers: producers.load(string))
 
     @classmethod
@@ -448,6 +449,7 @@ class Stream(Collection):
 
     @property
     def _last_group(self) -> ConsumerGroup:
+        """Return the newest group. Consumers and deliveries loaded from a dump belong to it."""
         return next(reversed(self.groups.values()))
 
     def shrink(self, count: int) -> None:
@@ -492,18 +494,18 @@ def encode_state_part(last_id: StreamId, max_deleted_id: StreamId, added_count: 
     return b"s" + _STATE.pack(last_id, max_deleted_id, added_count)
 
 
-def encode_group_part(name: bytes, last_id: StreamId, entries_read: int) -> bytes:
+def encode_group_part(group_name: bytes, last_id: StreamId, entries_read: int) -> bytes:
     """Encode a consumer group. In a dump, its consumers follow, and then its deliveries.
 
     `entries_read` is stored plus one, so that `UNKNOWN` (-1) becomes 0.
     """
     # The count is unsigned, because a client can set it to `INTEGER_MAX` and keep reading.
-    return b"g" + _GROUP.pack(last_id, entries_read - UNKNOWN) + name
+    return b"g" + _GROUP.pack(last_id, entries_read - UNKNOWN) + group_name
 
 
-def encode_consumer_part(name: bytes, seen_ms: int, active_ms: int) -> bytes:
+def encode_consumer_part(consumer_name: bytes, seen_ms: int, active_ms: int) -> bytes:
     """Encode a consumer as a part of a dump."""
-    return b"c" + _CONSUMER.pack(seen_ms, active_ms) + name
+    return b"c" + _CONSUMER.pack(seen_ms, active_ms) + consumer_name
 
 
 def encode_delivery_part(record: bytes) -> bytes:
