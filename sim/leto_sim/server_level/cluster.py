@@ -16,7 +16,7 @@ from leto.resp import OK, Reply, Request
 from leto.server import Server, Settings, WriteMode
 from leto.server.log.machine import LoggedMachine
 from leto.server.program import ObjectMachine
-from leto.server.world import DiskSpaceMeasured, Port, Stop
+from leto.server.world import DiskSpaceMeasured, Port, Stop, Transmit
 from leto_sim.checkers import Checkers
 from leto_sim.reports.trace import DOWN, Journal, StateLabels, format_state_label
 from leto_sim.reports.view.recording import Recording
@@ -377,8 +377,8 @@ class ServerCluster:
         )
         disk_queue.cannot_read = machine.failing_startup_count > 0
         machine.failing_startup_count = max(0, machine.failing_startup_count - 1)
-        if machine.command_level < COMMAND_LEVEL:
-            process.rewrite_output = partial(rewrite_hello_level, machine.command_level)
+        if self.scenario.older_level:
+            process.rewrite_output = partial(self._limit_advertised_level, machine, process)
         self.network.listen(process.sockets, Port.CLIENT, machine.client_address)
         self.network.listen(process.sockets, Port.PEER, machine.peer_address)
         machine.process, machine.incarnation = process, incarnation
@@ -386,6 +386,22 @@ class ServerCluster:
         process.start(machine.directory.listing())
         if machine.disk_space is not FreeSpace.ENOUGH:
             self.set_disk_space(machine, machine.disk_space)
+
+    def _limit_advertised_level(
+        self, sender: ServerMachine, process: Process, order: Transmit
+    ) -> bytes:
+        """Return the data of an order, with the old level in each `Hello` from or to an old node.
+
+        That node runs the current code. It takes all its peers for old too, and so neither raises
+        the log's level nor accepts commands that its release would not know.
+        """
+        end = process.sockets.ends.get(order.connection)
+        level = min(
+            machine.command_level
+            for machine in (sender, *self.machines)
+            if machine is sender or (end is not None and machine.host == end.peer.sockets.host)
+        )
+        return rewrite_hello_level(level, order.data) if level < COMMAND_LEVEL else order.data
 
     def upgrade(self) -> None:
         """Restart the node that runs an old release, if any, with the current release."""

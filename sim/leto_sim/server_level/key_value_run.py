@@ -109,7 +109,7 @@ class KeyValueRun(ServerLevelRun):
     def _keep_old_release_from_leading(self) -> None:
         """Give the node that simulates an old release priority 0, so that it is not elected.
 
-        It only pretends to be old, so as the leader it would accept newer commands.
+        It differs from the others only in its command level, so it cannot stand for an old leader.
         """
         args = (b"RAFT", b"PRIORITY", OLD_VERSION_NODE.encode(), b"0")
         self.server_operator.send_command(

@@ -41,9 +41,6 @@ class VersionedMachine(Protocol):
     @property
     def node_id(self) -> NodeId | None: ...
 
-    @property
-    def is_leader(self) -> bool: ...
-
 
 @attrs.define(eq=False)
 class CommandLevelChecker:
@@ -59,7 +56,7 @@ class CommandLevelChecker:
         """Fail the run if an entry needs a higher command level than some member supports.
 
         Each entry is checked once, when the first node applies it. A request `DATABASE <index>
-        LEVEL <level>` sets the cluster's command level. In the two cases below that is legitimate
+        LEVEL <level>` sets the cluster's command level. In an unused cluster that is legitimate
         despite an old member, and `_allows_newest_level` then turns the check off.
         """
         configuration = self._committed()
@@ -84,8 +81,6 @@ class CommandLevelChecker:
                     if sets_level
                     else required_command_level(unwrap_envelope(request))
                 )
-                # The old node really runs current code, so as the leader it may raise the level.
-                self._allows_newest_level |= sets_level and oldest_machine.is_leader
                 # An unused cluster starts at the newest level, regardless of which nodes join.
                 self._allows_newest_level |= (
                     sets_level and self._is_log_unused and required_level == COMMAND_LEVEL

@@ -92,9 +92,8 @@ class Process:
     disk_queue: "DiskQueue | None" = None
     handle_all: HandleAll | None = None  # set if the program can handle a batch of facts
     round_us: Micros = 0  # how long facts are batched; 0: no batching
-    rewrite_output: Callable[[bytes], bytes] = lambda data: (
-        data
-    )  # may alter the data that the process transmits
+    # Returns the data to send for an order of the process, which it may alter.
+    rewrite_output: Callable[[world.Transmit], bytes] = lambda order: order.data
     work_us: Micros = 0  # CPU time used in this turn and not yet charged
     has_ended: bool = False
     exit_callbacks: list[Callable[[], object]] = attrs.field(factory=list[Callable[[], object]])
@@ -111,7 +110,7 @@ class Process:
         # A dictionary lookup is four times as fast as `match`. `_handle` deals with `Stop` itself.
         self._order_handlers = {
             world.Transmit: lambda order: network.transmit(
-                sockets, order.connection, self.rewrite_output(order.data)
+                sockets, order.connection, self.rewrite_output(order)
             ),
             world.DiskJob: self._submit,
             world.Dial: lambda order: network.dial(sockets, order.dial, order.address),

@@ -172,8 +172,8 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
     network = StreamConditions(cut_chance=0.2 * walk.option("splits_packets"))
     rng = stream(walk.seed, "clocks")
     # `older_level` is the command level (the version of the log entries' behaviour) of one node
-    # that runs an older release, or 0. That node never leads, so the others must be a quorum. Its
-    # release had no cluster secret.
+    # that runs an older release, or 0. That node may be refused, so the others must be a quorum.
+    # Its release had no cluster secret.
     older_level = walk.option("older_level") if walk.nodes >= _NODES_WITH_OLDER_MIN else 0
     # With `joins_all`, each node gets the list of all nodes to join. That needs the careful
     # operator of `loses_data`: otherwise a removed node could find the list outdated.

@@ -8,7 +8,6 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from leto.levels import EVICTION_LEVEL
 from leto.server.clients.client_modes import ClientMode
 from leto_sim import faults
 from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
@@ -194,10 +193,8 @@ class ServerWalk(ClusterWalk):
     @action(share=0.2, weight=4)
     def configure_eviction(self, rng: Random) -> None:
         """Set a tiny `maxmemory`, an eviction policy, and the keys and databases to evict from."""
-        machine = self._choose_server(rng)
-        if machine.command_level >= EVICTION_LEVEL:  # an older release rejects these parameters
-            self._has_limited_memory = True
-            self._operator.send(machine, draw_eviction_command(rng))
+        self._has_limited_memory = True
+        self._operator.send(self._choose_server(rng), draw_eviction_command(rng))
 
     @action(share=0.6, weight=0.5)
     def upgrade(self, rng: Random) -> None:
