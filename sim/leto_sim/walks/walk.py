@@ -63,6 +63,8 @@ class Walk(ABC):
         limit_choices: The candidate values of each limit (see `Limit`). None keeps the default.
         step_counts: The candidates for the largest number of steps.
         node_counts: The candidates for the number of nodes.
+        favourite_counts: The candidates for the number of actions that a seed takes as often as
+            its most frequent one. Some bugs need the same rare event several times in a row.
         scheduler: The source of virtual time. A walk whose world has a scheduler and a journal of
             its own replaces both attributes in its constructor.
         journal: The record of events, from which the digest and the trace are made.
@@ -72,6 +74,7 @@ class Walk(ABC):
     limit_choices: ClassVar[Mapping[str, Sequence[int | None]]] = {}
     step_counts: ClassVar[Sequence[int]] = (10, 30, 100)
     node_counts: ClassVar[Sequence[int]] = (1,)
+    favourite_counts: ClassVar[Sequence[int]] = (0,)
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         """Store the run's input, and create its virtual clock and its event journal.
@@ -205,10 +208,10 @@ class WalkLevel:
             nodes=nodes or drawn_nodes,
             events_max=events_max,
             limits=tuple(Limit(name, value) for name, value in values.items() if value is not None),
-            plan=self._draw_steps(rng),
+            plan=self._draw_steps(rng, stream(seed, "favourites")),
         )
 
-    def _draw_steps(self, rng: Random) -> tuple[Step, ...]:
+    def _draw_steps(self, rng: Random, favourites_rng: Random) -> tuple[Step, ...]:
         """Enable a random subset of the actions, weight them randomly, and draw a list of steps.
 
         An action's `share` is the probability that it is enabled. Each step gets its own seed.
@@ -216,6 +219,8 @@ class WalkLevel:
         actions = self.walk.actions()
         names = [name for name in actions if rng.random() < actions[name].share] or [*actions]
         weights = [actions[name].weight * rng.uniform(0.1, 1) for name in names]
+        for _ in range(favourites_rng.choice(self.walk.favourite_counts)):
+            weights[favourites_rng.randrange(len(weights))] = max(weights)
         count_max = rng.choice(self.walk.step_counts)
         chosen = rng.choices(names, weights, k=rng.randint(count_max // 2, count_max))
         return tuple(Step(name, rng.getrandbits(_STEP_SEED_BITS)) for name in chosen)

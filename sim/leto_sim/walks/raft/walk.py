@@ -43,6 +43,7 @@ _CONFIG: Final = Config(
     election_timeout_max_us=4 * HEARTBEAT_US,
 )
 _EVENTS_PER_STEP_MAX: Final = 40
+_LEAKED_AGE_MESSAGES: Final = 6  # a leaked message is among this many last ones of its type
 
 
 class RaftWalk(Walk):
@@ -51,6 +52,7 @@ class RaftWalk(Walk):
     level = "raft-walk"
     node_counts = (1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5)
     step_counts = (8, 12, 20, 40)
+    favourite_counts = (0, 0, 1, 2)
     limit_choices = {  # noqa: RUF012 - never changed
         "raft.append_bytes_max": (None, 1, 200),
         "raft.appends_in_flight_max": (None, None, 1, 2),
@@ -356,11 +358,32 @@ class RaftWalk(Walk):
             self.journal.log_event(f"an earlier {type(send.message).__name__} is sent again")
             self._cluster.network.send(source, send.to, send.message)
 
+    @action(share=0.5, weight=3)
+    def leak_message(self, rng: Random) -> None:
+        """Let one recent message reach a leader, or any node, although its link may be cut.
+
+        A partition that heals delivers a heartbeat first. This lets any other message be the first.
+        """
+        process = self._choose_request_target(rng)
+        if process is None:
+            return
+        recent = [
+            (source, send.message)
+            for sent in self._sent_by_message_type.values()
+            for source, send in sent[-_LEAKED_AGE_MESSAGES:]
+            if send.to == process.node_id
+        ]
+        if recent:
+            source, message = rng.choice(recent)
+            self.journal.log_event(f"an earlier {type(message).__name__} reaches {process.name}")
+            process.receive(source, message)
+
     @action(share=0.6, weight=3)
     def depose_leader(self, rng: Random) -> None:
         """Cut off the leader, let it take some requests, and wait for an election.
 
-        The links are healed later. If there is no leader, only wait for one.
+        The links are healed later. If there is no leader, only wait for one. With bad clocks, the
+        leader's clock may stop meanwhile, so that it does not step down by itself.
         """
         leader, cluster = self._cluster.leader, self._cluster
         if leader is None:
@@ -370,7 +393,11 @@ class RaftWalk(Walk):
         if rng.randrange(2):
             self._nemesis.heal_links()
         self._nemesis.isolate(leader.name)
-        self._nemesis.after(_draw_duration_us(rng) + 8 * HEARTBEAT_US, self._nemesis.heal_links)
+        for_us = _draw_duration_us(rng) + 8 * HEARTBEAT_US
+        self._nemesis.after(for_us, self._nemesis.heal_links)
+        host = cluster.host_of(leader.node_id)
+        if host and self.scenario.option("has_bad_clocks") and rng.randrange(3):
+            self._inject(host, faults.DriftClock, 0, for_us)
         for _ in range(rng.randrange(3)):
             rng.choice((self.write, self.write, self.read, self.change_members))(rng)
         self._wait_until(lambda: cluster.leader not in (None, leader))

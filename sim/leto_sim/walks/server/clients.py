@@ -58,6 +58,7 @@ class Clients:
         self._workload = Workload(rng, is_sharded=self._is_sharded)
         self._operations: dict[bytes, Operation] = {}  # by token
         self._all_clients: list[Client] = []
+        self._suspended_clients: list[Client] = []
         self._active_clients: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
         features = [Feature.RESP3] if self._is_sharded else [*Feature]  # others are per shard
         self._features = [feature for feature in features if not rng.randrange(3)]
@@ -152,6 +153,16 @@ class Clients:
             db_index = rng.choice(self._workload.db_indexes)
             client = self._active_clients[client_index] = self._connect(machine, db_index, features)
         return client
+
+    def suspend(self, client: Client) -> None:
+        """Stop choosing a client. It sends its queued requests when resumed, or in the end."""
+        self._active_clients[self._active_clients.index(client)] = None
+        self._suspended_clients.append(client)
+
+    def resume_any(self, rng: Random) -> None:
+        """Let one of the suspended clients, if there are any, send its queued requests."""
+        if self._suspended_clients:
+            self._suspended_clients.pop(rng.randrange(len(self._suspended_clients))).flush()
 
     def _connect(
         self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
@@ -358,8 +369,9 @@ class Clients:
 
         Fail the run if one of them does not arrive, or if a job was lost or duplicated.
 
-        With `had_faults`, a pop whose outcome is unknown may have lost a job. The job list is not
-        checked after a forced recovery, which discards entries.
+        With `had_faults`, a pop whose outcome is unknown may have lost a job. A node that installs
+        a snapshot counts as a fault. The job list is not checked after a forced recovery, which
+        discards entries.
         """
 
         def missing_pushes() -> Sequence[str]:

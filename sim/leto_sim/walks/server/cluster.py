@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from leto.server import world
 from leto.server.log.repair import file_check
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.reports.trace import Journal
 from leto_sim.runs.system_under_test import KEYS_AND_VALUES, SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
@@ -113,6 +114,11 @@ class WalkedCluster(ServerLevelRun):
         self.nemesis.heal_all()
         self.run_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
 
+    @property
+    def has_installed_snapshot(self) -> bool:
+        """True if a node has skipped log entries, and with them the replies to its own writes."""
+        return CoveragePoint.SNAPSHOT_INSTALLED.title in self.cluster.checker_set.coverage.counts
+
     def settle(self) -> None:
         """Wait until all repairs have ended, and all machines have applied the whole log."""
         self.run_until(self._have_repairs_ended, "a server does not repair its data")
@@ -171,6 +177,13 @@ class WalkedShards(WalkedServers, SplitRun):
     def form_cluster(self) -> None:
         """Run the simulation until all nodes, including those to be split off, have joined."""
         self.run_until(self._have_all_joined, "the nodes do not join")
+
+    @property
+    def is_waiting_for_split(self) -> bool:
+        """True if a split is still to come, but no leader has made any member a splitting one."""
+        return bool(self.nemesis.pending_splits) and not any(
+            leader.running[1].status.configuration.splitting for leader in self.leaders()
+        )
 
     def begin_splitting(self) -> None:
         """Request the scenario's splits, each until it succeeds."""

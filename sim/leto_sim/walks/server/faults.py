@@ -38,6 +38,7 @@ class ClusterWalk(Walk):
 
     node_counts = (1, 2, *[3] * 9, 4)
     step_counts = (40, 80, 120)
+    favourite_counts = (0, 1, 2, 3)
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, run: WalkedCluster) -> None:
         """Attach to the simulated cluster of `run`, and read the walk's mode from the scenario.
@@ -141,11 +142,24 @@ class ClusterWalk(Walk):
         """Tell a random server to take a snapshot."""
         self._operator.send(self._choose_victim(rng), "SNAPSHOT")
 
-    @action(share=0.3)
+    @action(share=0.4, weight=1.5)
     def transfer(self, rng: Random) -> None:
-        """Request a leadership transfer to a random node, or to one that the leader chooses."""
-        self._send_admin_command(
-            rng, f"RAFT TRANSFER {rng.choice((self._choose_victim(rng).name, ''))}"
+        """Request a leadership transfer to a random node, or to one that the leader chooses.
+
+        Half of the time, the leadership is then transferred back, as after maintenance.
+        """
+        if self._is_fault_free:
+            return
+        former_leaders = self._run.leaders() if rng.randrange(2) else ()
+
+        def transfer_back(_replies: object) -> None:
+            for former_leader in former_leaders:
+                for leader in self._run.leaders():
+                    self._operator.send(leader, f"RAFT TRANSFER {former_leader.name}")
+
+        target = rng.choice((self._choose_victim(rng).name, ""))
+        self._operator.send(
+            self._choose_server(rng), f"RAFT TRANSFER {target}", on_replies=transfer_back
         )
 
     @action(share=0.2)

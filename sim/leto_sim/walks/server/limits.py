@@ -61,6 +61,7 @@ _COMMON_LIMITS: Final[_Choices] = {
     "raft.trailing_entries": (None, 0, 0, 0, 3),
     "server.reply_within_us": (8 * HEARTBEAT_US, 30 * HEARTBEAT_US, None),
     "server.stop_within_us": (None, HEARTBEAT_US),
+    "server.time_entry_interval_us": (None, 4 * HEARTBEAT_US),
     "server.pipeline_commands_max": (None, None, 2, 8),
     "server.pipeline_bytes_max": (None, None, 200),
     "server.output_soft_bytes": (None, 10, 300),

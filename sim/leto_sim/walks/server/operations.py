@@ -118,7 +118,9 @@ class Workload:
         """
         allowed_types = [*_COMMANDS][: -2 if is_sharded else None]
         key_types = [
-            rng.choice(allowed_types[:-1]),
+            "expiring"
+            if not is_sharded and not rng.randrange(4)
+            else rng.choice(allowed_types[:-1]),
             *rng.choices(allowed_types, k=rng.choice((0, 1, 2)) + is_sharded),
         ]
         self._type_by_key = {

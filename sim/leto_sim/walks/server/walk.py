@@ -43,6 +43,8 @@ _OTHER_COMMANDS: Final = (
     *("SCRIPT FLUSH", "BGSAVE", "RAFT BACKUP BEGIN", "RAFT BACKUP NEXT", "SLOWLOG GET"),
     *("CONFIG SET notify-keyspace-events KEA", "SET other value PX 30", "GET other", "NOSUCH"),
 )
+_ALL_REQUESTS: Final = 100
+_SPLIT_WAIT_TURNS_MAX: Final = 60
 
 
 class ServerWalk(ClusterWalk):
@@ -56,6 +58,8 @@ class ServerWalk(ClusterWalk):
         super().__init__(scenario, system, self._create_run(scenario, traced=traced))
         self._clients = Clients(self._run, trusts_clocks=not scenario.option("has_bad_clocks"))
         self._has_limited_memory = False
+        # The rules for clients that hang up are strictest if nothing else goes wrong.
+        self._hang_up_percent = scenario.option("hang_up_percent", 25 * self._is_fault_free)
 
     def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
         return WalkedServers(server_scenario(scenario), traced=traced)
@@ -90,7 +94,7 @@ class ServerWalk(ClusterWalk):
             clients.await_success(self._cluster.machines)
         clients.check_all_nodes_serve()
         run.settle()
-        clients.check_settled(had_faults=not self._is_fault_free)
+        clients.check_settled(had_faults=not self._is_fault_free or run.has_installed_snapshot)
         run.settle()
         run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
 
@@ -102,17 +106,25 @@ class ServerWalk(ClusterWalk):
     def _send(self, rng: Random, queue_requests: Callable[[Random, Client], None]) -> None:
         """Choose a client, call `queue_requests` for it a few times, and send the requests.
 
-        The client may hold some back until it is chosen again, and may disconnect right after
-        sending.
-
-        `keep` is the number of requests that are held back; 100 means all of them.
+        The client may hold some back until it is chosen again, or for much longer. It may also
+        disconnect while they are being served.
         """
         client = self._clients.choose(rng, self._choose_server(rng))
         for _ in range(rng.choice((1, 1, 2, 3, 6))):
             queue_requests(rng, client)
-        client.flush(keep=rng.choice((0, 0, 0, 1, 1, 100)))
-        if rng.randrange(100) < self.scenario.option("hang_up_percent"):
-            client.connection.close()
+        held_back_count = rng.choice((0, 0, 0, 1, 1, _ALL_REQUESTS))
+        client.flush(keep=held_back_count)
+        if rng.randrange(100) < self._hang_up_percent:
+            self.scheduler.after(
+                rng.randrange(rng.choice((1, MS, 5 * MS))), client.connection.close
+            )
+        elif held_back_count == 1 and not rng.randrange(3):
+            self._clients.suspend(client)
+
+    @action(share=0.5)
+    def resume_client(self, rng: Random) -> None:
+        """Let a client that was suspended, for example before EXEC, send its last request."""
+        self._clients.resume_any(rng)
 
     @action(share=0.9, weight=12)
     def send_commands(self, rng: Random) -> None:
@@ -135,7 +147,7 @@ class ServerWalk(ClusterWalk):
         """Send writes in a client session, some of them retries that must be deduplicated."""
         self._send(rng, self._clients.queue_in_session)
 
-    @action(share=0.3, weight=8)
+    @action(share=0.4, weight=8)
     def push_or_pop(self, rng: Random) -> None:
         """Send pushes to the shared job list, and blocking pops from it."""
         self._send(rng, self._clients.queue_push_or_pop)
@@ -238,8 +250,15 @@ class ShardWalk(ServerWalk):
 
     @action(share=1, weight=4)
     def split(self, _rng: Random) -> None:
-        """Start the planned shard splits, unless they have been started."""
+        """Start the planned shard splits, and run the cluster until some nodes are splitting off.
+
+        That phase is short, and would otherwise mostly come after the last step.
+        """
         self._run.begin_splitting()
+        for _ in range(_SPLIT_WAIT_TURNS_MAX):
+            if not self._run.is_waiting_for_split:
+                return
+            self._run_next_turn()
 
     @action(share=0.3, weight=3)
     def change_shared_user(self, rng: Random) -> None:
