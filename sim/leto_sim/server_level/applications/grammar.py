@@ -117,13 +117,15 @@ class RequestGenerator:
     """A generator of random requests for one client.
 
     `values_from_replies` has values taken from earlier replies: a `session` ID and a `dump`
-    payload. `parameters` has the names of the CONFIG parameters.
+    payload. `parameters` has the names of the CONFIG parameters. `omitted_share` is the probability
+    that an optional part of a command is left out; even at 0, that is one of the random choices.
     """
 
     def __init__(self, rng: Random, now_ms: Callable[[], int], prefixes: Sequence[bytes]) -> None:
         """Set up the functions that draw each placeholder's values. Keys start with `prefixes`."""
         self.values_from_replies = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
         self.parameters: Sequence[bytes] = [b"maxmemory"]
+        self.omitted_share = 0.0
         self._rng = rng
         self._prefixes = prefixes
         self.recent_keys = deque[bytes](maxlen=_RECENT_KEYS_MAX)
@@ -218,6 +220,8 @@ class RequestGenerator:
         if isinstance(term, str):
             generator = self._generators.get(term)
             return [term.encode() if generator is None else generator()]
+        if self.omitted_share and () in term.options and self._rng.random() < self.omitted_share:
+            return ()
         times = self._rng.randint(1, _REPEATED_MAX) if term.is_repeated else 1
         chosen = [self._rng.choice(term.options) for _ in range(times)]
         return [arg for option in chosen for subterm in option for arg in self._expand(subterm)]

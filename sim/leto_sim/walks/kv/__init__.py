@@ -4,6 +4,8 @@
 - `reference`: the model that gives the expected replies, and the rules for any single command.
 - `replay`: a quick replay of a recorded session, without a reference model.
 - `replicas`: a leader and a follower that apply a log, and exchange snapshots.
+- `restrictions`: models of an ACL user, and of what a leader rejects when it is full.
+- `stored_code`: a model of the script cache and the function libraries.
 - `calls`: the ways to send commands: alone, in scripts, in transactions and in sessions.
 - `walk`: the actions.
 """

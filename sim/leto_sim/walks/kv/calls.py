@@ -13,18 +13,25 @@ import attrs
 
 from leto.control_commands import control_command
 from leto.kv import TRANSACTION, encode_transaction, in_database
+from leto.kv.requests.envelope import AS_USER
 from leto.resp import ErrorReply, Reply, Request
 from leto_sim.walks.kv.commands import ClientCommand
 from leto_sim.walks.kv.reference import MATCHES_REFERENCE, ReferenceModel
+from leto_sim.walks.kv.restrictions import GUEST, Guest, ScriptAdmission
 from leto_sim.world.result import PropertyViolated
 
-# The arguments are commands, each preceded by its database and its length.
+# The arguments are commands, each preceded by its database and its length. Integers that Lua can
+# represent are passed on as numbers.
 _BODY: Final = b"""
 local replies, at = {}, 1
 while at <= #ARGV do
     local last = at + 1 + ARGV[at + 1]
     if ARGV[at] ~= '' then redis.call('SELECT', ARGV[at]) end
-    replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 2, last))
+    local command = {unpack(ARGV, at + 2, last)}
+    for i, text in ipairs(command) do
+        if text:find('^[1-9]%d*$') and tonumber(text) < 2^53 then command[i] = tonumber(text) end
+    end
+    replies[#replies + 1] = redis.pcall(unpack(command))
     at = last + 1
 end
 return replies"""
@@ -36,16 +43,21 @@ LOAD_LIBRARY: Final = (
 
 @attrs.frozen
 class Call:
-    """A request without its database prefix, and the function that checks its reply."""
+    """A request without its prefixes, and the function that checks its reply.
+
+    `user` is the ACL user who sends a script or a session's command; None is the default user.
+    """
 
     db_index: int
     request: Request
     check: Callable[[Reply], None]
+    user: bytes | None = None
 
     @property
     def logged_request(self) -> Request:
-        """The request as it appears in the log, with its database prefix."""
-        return in_database(self.db_index, self.request)
+        """The request as it appears in the log, with the prefixes for database and user."""
+        sender = () if self.user is None else (AS_USER, self.user)
+        return in_database(self.db_index, (*sender, *self.request))
 
 
 def single_call(model: ReferenceModel, command: ClientCommand) -> Call:
@@ -63,12 +75,18 @@ def is_scriptable(command: ClientCommand) -> bool:
 
 
 def script_call(
-    model: ReferenceModel, commands: Sequence[ClientCommand], *, is_function: bool, may_fail: bool
+    model: ReferenceModel,
+    commands: Sequence[ClientCommand],
+    restrictions: Sequence[Guest | ScriptAdmission],
+    *,
+    is_function: bool,
+    may_fail: bool,
 ) -> Call:
     """Build a call that runs the commands in one Lua script or function.
 
-    Its check executes each command on the reference model, and compares the replies. If
-    `may_fail`, the script may also be rejected as too large, and must then have no effect.
+    Its check executes each command on the reference model, and compares the replies. It leaves out
+    the commands that one of the `restrictions` has rightly rejected. If `may_fail`, the script may
+    also be rejected as too large, and must then have no effect.
 
     With `is_function`, use FCALL instead of EVAL. The script's arguments are, for each command: the
     database to select (empty if unchanged), the number of arguments, and the arguments.
@@ -83,10 +101,12 @@ def script_call(
     def check(reply: Reply) -> None:
         if not (may_fail and isinstance(reply, ErrorReply)):
             for command, item in zip(commands, _require_array(reply, len(commands)), strict=True):
-                model.check(command, item, is_from_lua=True)
+                if not any(each.check_rejection(command, item) for each in restrictions):
+                    model.check(command, item, is_from_lua=True)
 
     start = (b"FCALL", b"all") if is_function else (b"EVAL", _BODY)
-    return Call(commands[0].db_index, (*start, b"0", *arguments), check)
+    user = GUEST if any(isinstance(each, Guest) for each in restrictions) else None
+    return Call(commands[0].db_index, (*start, b"0", *arguments), check, user)
 
 
 def transaction_call(calls: Sequence[Call]) -> Call:
@@ -113,6 +133,7 @@ class ClientSession:
 
     session_id: int
     active_ms: int
+    user: bytes | None
     _last_sequence_number: int = 0
     _unacknowledged: dict[int, tuple[Call, Reply]] = attrs.Factory(dict)
 
@@ -124,7 +145,7 @@ class ClientSession:
             self._unacknowledged[sequence_number] = call, reply
             call.check(reply)
 
-        return Call(call.db_index, self._build_request(sequence_number, call), check)
+        return Call(call.db_index, self._build_request(sequence_number, call), check, self.user)
 
     def draw_retry(self, rng: Random) -> Call | None:
         """Build a retry of a random unacknowledged call, or return None if there is none.
@@ -146,7 +167,7 @@ class ClientSession:
                 )
                 raise PropertyViolated(MATCHES_REFERENCE, explanation)
 
-        return Call(call.db_index, request, check)
+        return Call(call.db_index, request, check, self.user)
 
     def _build_request(self, sequence_number: int, call: Call) -> Request:
         """Wrap a call in `SESSION PERFORM`.

@@ -21,6 +21,7 @@ from leto_sim.server_level.applications.transcripts import Step, load_transcript
 # These are unpredictable: they need a server, or depend on how a value came to be stored.
 _EXCLUDED_GROUPS: Final = frozenset({"scripting", "pubsub", "session"})
 _EXCLUDED_COMMANDS: Final = frozenset({"object", "memory"})
+_LARGE_INTEGER: Final = b"9007199254740881"  # it needs all the digits that a Lua number has
 
 
 @attrs.frozen
@@ -41,6 +42,11 @@ class ClientCommand:
     def is_read(self) -> bool:
         """True if the command only reads data, and so does not enter the log."""
         return self.definition.kind_of(self.request) is Kind.READ
+
+    @property
+    def may_add_data(self) -> bool:
+        """True if Redis rejects the command while memory is full."""
+        return "denyoom" in self.definition.subcommand_of(self.request).flags
 
     def __str__(self) -> str:
         return f"{b' '.join(self.request)!r:.150} in database {self.db_index}"
@@ -63,6 +69,9 @@ class CommandSource:
         self.recorded = deque(steps)
         self._rng = Random(0)  # reseeded for each command
         self.generator = RequestGenerator(self._rng, now_ms, (b"",))
+        # With uniform choices, a command with many options would hardly ever come without any.
+        self.generator.omitted_share = rng.choice((0, 0.5, 0.9))
+        self._large_integer_share = rng.choice((0, 0, 0.1))
         self._db_indexes = rng.choice(((0,), (0,), (1,), (0, 0, 0, 1)))
         self._syntaxes = _draw_syntaxes(rng)
 
@@ -73,9 +82,24 @@ class CommandSource:
             return ClientCommand(self._db_indexes[0], step.request, step)
         self._rng.seed(rng.getrandbits(32))
         while True:
-            request = self.generator.draw_request(rng.choice(self._syntaxes))
-            if isinstance(command_for(request), Command):
+            request = tuple(
+                _LARGE_INTEGER
+                if argument.isdigit() and rng.random() < self._large_integer_share
+                else argument
+                for argument in self.generator.draw_request(rng.choice(self._syntaxes))
+            )
+            if isinstance(command_for(request), Command) and not _has_unspecified_order(request):
                 return ClientCommand(rng.choice(self._db_indexes), request)
+
+
+def _has_unspecified_order(request: Request) -> bool:
+    """Return whether a request is SORT with BY and ALPHA, for which Redis defines no order of ties.
+
+    The ties of a set keep the order of its buckets. That is the same on all nodes, but not in the
+    reference model, whose buckets are larger.
+    """
+    is_sort = request[0] in (b"SORT", b"SORT_RO")
+    return is_sort and b"BY" in request and b"ALPHA" in request and b"nosort" not in request
 
 
 def _draw_syntaxes(rng: Random) -> Sequence[CommandSyntax]:

@@ -32,11 +32,16 @@ from leto_sim.server_level.redis_client import flatten_reply, strings_in
 from leto_sim.walks.kv.commands import ClientCommand
 from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX
 from leto_sim.walks.limits import usual_constants
+from leto_sim.walks.server.eviction import is_evictable
 from leto_sim.world.result import PropertyViolated
 
 MATCHES_REFERENCE: Final = "replies and data equal those of a reference model"
 ERRORS_CHANGE_NOTHING: Final = "a command that fails changes nothing"
 WRITES_DECLARED_KEYS: Final = "a command changes only the keys that it declares as written"
+EXPIRY_IS_KEPT: Final = (
+    "a key keeps its expiry time when it is updated, but not when it is replaced"
+)
+EXPIRY_IS_INVISIBLE: Final = "a write stores the same value whether or not the key will expire"
 NO_DEAD_KEYS: Final = "no key is empty or past its expiry time"
 
 Key: TypeAlias = tuple[int, bytes]  # a database index and a name
@@ -53,11 +58,16 @@ _READS: Final[Mapping[str, Request]] = {
 }
 # The order of these replies depends on the size of buckets.
 _UNORDERED: Final = frozenset(
-    "hgetall hkeys hvals smembers sinter sunion sdiff keys sort sort_ro".split()  # noqa: SIM905
+    "hgetall hkeys hvals smembers sinter sunion sdiff keys".split()  # noqa: SIM905
 )
 # These return any elements of what they read. Only their failures are compared.
 _ARBITRARY: Final = frozenset(
     "spop srandmember hrandfield zrandmember randomkey scan sscan hscan zscan dump".split()  # noqa: SIM905
+)
+# The specifications of these commands' keys do not say what becomes of the expiry time.
+_SETTING_EXPIRY: Final = frozenset(
+    """expire pexpire expireat pexpireat persist getex getset set setex psetex msetex increx restore
+    rename renamenx copy move swapdb""".split()  # noqa: SIM905
 )
 
 
@@ -82,16 +92,50 @@ class ReferenceModel:
     def execute(self, command: ClientCommand) -> Reply:
         """Execute a command, and return its reply.
 
-        Fail the test if the command changes data although it returns an error, or changes a key
-        that it does not declare. `usual_constants` undoes the test's tiny thresholds meanwhile.
+        Fail the test if the command changes data although it returns an error, changes a key that
+        it does not declare, or mishandles an expiry time. `usual_constants` undoes the test's tiny
+        thresholds meanwhile.
         """
         before = self.contents
         with usual_constants():
+            if command.is_read:
+                return execute_alone(self._machine, command, self.now_ms)
+            values_without_expiry = self._try_without_expiry(command)
             reply = execute_alone(self._machine, command, self.now_ms)
-            if not command.is_read:
-                self._refresh_contents()
+            self._refresh_contents()
         _check_changes(command, reply, before, self.contents)
+        _check_expiry_times(command, before, self.contents)
+        for key, expected in values_without_expiry.items():
+            if (actual := self.contents.get(key, ())[:1]) != expected:
+                explanation = f"{command} leaves {actual} in {key}, but without expiry {expected}"
+                raise PropertyViolated(EXPIRY_IS_INVISIBLE, explanation)
         return reply
+
+    def _try_without_expiry(self, command: ClientCommand) -> Contents:
+        """Return what a write would leave in its expiring keys if they had no expiry time.
+
+        Each content holds only the value, or nothing for a deleted key.
+        """
+        expiring = [
+            (db_index, name)
+            for (db_index, name), content in self.contents.items()
+            if content[1] is not None and db_index == command.db_index and name in command.request
+        ]
+        if not expiring or "expire" in command.definition.name or has_script(command.request):
+            return {}
+        fork = self._machine.fork()
+        for request in (*((b"PERSIST", name) for _, name in expiring), command.request):
+            fork.apply(in_database(command.db_index, request), self.now_ms)
+        contents = read_checked_contents(fork, self.now_ms)
+        return {key: contents.get(key, ())[:1] for key in expiring}
+
+    def configure(self, request: Request) -> None:
+        """Apply a control command that changes the replicated settings."""
+        self._machine.apply(request, self.now_ms)
+
+    def may_evict(self, key: Key) -> bool:
+        """Return whether the settings allow the eviction of a key."""
+        return is_evictable(self._machine, *key)
 
     def check(self, command: ClientCommand, actual: Reply, *, is_from_lua: bool = False) -> None:
         """Execute a command, and fail unless its reply matches `actual`, from the tested machine.
@@ -177,6 +221,25 @@ def _check_changes(command: ClientCommand, reply: Reply, before: Contents, after
     writable = [key for key, access in declared or () if not access.startswith("RO")]
     if declared and any(key not in writable for _, key in changed):
         raise PropertyViolated(WRITES_DECLARED_KEYS, f"{command} changes {changed}")
+
+
+def _check_expiry_times(command: ClientCommand, before: Contents, after: Contents) -> None:
+    """Fail if a write lost the expiry time of a key that it updated, or kept that of an old value.
+
+    The access flag `OW` of a key's specification says that the command overwrites the key. As in
+    Redis, the destination of SINTERSTORE lacks that flag.
+    """
+    if command.definition.name in _SETTING_EXPIRY or has_script(command.request):
+        return
+    declared = keys_with_access(command.definition, command.request) or ()
+    for key in changed_keys(before, after):
+        if key in before and key in after:
+            is_replaced = command.definition.name == "sinterstore" or any(
+                name == key[1] and "OW" in access for name, access in declared
+            )
+            if after[key][1] != (None if is_replaced else before[key][1]):
+                explanation = f"{command} changes {key} from {before[key]} to {after[key]}"
+                raise PropertyViolated(EXPIRY_IS_KEPT, explanation)
 
 
 def changed_keys(before: Contents, after: Contents) -> Sequence[Key]:

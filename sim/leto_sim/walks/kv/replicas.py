@@ -13,14 +13,16 @@ from leto.control_commands import level_command
 from leto.kv import DirtyKeys, KeyValueMachine
 from leto.kv.lua import Sandbox
 from leto.kv.script_effects import has_script
+from leto.kv.storage.meter import Headroom
 from leto.levels import COMMAND_LEVEL
-from leto.resp import RESP3, Reply, Request, encode_reply
+from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply
 from leto.steps import run_steps, run_to_end
 from leto_sim.checkers.state_machine import DETERMINISM, SAME_CONTENT
 from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.world.result import PropertyViolated
 
 ENTRY_BYTES_MAX = 1 << 24
+_PLENTY = Headroom()
 
 
 @attrs.frozen
@@ -80,16 +82,24 @@ class Replicas:
         self.commit([level_command(COMMAND_LEVEL)], now_ms)
 
     def commit(
-        self, requests: Sequence[Request], now_ms: int, bytes_max: int = ENTRY_BYTES_MAX
+        self,
+        requests: Sequence[Request],
+        now_ms: int,
+        bytes_max: int = ENTRY_BYTES_MAX,
+        growth_error: ErrorReply | None = None,
+        headroom: Headroom = _PLENTY,
     ) -> Sequence[Reply]:
         """Apply the requests as one log entry on both replicas, and return the leader's replies.
 
         Scripts run only at the leader, beforehand, and are replaced in the entry by the writes that
         they made. `bytes_max` limits the size of those writes. `now_ms` is the entry's timestamp.
+        With `growth_error`, memory or a disk is full. The leader also replaces the requests that
+        need more memory than `headroom` with their rejections.
         """
-        if any(map(has_script, requests)):
+        if headroom != _PLENTY or any(map(has_script, requests)):
+            self.leader.machine.memory_headroom = lambda: headroom
             effects = self.leader.machine.prepare(now_ms, bytes_max)
-            requests = run_steps(effects.rewrite_requests(requests))
+            requests = run_steps(effects.rewrite_requests(requests, growth_error))
         replies = self.leader.apply(len(self._log) + 1, now_ms, requests)
         self._log.append(_Entry(now_ms, requests, _encoded(replies)))
         self._replay_from(len(self._log))
@@ -102,18 +112,29 @@ class Replicas:
         """Start a snapshot, or read more of it. When it is complete, the follower restores it.
 
         A call reads nothing, one chunk or all remaining chunks, at random, so that writes happen in
-        between. The follower restores the content in chunks of a random size, and applies the later
-        log entries again. Then it must equal the leader.
+        between.
         """
         if self._snapshot is None:
-            source = rng.choice((self.leader, self._follower)).machine
-            self._snapshot = len(self._log), [], source.snapshot(rng.choice((1, 100, 1 << 16)))
+            self._snapshot = self._start_snapshot(rng)
             if rng.randrange(2):
                 return
-        index, chunks, unread_chunks = self._snapshot
+        _, chunks, unread_chunks = self._snapshot
         if not rng.randrange(3) and (chunk := next(unread_chunks, None)) is not None:
             chunks.append(chunk)
-            return
+        else:
+            self.finish_snapshot(rng)
+
+    def _start_snapshot(self, rng: Random) -> tuple[int, list[bytes], Iterator[bytes]]:
+        source = rng.choice((self.leader, self._follower)).machine
+        return len(self._log), [], source.snapshot(rng.choice((1, 100, 1 << 16)))
+
+    def finish_snapshot(self, rng: Random) -> None:
+        """Let the follower restore the snapshot that is being written, or else a new one.
+
+        It gets the content in chunks of a random size, and applies the later log entries again.
+        Then it must equal the leader.
+        """
+        index, chunks, unread_chunks = self._snapshot or self._start_snapshot(rng)
         content, self._snapshot = b"".join((*chunks, *unread_chunks)), None
         machine, chunk_bytes = self._follower.machine, rng.choice((7, 100, 1 << 20))
         if not rng.randrange(8):  # a restore that is abandoned for another snapshot

@@ -9,7 +9,10 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
+from leto.control_commands import control_command
 from leto.kv import WATCH, Kind, in_database
+from leto.kv.requests.envelope import CHANGE_SETTINGS, EVICT
+from leto.kv.requests.transactions import watch_token_of
 from leto.resp import ErrorReply, Reply, Request
 from leto.sessions import SESSION_TTL_MS
 from leto.steps import Incremental, run_steps, run_to_end
@@ -33,8 +36,11 @@ from leto_sim.walks.kv.reference import (
 )
 from leto_sim.walks.kv.replay import replay_any_transcript
 from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, Replicas
+from leto_sim.walks.kv.restrictions import GUEST, FreeSpace, Guest, ScriptAdmission
+from leto_sim.walks.kv.stored_code import StoredCode
 from leto_sim.walks.limits import usual_constants
 from leto_sim.walks.scenario import WalkScenario
+from leto_sim.walks.server.eviction import draw_eviction_settings
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
@@ -43,7 +49,9 @@ WAKES_WAITERS: Final = "a client that waits for a key is woken when data arrives
 SCAN_IS_COMPLETE: Final = "a scan returns every element that was there throughout"
 _START_MS: Final = 1_800_000_000_000
 _AWAITED_TYPES: Final = ("list", "zset", "stream")
+_EVICTION_PATTERNS: Final = ("*", "*", "*1", "s*")  # of the keys that may be evicted
 _SPARE_KEY: Final = b"spare"
+_PLENTY_OF_SPACE: Final = FreeSpace()
 
 
 class KeyValueWalk(Walk):
@@ -93,18 +101,23 @@ class KeyValueWalk(Walk):
         )
         self._session: ClientSession | None = None
         self._has_library = False
+        self._stored_code = StoredCode(lambda: self._model.now_ms)
+        self._guest: Guest | None = None  # scripts use it once its rules have been changed
+        self._space = _PLENTY_OF_SPACE
+        self._victim_tokens: dict[Key, bytes] = {}  # chosen for eviction, with their WATCH tokens
         self._pending_read_checks: list[
             Callable[[], None]
         ] = []  # each finishes a read, and checks it
         self._scans: dict[Key, tuple[bytes, list[bytes]]] = {}  # the cursor, and what is missing
 
     def finish(self) -> None:
-        """Send the rest of the transcript, finish the pending reads, and compare the replicas."""
+        """Send the rest of the transcript, finish the pending reads, and restore a snapshot."""
         rng = Random(self.scenario.seed)
         while self._commands.recorded:
             self.send(rng)
         self.finish_reads(rng)
         self._replicas.compare()
+        self._replicas.finish_snapshot(rng)
 
     # --- Commands ---
 
@@ -117,7 +130,7 @@ class KeyValueWalk(Walk):
         """
         command = self._draw_command(rng)
         if not command.is_read:
-            self._commit_and_check([calls.single_call(self._model, command)])
+            self._send_entry([calls.single_call(self._model, command)])
             return
         request = in_database(command.db_index, command.request)
         reply_or_steps = self._replicas.leader.machine.begin_read(request, self._model.now_ms)
@@ -137,8 +150,9 @@ class KeyValueWalk(Walk):
 
         A script must see the writes that precede it in the same entry.
         """
-        self._commit_and_check(
-            [call for _ in range(rng.randint(1, 2)) for call in self._draw_calls(rng)]
+        guest = rng.choice((None, self._guest, self._guest))
+        self._send_entry(
+            [call for _ in range(rng.randint(1, 2)) for call in self._draw_calls(rng, guest)]
         )
 
     @action(share=0.2, weight=2)
@@ -149,7 +163,7 @@ class KeyValueWalk(Walk):
         """
         if not self._commands.recorded:
             drawn = [call for _ in range(2) for call in self._draw_calls(rng, may_fail=True)]
-            self._commit_and_check(drawn, rng.randrange(400))
+            self._send_entry(drawn, rng.randrange(400))
 
     @action(share=0.4, weight=3)
     def transaction(self, rng: Random) -> None:
@@ -159,8 +173,8 @@ class KeyValueWalk(Walk):
             for _ in range(rng.randint(1, 3))
         ]
         if not rng.randrange(4):
-            queued += self._draw_calls(rng)
-        self._commit_and_check([calls.transaction_call(queued)])
+            queued += self._draw_calls(rng, rng.choice((None, self._guest)))
+        self._send_entry([calls.transaction_call(queued)])
 
     @action(share=0.4, weight=4)
     def use_session(self, rng: Random) -> None:
@@ -169,21 +183,59 @@ class KeyValueWalk(Walk):
         A session deduplicates writes, so a repeated one must get its original reply. Register a new
         session if there is none, or if it has expired. Reads are sent outside the session.
         """
+        if self._guest is not None and not self._guest.exists:
+            return  # a server disconnects the clients of a deleted user
         session, now_ms = self._session, self._model.now_ms
         if session is None or now_ms - session.active_ms > SESSION_TTL_MS:
-            [session_id] = self._replicas.commit([(b"SESSION", b"REGISTER")], now_ms)
-            assert isinstance(session_id, int), session_id
-            session = self._session = ClientSession(session_id, now_ms)
+            session = self._session = self._register_session()
         if rng.randrange(2) and (repetition := session.draw_retry(rng)):
             self.journal.log_event(f"repeat {repetition.request[:5]}")
-            session.active_ms = now_ms
-            self._commit_and_check([repetition])
+            self._send_in_session(session, repetition)
             return
-        drawn = self._draw_calls(rng) if rng.randrange(2) else [self._draw_call(rng)]
-        for call in drawn:
-            is_write = ClientCommand(0, call.request).definition.kind is Kind.WRITE
-            session.active_ms = now_ms if is_write else session.active_ms
-            self._commit_and_check([session.wrap_call(call) if is_write else call])
+        guest = None if session.user is None else self._guest
+        for call in self._draw_calls(rng, guest) if rng.randrange(2) else [self._draw_call(rng)]:
+            if ClientCommand(0, call.request).definition.kind is Kind.WRITE:
+                self._send_in_session(session, session.wrap_call(call))
+            else:
+                self._send_entry([call])
+
+    def _register_session(self) -> ClientSession:
+        """Open a session, which belongs to the guest if there is one."""
+        now_ms, user = self._model.now_ms, None if self._guest is None else GUEST
+        registration = Call(0, (b"SESSION", b"REGISTER"), _expect_success, user)
+        [session_id] = self._replicas.commit([registration.logged_request], now_ms)
+        assert isinstance(session_id, int), session_id
+        return ClientSession(session_id, now_ms, user)
+
+    def _send_in_session(self, session: ClientSession, call: Call) -> None:
+        """Send a SESSION PERFORM. It keeps the session alive, unless it is rejected."""
+        [reply] = self._send_entry([call])
+        if not self._space.explains(reply):
+            session.active_ms = self._model.now_ms
+
+    @action(share=0.2, weight=4)
+    def use_stored_code(self, rng: Random) -> None:
+        """Store, run or remove a few scripts and libraries, sometimes in a transaction."""
+        entry = [self._stored_code.draw_call(rng) for _ in range(rng.randint(1, 3))]
+        self.journal.log_event(f"{[call.request for call in entry]!r:.300}")
+        self._commit_and_check(entry if rng.randrange(3) else [calls.transaction_call(entry)])
+
+    @action(share=0.4, weight=2)
+    def shrink_key(self, rng: Random) -> None:
+        """Delete any key, or some of its elements, which random arguments would seldom hit.
+
+        Do nothing while a recorded transcript is being sent.
+        """
+        if not self._model.contents or self._commands.recorded:
+            return
+        db_index, name = key = rng.choice(list(self._model.contents))
+        type_name = self._model.contents[key][3]
+        request: Request = (b"DEL", name)
+        if type_name in _REMOVALS and rng.randrange(3) and (elements := self._elements_of(key)):
+            removed = rng.sample(elements, rng.randint(1, len(elements)))
+            request = (_REMOVALS[type_name], name, *removed)
+        self.journal.log_event(str(command := ClientCommand(db_index, request)))
+        self._commit_and_check([calls.single_call(self._model, command)])
 
     @action(share=0.5, weight=2)
     def set_expiry(self, rng: Random) -> None:
@@ -217,11 +269,14 @@ class KeyValueWalk(Walk):
         """Draw the next command, and return a call that sends it by itself."""
         return calls.single_call(self._model, self._draw_command(rng))
 
-    def _draw_calls(self, rng: Random, *, may_fail: bool = False) -> Sequence[Call]:
+    def _draw_calls(
+        self, rng: Random, guest: Guest | None = None, *, may_fail: bool = False
+    ) -> Sequence[Call]:
         """Draw a few commands, and put them into one script if scripts may call them.
 
         Otherwise, and sometimes anyway, return one call per command. The script is sometimes a
-        Redis function. With `may_fail`, the check allows it to be rejected as too large.
+        Redis function, and runs as `guest` if that is given. With `may_fail`, the check allows it
+        to be rejected as too large.
         """
         commands = [self._draw_command(rng) for _ in range(rng.randint(1, 4))]
         if not rng.randrange(5) or not all(map(calls.is_scriptable, commands)):
@@ -230,10 +285,71 @@ class KeyValueWalk(Walk):
         if is_function and not self._has_library:
             self._has_library = True
             self._replicas.commit([calls.LOAD_LIBRARY], self._model.now_ms)
-        self.journal.log_event(f"the last {len(commands)} commands are one script")
+        sender = "" if guest is None else " of the guest"
+        self.journal.log_event(f"the last {len(commands)} commands are one script{sender}")
+        admission = ScriptAdmission(self._space.growth_error)
+        restrictions = (admission,) if guest is None else (guest, admission)
         return [
-            calls.script_call(self._model, commands, is_function=is_function, may_fail=may_fail)
+            calls.script_call(
+                self._model, commands, restrictions, is_function=is_function, may_fail=may_fail
+            )
         ]
+
+    # --- Users, memory and eviction. These wait for the end of a recorded transcript. ---
+
+    @action(share=0.35, weight=3)
+    def change_user(self, rng: Random) -> None:
+        """Change the ACL rules of the user `guest`, or delete that user."""
+        if not self._commands.recorded:
+            self._guest = self._guest or Guest()
+            request = self._guest.draw_change(rng)
+            self.journal.log_event(f"{request}")
+            self._commit_and_check([Call(0, request, _expect_success)])
+
+    @action(share=0.3, weight=2)
+    def change_free_space(self, rng: Random) -> None:
+        """Fill the leader's memory or disk, leave it only a little memory, or free both."""
+        if not self._commands.recorded:
+            self._space = FreeSpace.draw(rng)
+            self.journal.log_event(f"the leader has {self._space}")
+
+    @action(share=0.25, weight=4)
+    def evict(self, rng: Random) -> None:
+        """Change the settings of eviction, choose a victim, or evict those that were chosen."""
+        if self._commands.recorded or not self._model.contents:
+            return
+        if not rng.randrange(3):
+            request = control_command(
+                CHANGE_SETTINGS, *draw_eviction_settings(rng, _EVICTION_PATTERNS)
+            )
+            self.journal.log_event(f"{request}")
+            self._model.configure(request)
+            self._commit_and_check([Call(0, request, _expect_success)])
+        if self._victim_tokens and rng.randrange(2):
+            # Later scripts of the entry run before it is applied, but must not see the victims.
+            evictions = [self._eviction_call(*victim) for victim in self._victim_tokens.items()]
+            self._victim_tokens = {}
+            self._send_entry([*evictions, *self._draw_calls(rng)])
+        else:
+            key = rng.choice(list(self._model.contents))
+            self.journal.log_event(f"{key} is chosen for eviction")
+            self._victim_tokens[key] = self._watch_token_of(key)
+
+    def _eviction_call(self, key: Key, token: bytes) -> Call:
+        """Build an EVICT, which must delete the key exactly if that is unchanged and evictable."""
+        db_index, name = key
+        self.journal.log_event(f"{key} is evicted if that is allowed")
+        is_evicted = self._model.may_evict(key) and token == self._watch_token_of(key)
+
+        def check(reply: Reply) -> None:
+            _expect_success(reply)
+            if is_evicted:
+                self._model.execute(ClientCommand(db_index, (b"DEL", name)))
+
+        return Call(0, control_command(EVICT, b"%d" % db_index, name, token), check)
+
+    def _watch_token_of(self, key: Key) -> bytes:
+        return watch_token_of(self._replicas.leader.machine.keyspace(key[0]), key[1])
 
     # --- What the reference model never sees ---
 
@@ -305,11 +421,15 @@ class KeyValueWalk(Walk):
             raise PropertyViolated(SCAN_IS_COMPLETE, f"{command!r} of {name!r} misses {missing}")
 
     def _elements_of(self, key: Key) -> list[bytes]:
-        """Return the elements that a scan of the key must return; empty if it cannot be scanned.
+        """Return the members, fields or entry ids of a key; empty if it is a string or a list.
 
         Item 3 of a key's content is the name of its type.
         """
         content = self._model.contents.get(key)
+        if content is not None and content[3] == "stream":
+            entries = self._model.execute(ClientCommand(key[0], (b"XRANGE", key[1], b"-", b"+")))
+            assert isinstance(entries, tuple), entries
+            return [strings_in(entry)[0] for entry in entries]
         if content is None or content[3] not in _SCANS:
             return []
         name, *options = _SCANS[str(content[3])][1]
@@ -342,13 +462,20 @@ class KeyValueWalk(Walk):
         machine = self._replicas.leader.machine
         return machine.read(in_database(db_index, request), machine.unix_ms)
 
+    def _send_entry(
+        self, entry: Sequence[Call], bytes_max: int = ENTRY_BYTES_MAX
+    ) -> Sequence[Reply]:
+        """Commit and check calls of clients, which the leader may reject for a lack of space."""
+        return self._commit_and_check(entry, bytes_max, self._space)
+
     def _commit_and_check(
         self,
         entry: Sequence[Call],
         bytes_max: int = ENTRY_BYTES_MAX,
+        space: FreeSpace = _PLENTY_OF_SPACE,
         before: Contents | None = None,
-    ) -> None:
-        """Apply calls as one log entry, and check replies, data and change notifications.
+    ) -> Sequence[Reply]:
+        """Apply calls as one log entry, check data and change notifications, and return replies.
 
         Beforehand, act as if clients watched every key and were blocked on it. Afterwards the data
         must equal that of the reference model, and each change must have been
@@ -357,6 +484,7 @@ class KeyValueWalk(Walk):
         Args:
             entry: The requests of the entry, each with the check of its reply.
             bytes_max: The limit on the size of the writes of its scripts.
+            space: The leader's free space. A call that is rejected for it must have no effect.
             before: The data against which changes are detected; by default the current data.
         """
         model, leader = self._model, self._replicas.leader
@@ -370,11 +498,13 @@ class KeyValueWalk(Walk):
             leader.machine.add_blocking_key(*key)
         leader.machine.pop_ready_keys()
         leader.dirty_keys.clear()
+        requests = [call.logged_request for call in entry]
         replies = self._replicas.commit(
-            [call.logged_request for call in entry], model.now_ms, bytes_max
+            requests, model.now_ms, bytes_max, space.growth_error, space.headroom
         )
         for call, reply in zip(entry, replies, strict=True):
-            call.check(reply)
+            if not space.explains(reply):
+                call.check(reply)
         actual = read_checked_contents(leader.machine, model.now_ms)
         for key in changed_keys(model.contents, actual):
             explanation = f"{key} holds {actual.get(key)}, not {model.contents.get(key)}"
@@ -385,6 +515,7 @@ class KeyValueWalk(Walk):
             self._check_reported(
                 key, before.get(key), watch_tokens.get(key), is_unnoticed=is_unnoticed
             )
+        return replies
 
     def _check_reported(
         self, key: Key, old: tuple[object, ...] | None, token: Reply, *, is_unnoticed: bool
@@ -423,9 +554,16 @@ _SCANS: Final[dict[object, tuple[bytes, Request]]] = {
     "set": (b"SSCAN", (b"SMEMBERS",)),
     "zset": (b"ZSCAN", (b"ZRANGE", b"0", b"-1")),
 }
+# For each type: the command that removes elements by name.
+_REMOVALS: Final[dict[object, bytes]] = {
+    "hash": b"HDEL",
+    "set": b"SREM",
+    "zset": b"ZREM",
+    "stream": b"XDEL",
+}
 
 
 def _expect_success(reply: Reply) -> None:
-    """Fail the test if a command that moves a key has returned an error."""
+    """Fail the test if a request that cannot fail has returned an error."""
     if isinstance(reply, ErrorReply):
-        raise PropertyViolated(MATCHES_REFERENCE, f"a key cannot be moved: {reply}")
+        raise PropertyViolated(MATCHES_REFERENCE, f"a valid request returns {reply}")

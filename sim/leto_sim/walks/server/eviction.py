@@ -1,5 +1,6 @@
 """The random settings for eviction, and the rules for the keys that an EVICT command deletes."""
 
+from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from random import Random
 from typing import Final
@@ -27,10 +28,17 @@ _LIMITS_BYTES: Final = (100, 300, 600, 1_500)  # a key takes at least 150
 
 def draw_eviction_command(rng: Random) -> str:
     """Return a CONFIG SET that gives eviction a random policy, scope and memory limit."""
+    limit_bytes = rng.choice(_LIMITS_BYTES)
+    settings = b" ".join(draw_eviction_settings(rng, _PATTERNS)).decode()
+    return f"CONFIG SET maxmemory {limit_bytes} {settings}"
+
+
+def draw_eviction_settings(rng: Random, patterns: Sequence[str]) -> Request:
+    """Return the names and values of a random policy, one of `patterns`, and random databases."""
     return (
-        f"CONFIG SET maxmemory {rng.choice(_LIMITS_BYTES)} maxmemory-policy {rng.choice(_POLICIES)}"
-        f" maxmemory-eviction-keys {rng.choice(_PATTERNS)}"
-        f" maxmemory-eviction-dbs {rng.choice(_DATABASES)}"
+        *(b"maxmemory-policy", rng.choice(_POLICIES).encode()),
+        *(b"maxmemory-eviction-keys", rng.choice(patterns).encode()),
+        *(b"maxmemory-eviction-dbs", rng.choice(_DATABASES).encode()),
     )
 
 
@@ -53,7 +61,7 @@ def apply_and_check_eviction(
     db_index, tokens = int(request[3]), dict(zip(request[4::2], request[5::2], strict=True))
     keyspace = machine.keyspace(db_index)
     existing = [key for key in tokens if keyspace.get(key) is not None]
-    protected = [key for key in existing if not _is_evictable(machine, db_index, key)]
+    protected = [key for key in existing if not is_evictable(machine, db_index, key)]
     changed = [key for key in existing if watch_token_of(keyspace, key) != tokens[key]]
     machine.apply(request, timestamp_ms)
     evicted = tuple(key for key in existing if keyspace.get(key) is None)
@@ -66,7 +74,7 @@ def apply_and_check_eviction(
     return evicted
 
 
-def _is_evictable(machine: KeyValueMachine, db_index: int, key: bytes) -> bool:
+def is_evictable(machine: KeyValueMachine, db_index: int, key: bytes) -> bool:
     """Return whether the command level, the settings and the shard map let a key be evicted."""
     settings = machine.settings
     policy = settings.get(b"maxmemory-policy", b"noeviction")

@@ -1,0 +1,97 @@
+"""A model of the script cache and of the function libraries, in plain dictionaries.
+
+Each script and each function returns a constant, which shows which code has run.
+"""
+
+from collections.abc import Callable
+from hashlib import sha1
+from random import Random
+from typing import Final
+
+from leto.resp import OK, ErrorReply, Reply, Request
+from leto_sim.walks.kv.calls import Call
+from leto_sim.world.result import PropertyViolated
+
+STORED_CODE_STAYS: Final = "scripts and functions stay until they are removed or replaced"
+_EVAL_CACHED_MS_MIN: Final = 1_800_000  # EVAL caches a script for at least this long after a use
+_FOREVER_MS: Final = 1 << 62
+_SCRIPT_RESULTS: Final = (1, 2)
+_LIBRARY_NAMES: Final = (b"one", b"two")
+_FUNCTION_NAMES: Final = (b"first", b"second")
+_LIBRARY: Final = b"#!lua name=%b\nredis.register_function('%b', function() return %d end)"
+
+
+class StoredCode:
+    """The scripts and libraries that the machine must have, and a source of calls that use them.
+
+    The model changes when a reply is checked, so several calls may share one log entry.
+    """
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self._cached_until_ms: dict[int, int] = {}  # by the script's result; it may stay longer
+        self._libraries: dict[bytes, tuple[bytes, int]] = {}  # the function's name and result
+
+    def draw_call(self, rng: Random) -> Call:
+        """Return a call that stores, runs or removes a script or a library."""
+        result = rng.choice(_SCRIPT_RESULTS)
+        source = b"return %d" % result
+        digest = sha1(source, usedforsecurity=False).hexdigest().encode()
+        library, function = rng.choice(_LIBRARY_NAMES), rng.choice(_FUNCTION_NAMES)
+        code = _LIBRARY % (library, function, result)
+        # For each request: its weight, and a function that says whether its reply is right.
+        choices: dict[Request, tuple[int, Callable[[Reply], bool]]] = {
+            (b"EVAL", source, b"0"): (2, lambda reply: self._on_run(result, reply)),
+            (b"EVALSHA", digest, b"0"): (6, lambda reply: self._on_evalsha(result, reply)),
+            (b"SCRIPT", b"LOAD", source): (2, lambda reply: self._on_load(result, digest, reply)),
+            (b"SCRIPT", b"FLUSH"): (1, self._on_script_flush),
+            (b"FUNCTION", b"LOAD", b"REPLACE", code): (
+                3,
+                lambda reply: self._on_library_load(library, (function, result), reply),
+            ),
+            (b"FUNCTION", b"DELETE", library): (1, lambda reply: self._on_delete(library, reply)),
+            (b"FCALL", function, b"0"): (6, lambda reply: self._on_fcall(function, reply)),
+        }
+        [request] = rng.choices([*choices], [weight for weight, _ in choices.values()])
+
+        def check(reply: Reply) -> None:
+            state = f"scripts {self._cached_until_ms} and libraries {self._libraries}"
+            if not choices[request][1](reply):
+                explanation = f"{request} returns {reply!r} at {self._now_ms()}, with {state}"
+                raise PropertyViolated(STORED_CODE_STAYS, explanation)
+
+        return Call(0, request, check)
+
+    # Each of these updates the model, and returns whether the reply is right.
+
+    def _on_run(self, result: int, reply: Reply) -> bool:
+        until_ms = self._now_ms() + _EVAL_CACHED_MS_MIN
+        self._cached_until_ms[result] = max(until_ms, self._cached_until_ms.get(result, 0))
+        return reply == result
+
+    def _on_evalsha(self, result: int, reply: Reply) -> bool:
+        if isinstance(reply, ErrorReply) and reply.message.startswith("NOSCRIPT"):
+            return self._cached_until_ms.pop(result, 0) < self._now_ms()
+        return result in self._cached_until_ms and self._on_run(result, reply)
+
+    def _on_load(self, result: int, digest: bytes, reply: Reply) -> bool:
+        self._cached_until_ms[result] = _FOREVER_MS
+        return reply == digest
+
+    def _on_script_flush(self, reply: Reply) -> bool:
+        self._cached_until_ms.clear()
+        return reply == OK
+
+    def _on_library_load(self, library: bytes, content: tuple[bytes, int], reply: Reply) -> bool:
+        others = [stored for name, stored in self._libraries.items() if name != library]
+        if content[0] in dict(others):  # the name of a function must be unique
+            return isinstance(reply, ErrorReply)
+        self._libraries[library] = content
+        return reply == library
+
+    def _on_delete(self, library: bytes, reply: Reply) -> bool:
+        return (reply == OK) == (self._libraries.pop(library, None) is not None)
+
+    def _on_fcall(self, function: bytes, reply: Reply) -> bool:
+        result = dict(self._libraries.values()).get(function)
+        return isinstance(reply, ErrorReply) if result is None else reply == result
