@@ -107,6 +107,7 @@ class ServerMachine:
 
     @property
     def is_leader(self) -> bool:
+        """True if the server is running, and its Raft node considers itself the leader."""
         return bool(
             self.incarnation
             and self.incarnation.has_started
@@ -130,6 +131,7 @@ class ServerMachine:
 
     @property
     def disk_queue(self) -> DiskQueue | None:
+        """The queue of the running server's disk jobs, or None if the server is down."""
         return None if self.process is None else self.process.disk_queue
 
     @property
@@ -142,6 +144,7 @@ class ServerMachine:
 
     @property
     def node_id(self) -> NodeId | None:
+        """The Raft node id that is stored on the machine's disk, or None if there is none."""
         return self.disk.node_id
 
 
@@ -228,6 +231,7 @@ class ServerCluster:
         clients = {process.sockets.host: name for name, process in self.clients.items()}
 
         def name_at(host: str) -> str:
+            """Return the name of the node or client with this IP address, or else the address."""
             return self._name_by_host.get(host) or clients.get(host, host)
 
         self.network.on_cut = lambda links: recording.on_links_cut(
@@ -239,13 +243,16 @@ class ServerCluster:
 
     @property
     def runs_user_machine(self) -> bool:
+        """True if the servers replicate a user's state machine instead of the key-value store."""
         return self._system is not None or self._new_object is not None
 
     @property
     def leader(self) -> ServerIncarnation | None:
+        """The active leader with the highest term, or None."""
         return leader_among(self.machines)
 
     def has_shard(self, cluster_id: int) -> bool:
+        """Return whether `cluster_id` belongs to this cluster, which has only one shard."""
         return cluster_id == self.cluster_id
 
     def is_leader_at(self, client_address: str) -> bool:
@@ -271,10 +278,14 @@ class ServerCluster:
         A reading is the state machine's latest log timestamp plus its clock correction.
         """
         incarnations = [
-            machine.incarnation for machine in self.machines if machine.incarnation is not None
+            host_machine.incarnation
+            for host_machine in self.machines
+            if host_machine.incarnation is not None
         ]
-        machines = [incarnation.server.status.machine for incarnation in incarnations]
-        return [machine.stamp_ms + machine.correction_ms for machine in machines]
+        state_machines = [incarnation.server.status.machine for incarnation in incarnations]
+        return [
+            host_machine.stamp_ms + host_machine.correction_ms for host_machine in state_machines
+        ]
 
     def latest_time_ms(self) -> int:
         """Return the highest reading of the replicated clock at any running node."""
@@ -298,17 +309,21 @@ class ServerCluster:
         return committed == leader.status.configuration and voters == expected_voters
 
     def name_of(self, node_id: NodeId) -> str:
+        """Return the name of the machine that has this node id, or else the id as text."""
         names = (machine.name for machine in self._by_name.values() if machine.node_id == node_id)
         return next(names, str(node_id))
 
     def machine_at(self, host: str) -> ServerMachine | None:
+        """Return the current or former machine with this IP address, or None."""
         return self._by_name.get(self._name_by_host.get(host, ""))
 
     def machine_of(self, incarnation: ServerIncarnation) -> ServerMachine:
+        """Return the machine on which a server runs or has run."""
         return self._by_name[incarnation.name]
 
     @property
     def incarnation_count(self) -> int:
+        """The number of server starts on all current and former machines."""
         return sum(machine.incarnation_count for machine in self._by_name.values())
 
     def add_machine(self, join: str) -> ServerMachine:
@@ -316,8 +331,8 @@ class ServerCluster:
         machine = self._new_machine(join)
         if self.scenario.joins_all:  # all machines share one settings file; add the new address
             join = f"{self.machines[0].join},{machine.client_address}"
-            for other in self.machines:
-                other.join = join
+            for any_machine in self.machines:
+                any_machine.join = join
         self.start(machine)
         return machine
 
@@ -496,6 +511,7 @@ class ServerCluster:
         return client
 
     def state_labels(self) -> StateLabels:
+        """Return each machine's name with a short label of its state, for traces."""
         return tuple((machine.name, machine.state_label) for machine in self.machines)
 
     def _new_machine(self, join: str | None) -> ServerMachine:
@@ -514,6 +530,7 @@ class ServerCluster:
     def _new_incarnation(
         self, machine: ServerMachine, user_machine: UserMachine | None
     ) -> ServerIncarnation:
+        """Create the observer for a new run of the machine's server."""
         return ServerIncarnation(self, machine, user_machine)
 
     def _settings(self, machine: ServerMachine) -> Settings:
@@ -551,10 +568,12 @@ class ServerCluster:
         clock: HostClock,
         observer: ProcessObserver,
     ) -> Process:
+        """Create a simulated process that runs `program` on `host`, with its own random numbers."""
         rng = stream(self.scenario.seed, "process", name)
         return Process(name, host, program, clock, self.scheduler, self.network, observer, rng)
 
     def on_server_stopped(self, machine: ServerMachine, stop: Stop) -> None:
+        """Detach a server that has exited from its machine, and notify `on_stop`."""
         self._end_incarnation(machine)
         self.on_stop(machine, stop)
 
@@ -578,8 +597,10 @@ def leader_among(machines: Sequence[ServerMachine]) -> ServerIncarnation | None:
 
 
 def _host(number: int) -> str:
+    """Return the IP address of the machine with this number, counting from 1."""
     return f"10.0.0.{number}"
 
 
 def _address(number: int) -> str:
+    """Return the client address of the machine with this number, counting from 1."""
     return f"{_host(number)}:{CLIENT_PORT}"

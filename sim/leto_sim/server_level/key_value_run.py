@@ -118,9 +118,9 @@ class KeyValueRun(ServerLevelRun):
 
     # --- Services for the applications ---
 
-    def has_pending(self, name: str, request: Request) -> bool:
+    def has_pending(self, node_name: str, request: Request) -> bool:
         """Return whether the named node has received `request` and not yet answered it."""
-        incarnation = self.nemesis.machine(name).incarnation
+        incarnation = self.nemesis.machine(node_name).incarnation
         return incarnation is not None and incarnation.connection_checker.has_pending(request)
 
     def start_client(self, name: str, node: str, source: RequestSupplier) -> None:
@@ -166,6 +166,7 @@ class KeyValueRun(ServerLevelRun):
             self.cluster.reply_checker.writes_banned_after_index = None
 
     def _set_clients_paused(self, *, paused: bool) -> None:
+        """Stop or resume the sending of requests by all Redis clients."""
         for client in self._redis_clients.values():
             client.is_paused = paused
 
@@ -233,7 +234,7 @@ class KeyValueRun(ServerLevelRun):
         leader = self.nemesis.resolve_victim(LEADER)
         return rng.choice([name for name in self.node_names if name != leader] or self.node_names)
 
-    def _try_cut_off(self, name: str) -> bool:
+    def _try_cut_off(self, follower_name: str) -> bool:
         """Cut a follower off from the leader if a quorum remains; return whether it was cut."""
         leader, running_machines = (
             self.nemesis.resolve_victim(LEADER),
@@ -243,12 +244,12 @@ class KeyValueRun(ServerLevelRun):
             self.cluster.is_fully_formed
             and len(running_machines) == len(self.node_names) >= NODES_TO_OUTVOTE_ONE
         )
-        if leader is None or leader == name or not can_spare_node:
+        if leader is None or leader == follower_name or not can_spare_node:
             return False
-        self.nemesis.cut(leader, name)
+        self.nemesis.cut(leader, follower_name)
         return True
 
-    def _check_rejoin_when_idle(self, name: str) -> None:
+    def _check_rejoin_when_idle(self, node_name: str) -> None:
         """Check that a node recovers its state without the help of any later log entry.
 
         First partition the node while workers block on it, and change an ACL user more often than
@@ -256,43 +257,45 @@ class KeyValueRun(ServerLevelRun):
         workers and know the user. Then restart it in isolation; it must still know all users.
         """
         nemesis = self.nemesis
-        worker_rounds = [self._applications.start_worker_round(self, [name]) for _ in range(2)]
+        worker_rounds = [self._applications.start_worker_round(self, [node_name]) for _ in range(2)]
         self.run_briefly()
-        self._write_at(name)
-        if was_cut_off := self._try_cut_off(name):
+        self._write_at(node_name)
+        if was_cut_off := self._try_cut_off(node_name):
             for worker_round in worker_rounds:
                 worker_round.schedule_jobs()
             self._run_for(self._scenario.limits.reply_within_us + SECOND)  # its writes time out
             for index in range(min(self._scenario.config.trailing_entries, _TRAILING_MAX) + 1):
                 self._execute_at(
-                    nemesis.resolve_victim(LEADER) or name, (*_SETUSER_COMMAND, b"~%d" % index)
+                    nemesis.resolve_victim(LEADER) or node_name, (*_SETUSER_COMMAND, b"~%d" % index)
                 )
-            self._execute_at(nemesis.resolve_victim(LEADER) or name, (b"SAVE",))
-            for other in self.cluster.machines:  # drop the entries that are still in flight
-                self.cluster.network.reset(other.host, nemesis.machine(name).host)
+            self._execute_at(nemesis.resolve_victim(LEADER) or node_name, (b"SAVE",))
+            for peer_machine in self.cluster.machines:  # drop the entries that are still in flight
+                self.cluster.network.reset(peer_machine.host, nemesis.machine(node_name).host)
             self.run_briefly()
             nemesis.heal_links()
         self._applications.finish_worker_rounds(self)
         self.run_until(lambda: self.is_converged, "the nodes do not come to agree")
-        if was_cut_off and (reply := self._execute_at(name, (b"AUTH", b"zoe", b"pw"))) != OK:
-            message = f"{name} answers {reply!r} to a user that was made while the node was cut off"
-            raise PropertyViolated(USERS_REPLICATED, message, node=name)
-        self._write_at(name)
+        if was_cut_off and (reply := self._execute_at(node_name, (b"AUTH", b"zoe", b"pw"))) != OK:
+            message = (
+                f"{node_name} answers {reply!r} to a user that was made while the node was cut off"
+            )
+            raise PropertyViolated(USERS_REPLICATED, message, node=node_name)
+        self._write_at(node_name)
         self.execute((*_SETUSER_COMMAND, b">new"))
         self.run_until(lambda: self.is_converged, "the nodes do not come to agree")
-        users = self._execute_at(name, _ACL_LIST)
-        nemesis.isolate(name)
-        nemesis.crash(name)
-        nemesis.start(name)
-        if (users_after_restart := self._execute_at(name, _ACL_LIST)) != users:
-            message = f"{name} had the users {users!r}, and has {users_after_restart!r} after a restart without a leader"
-            raise PropertyViolated(USERS_REPLICATED, message, node=name)
+        users = self._execute_at(node_name, _ACL_LIST)
+        nemesis.isolate(node_name)
+        nemesis.crash(node_name)
+        nemesis.start(node_name)
+        if (users_after_restart := self._execute_at(node_name, _ACL_LIST)) != users:
+            message = f"{node_name} had the users {users!r}, and has {users_after_restart!r} after a restart without a leader"
+            raise PropertyViolated(USERS_REPLICATED, message, node=node_name)
         nemesis.heal_links()
 
-    def _write_at(self, name: str) -> None:
+    def _write_at(self, node_name: str) -> None:
         """Send a write through the named node, if nodes forward writes."""
         if self._scenario.writes is WriteMode.FORWARD:
-            self._execute_at(name, (b"DEL", PROGRESS_KEY))
+            self._execute_at(node_name, (b"DEL", PROGRESS_KEY))
 
     def _inject_single_fault(self, rng: Random) -> None:
         """Inject one short random fault while blocked workers receive their jobs.
@@ -306,9 +309,11 @@ class KeyValueRun(ServerLevelRun):
             rng.randrange(7),
             self.nemesis.resolve_victim(LEADER),
         )
-        name = self._pick_follower(rng) if fault_kind in {4, 5} else rng.choice(self.node_names)
+        victim_name = (
+            self._pick_follower(rng) if fault_kind in {4, 5} else rng.choice(self.node_names)
+        )
         worker_round = self._applications.start_worker_round(
-            self, rng.choice(([name], [name], self.node_names))
+            self, rng.choice(([victim_name], [victim_name], self.node_names))
         )
         self._run_applications()
         worker_round.schedule_jobs()
@@ -316,19 +321,19 @@ class KeyValueRun(ServerLevelRun):
             case 0:
                 nemesis.transfer_leadership()
             case 1:
-                nemesis.take_snapshot(name)
+                nemesis.take_snapshot(victim_name)
                 self._run_applications()
-                nemesis.crash(name, with_power=rng.random() < _POWER_CUT_SHARE)
-                nemesis.start(name)
+                nemesis.crash(victim_name, with_power=rng.random() < _POWER_CUT_SHARE)
+                nemesis.start(victim_name)
             case 2:
-                nemesis.inject(ResetConnections(self.node_names.index(name)))
+                nemesis.inject(ResetConnections(self.node_names.index(victim_name)))
             case 3:
-                name = rng.choice((name, leader or name))
-                nemesis.fill_disk(name)
+                victim_name = rng.choice((victim_name, leader or victim_name))
+                nemesis.fill_disk(victim_name)
                 self._run_applications()
-                nemesis.fill_disk(name, is_full=False)
-            case 4 | 5 if leader not in {None, name}:  # its forwarded writes still arrive
-                nemesis.cut(leader, name, one_way=True)
+                nemesis.fill_disk(victim_name, is_full=False)
+            case 4 | 5 if leader not in {None, victim_name}:  # its forwarded writes still arrive
+                nemesis.cut(leader, victim_name, one_way=True)
                 self._run_applications()
                 nemesis.take_snapshot(leader)
                 self._run_applications()
@@ -337,7 +342,7 @@ class KeyValueRun(ServerLevelRun):
                     self._run_applications()
                 nemesis.heal_links()
             case _:
-                nemesis.take_snapshot(name)
+                nemesis.take_snapshot(victim_name)
 
     def _check_slow_starter_not_elected(self) -> None:
         """Check that a node with many unapplied entries, which delay writes, is not elected.
@@ -347,11 +352,11 @@ class KeyValueRun(ServerLevelRun):
         """
         self._pause_clients_and_converge()
         nemesis, config, old_leader = self.nemesis, self._scenario.config, self.cluster.leader
-        others = [
+        followers = [
             machine for machine in self.cluster.machines if machine.incarnation is not old_leader
         ]
         slow_machine = min(
-            others, key=lambda machine: machine.node_id or 0
+            followers, key=lambda machine: machine.node_id or 0
         )  # the lowest ID campaigns first
         if old_leader is None or old_leader.status.configuration.lease_us:
             return
@@ -377,6 +382,7 @@ class KeyValueRun(ServerLevelRun):
         read_request = (b"HGET", CORRUPTED_KEY, b"field")
 
         def is_healed() -> bool:
+            """Run briefly; return whether all nodes now agree on the corrupted key, or are tied."""
             self._run_for(_POLL_INTERVAL_US)
             values = [self._execute_at(name, read_request) for name in self.node_names]
             # A snapshot may have spread the wrong value. In a tie, no node is repaired.
@@ -522,9 +528,9 @@ class KeyValueRun(ServerLevelRun):
         for reader in readers:
             reader.compare_with(readers[0])
 
-    def _execute_at(self, name: str, request: Request) -> Reply:
+    def _execute_at(self, node_name: str, request: Request) -> Reply:
         """Execute a request at the named node, and return its reply."""
-        return self.execute(request, [self.nemesis.machine(name).client_address])
+        return self.execute(request, [self.nemesis.machine(node_name).client_address])
 
 
 def _is_admin_client(source: RequestSource) -> bool:

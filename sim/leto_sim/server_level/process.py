@@ -122,6 +122,7 @@ class Process:
         }
 
     def start(self, files: tuple[world.FileFound, ...] = ()) -> None:
+        """Deliver the program's first event, with the files in its data directory."""
         self.deliver(world.Started(files))
 
     def deliver(self, fact: world.Fact) -> None:
@@ -134,17 +135,20 @@ class Process:
             self._handle_or_batch(fact)
 
     def pause(self) -> None:
+        """Suspend the process, as SIGSTOP does: it handles no events and reads no sockets."""
         if not self.processor.is_paused:
             self.processor.pause()
             self.sockets.is_frozen = True
 
     def resume(self) -> None:
+        """Let a paused process continue, and deliver the data that arrived meanwhile."""
         if self.processor.is_paused:
             self.processor.resume()
             if not self.has_ended:
                 self._network.thaw(self.sockets)
 
     def slow_down(self, event_us: Micros) -> None:
+        """Make the process take `event_us` of simulated time for each event."""
         self.processor.slow_down(event_us)
 
     def on_clock_changed(self) -> None:
@@ -231,6 +235,7 @@ class Process:
             ) from bug
 
     def _submit(self, job: world.DiskJob) -> None:
+        """Queue a disk job that the program has ordered."""
         assert self.disk_queue is not None, "a program that has no disk orders disk jobs"
         self.disk_queue.submit(job)
 

@@ -47,6 +47,7 @@ def action(share: float = 0.5, weight: float = 1.0) -> Callable[[MethodT], Metho
     """
 
     def mark(method: MethodT) -> MethodT:
+        """Attach the frequency to the method, by which `Walk.actions` finds it."""
         vars(method)["frequency"] = _Frequency(share, weight)
         return method
 
@@ -155,9 +156,11 @@ class Walk(ABC):
         return iter(())
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
+        """Return lines that describe each node, for failure reports. By default there are none."""
         return {}
 
     def describe_machines(self) -> Iterator[str]:
+        """Yield lines that describe the nodes' state machines. By default there are none."""
         return iter(())
 
     def record(self) -> Recording:

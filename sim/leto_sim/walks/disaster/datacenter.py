@@ -1,4 +1,5 @@
-"""The simulated machines of the disaster walk, whose disks may be wiped or restored from backups.
+"""The simulated machines of the disaster walk, a randomized test in which disks are wiped, and
+shards are restored from backups. A machine is a host that runs one server.
 
 A restored server continues no other server's log, so the Raft checkers do not observe these.
 """
@@ -120,6 +121,7 @@ class Datacenter(EventRecorder):
     """All machines and their network. It observes the processes, and records their events."""
 
     def __init__(self, seed: int, scheduler: Scheduler, journal: Journal) -> None:
+        """Create the simulated network, without any machines yet."""
         super().__init__(journal)
         self.machines: list[Machine] = []
         self._seed = seed
@@ -143,19 +145,19 @@ class Datacenter(EventRecorder):
         return self.machines[-1]
 
     def start(self, machine: Machine) -> None:
-        """Start the machine's server, unless it runs."""
+        """Start a server process on the machine, with its disk and its ports, unless one runs."""
         if machine.server is not None:
             return
         self._journal.log_event(f"{machine.name} starts")
         self._start_count += 1
-        rng, network = stream(self._seed, "start", self._start_count), self._network
+        start_rng, network = stream(self._seed, "start", self._start_count), self._network
         settings, scheduler = machine.settings, self._scheduler
-        machine.server = server = Server(settings, rng)
+        machine.server = server = Server(settings, start_rng)
         machine.process = process = Process(
-            machine.name, machine.host, server, HostClock(), scheduler, network, self, rng
+            machine.name, machine.host, server, HostClock(), scheduler, network, self, start_rng
         )
         process.disk_queue = DiskQueue(
-            machine.directory, scheduler, rng, DiskTiming(), process.deliver
+            machine.directory, scheduler, start_rng, DiskTiming(), process.deliver
         )
         network.listen(process.sockets, world.Port.CLIENT, machine.address)
         network.listen(process.sockets, world.Port.PEER, str(settings.peer_bind_address))
@@ -166,8 +168,12 @@ class Datacenter(EventRecorder):
         super().on_stop(process, _stop)
         next(machine for machine in self.machines if machine.process is process).stop()
 
-    def restore(self, machine: Machine, snapshot: Snapshot, held: HeldSlots | None) -> None:
-        """Do what `leto restore` does to the machine's disk, and start its server."""
+    def restore(self, machine: Machine, snapshot: Snapshot, held_slots: HeldSlots | None) -> None:
+        """Do what `leto restore` does to the machine's disk, and start its server.
+
+        `held_slots` are the hash slots that the node serves only after RAFT MEET or RAFT SERVE;
+        with None, it serves those of the snapshot at once.
+        """
         machine.wipe()
         machine.join = None
         log = RestoredLog(
@@ -175,10 +181,10 @@ class Datacenter(EventRecorder):
             size_bytes=len(snapshot.content),
             checksum=crc32(snapshot.content),
             command_level=snapshot.command_level,
-            held=held,
+            held=held_slots,
             store_id=snapshot.store_id,
         )
-        self._journal.log_event(f"{machine.name} is restored: entry {snapshot.index}, {held}")
+        self._journal.log_event(f"{machine.name} is restored: entry {snapshot.index}, {held_slots}")
         rng = stream(self._seed, "restore", self._start_count)
         for operation in (
             WriteAt(log.snapshot_file, 0, snapshot.content),
@@ -207,6 +213,7 @@ class Datacenter(EventRecorder):
         parser, replies, network = ReplyParser(), list[Reply](), self._network
 
         def on_fact(fact: world.Fact) -> None:
+            """Send the command once connected, and collect its reply or the connection's end."""
             if isinstance(fact, world.ConnectionDialled):
                 network.transmit(sockets, fact.connection, encode_request(command.encode().split()))
             elif isinstance(fact, world.BytesReceived):

@@ -1,4 +1,5 @@
-"""The disaster walk's model of the *production* cluster: its shards, and its acknowledged data.
+"""The model of the *production* cluster in a randomized test of disasters: the shards that are in
+service, and the values that their keys may have. A machine is a simulated host.
 
 Restored shards, empty nodes and other clusters run next to production. A restored shard becomes
 part of it when a production node has it in its shard map.
@@ -35,6 +36,7 @@ class Production:
     """
 
     def __init__(self, datacenter: Datacenter, first_shard_id: int) -> None:
+        """Start with one shard that owns all hash slots, and in which no key exists."""
         self.shard_map = ShardMap([Shard(first_slot=0, shard_id=first_shard_id)], 0)
         self.possible_values: dict[str, Sequence[bytes | None]] = dict.fromkeys(KEYS, (None,))
         self.restored_values: dict[int, PossibleValues] = {}
@@ -54,7 +56,11 @@ class Production:
         return [machine for machine in self.machines if machine.server is not None]
 
     def update(self) -> None:
-        """Follow the production nodes' shard maps, and accept the data of rightful replacements."""
+        """Merge the production nodes' shard maps into the model, and update the expected values.
+
+        If a restored shard has replaced one of which no node runs, its keys now have the backup's
+        values. Any other replacement must not change them.
+        """
         old_map, running_ids = self.shard_map, [machine.shard_id for machine in self.running]
         # A node without a leader knows a restored shard only from gossip, and not from its log.
         views = [machine.view for machine in self.running if machine.view is not None]
@@ -64,7 +70,9 @@ class Production:
             for machine in self._datacenter.running
             if machine.shard_map is not None and machine.shard_id in known_ids
         ]
-        self.shard_map = ShardMap([row for each in (old_map, *maps) for row in each.rows], 0)
+        self.shard_map = ShardMap(
+            [row for known_map in (old_map, *maps) for row in known_map.rows], 0
+        )
         self.replaced_ids += [
             shard.shard_id
             for shard in old_map.shards
@@ -108,6 +116,7 @@ class Production:
         return True
 
     def _execute(self, machine: Machine, command: str, *, follows_redirects: bool) -> Reply:
+        """Send a command to a machine, optionally follow MOVED redirects, and return the reply."""
         reply = self._datacenter.execute(machine.address, command)
         for _ in range(_REDIRECTS_MAX if follows_redirects else 0):
             if isinstance(reply, ErrorReply) and is_moved(reply):

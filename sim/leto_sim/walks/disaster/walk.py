@@ -1,4 +1,6 @@
-"""The disaster walk: splits, lost disks and shards, backups, and an operator who makes mistakes.
+"""The disaster walk: a randomized test with splits, lost disks and shards, backups, and an operator
+who makes mistakes. Each `@action` method is a kind of random step. *Production* is the set of
+shards in service, with a model of their keys' values; a machine is a simulated host.
 
 The operator sends RAFT MEET, SERVE, RECOVER and SPLIT CANCEL to any node, with any address. After
 each such step, gossip gets time to settle. In the end, the operator repairs the cluster as the
@@ -60,6 +62,7 @@ class DisasterWalk(Walk):
     _production: Production
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        """Create a datacenter without machines. The only backup so far is the empty one."""
         super().__init__(scenario, system, traced=traced)
         self._datacenter = Datacenter(scenario.seed, self.scheduler, self.journal)
         self._backups = [_empty_backup()]
@@ -76,6 +79,7 @@ class DisasterWalk(Walk):
             self._split(self._bootstrap(), rng.choice(_SPLIT_SLOTS), 1)
 
     def _settle(self) -> None:
+        """Run long enough for an election and gossip, then update the model of production."""
         self._datacenter.run_for(_SETTLE_US)
         self._production.update()
 
@@ -103,6 +107,7 @@ class DisasterWalk(Walk):
             datacenter.execute(leader.address, f"RAFT ROLE {machine.name} LEARNER")
 
         def must_lose_nodes() -> bool:
+            """Return whether the new nodes are to be lost, and the split has reached that point."""
             store = leader.store
             return loses_new_nodes and bool(store and store.stored_shard_map.pending_split_slot)
 
@@ -179,17 +184,29 @@ class DisasterWalk(Walk):
 
     @action(share=0.7, weight=1.5)
     def restart_shard(self, rng: Random) -> None:
-        """Start a stopped shard, which may have been replaced, and use its keys at once.
+        """Start a stopped shard, which may have been replaced meanwhile, and read from it at once.
 
-        A replaced shard can know better only if a shard that it remembers is running. The other
-        shards may be slow to answer.
+        A replaced shard must not serve its old values, provided that it remembers a running
+        production node (a witness), from which it can learn of the replacement. The witnesses are
+        often paused briefly, so that they answer late. A replaced shard is stopped again
+        afterwards.
         """
         production, datacenter = self._production, self._datacenter
-        stopped = [each for each in datacenter.machines if each.shard_id and each.server is None]
-        if not stopped:
+        stopped_machines = [
+            candidate
+            for candidate in datacenter.machines
+            if candidate.shard_id and candidate.server is None
+        ]
+        if not stopped_machines:
             return
-        replaced = [each for each in stopped if each.shard_id in production.replaced_ids]
-        shard_id = rng.choice(rng.choice((stopped, replaced or stopped))).shard_id
+        replaced_machines = [
+            candidate
+            for candidate in stopped_machines
+            if candidate.shard_id in production.replaced_ids
+        ]
+        shard_id = rng.choice(
+            rng.choice((stopped_machines, replaced_machines or stopped_machines))
+        ).shard_id
         machines, witnesses = datacenter.machines_of(shard_id), production.running
         for machine in machines:
             datacenter.start(machine)
@@ -226,40 +243,60 @@ class DisasterWalk(Walk):
 
     @action(share=0.9, weight=2)
     def restore(self, rng: Random) -> None:
-        """Restore any slots from any backup, on a new machine or on that of a lost node."""
+        """Restore a random backup, on a new machine or on that of a lost node.
+
+        The options are those of `leto restore`: a range of the backup's slots (`--slots`), the
+        shard that owns one slot (`--slot`), or the whole backup (None).
+        """
         datacenter, backup = self._datacenter, rng.choice(self._backups)
-        unused = [machine for machine in datacenter.machines if not machine.shard_id]
-        if not unused and len(datacenter.machines) >= _MACHINES_MAX:
+        empty_machines = [machine for machine in datacenter.machines if not machine.shard_id]
+        if not empty_machines and len(datacenter.machines) >= _MACHINES_MAX:
             return
         slots = backup.slots
-        bounds = [slots.start, *[slot for slot in _SPLIT_SLOTS if slot in slots[1:]], slots.stop]
-        choices: list[HeldSlots | None] = [HeldSlots(range(*sorted(rng.sample(bounds, 2))))]
-        choices.append(HeldSlots(slots, rng.choice(slots)) if len(slots) == SLOT_COUNT else None)
-        machine = rng.choice(unused) if unused else datacenter.add_machine()
-        self._restore(machine, backup, rng.choice(choices))
+        slot_boundaries = [
+            slots.start,
+            *[slot for slot in _SPLIT_SLOTS if slot in slots[1:]],
+            slots.stop,
+        ]
+        slot_options: list[HeldSlots | None] = [
+            HeldSlots(range(*sorted(rng.sample(slot_boundaries, 2))))
+        ]
+        slot_options.append(
+            HeldSlots(slots, rng.choice(slots)) if len(slots) == SLOT_COUNT else None
+        )
+        machine = rng.choice(empty_machines) if empty_machines else datacenter.add_machine()
+        self._restore(machine, backup, rng.choice(slot_options))
 
-    def _restore(self, machine: Machine, backup: _Backup, held: HeldSlots | None) -> None:
-        self._datacenter.restore(machine, backup.snapshot, held)
+    def _restore(self, machine: Machine, backup: _Backup, held_slots: HeldSlots | None) -> None:
+        """Restore a backup on a machine, and record which values its new shard contains."""
+        self._datacenter.restore(machine, backup.snapshot, held_slots)
         self._settle()
         self._production.restored_values[machine.shard_id] = backup.values
 
     def _restore_newest_backup(self, shard: Shard) -> Machine:
         """Restore the slots of a production shard on a new machine, and return that machine."""
         slots, machine = self._production.shard_map.slots_of(shard), self._datacenter.add_machine()
-        backups = [
-            each for each in self._backups if slots[0] in each.slots and slots[-1] in each.slots
+        covering_backups = [
+            backup
+            for backup in self._backups
+            if slots[0] in backup.slots and slots[-1] in backup.slots
         ]
-        self._restore(machine, backups[-1], HeldSlots(slots))
+        self._restore(machine, covering_backups[-1], HeldSlots(slots))
         return machine
 
     @action(share=0.8, weight=1.5)
     def replace_shard(self, rng: Random) -> None:
-        """Follow the recipe for a lost shard, although the shard may be only stopped, or alive."""
+        """Replace a random shard by its newest backup, although it may be only stopped, or alive.
+
+        As the manual says for a lost shard, restore its slots and send RAFT MEET to the new node.
+        """
         production, datacenter = self._production, self._datacenter
         if production.running and len(datacenter.machines) < _MACHINES_MAX:
             shard = rng.choice(production.shard_map.shards)
             old_machines = datacenter.machines_of(shard.shard_id)
-            if rng.randrange(2) and any(each not in old_machines for each in production.running):
+            if rng.randrange(2) and any(
+                running_machine not in old_machines for running_machine in production.running
+            ):
                 for old_machine in old_machines:
                     old_machine.stop()
             machine = self._restore_newest_backup(shard)
@@ -304,6 +341,10 @@ class DisasterWalk(Walk):
             self._settle()
 
     def _recover(self, survivor: Machine) -> None:
+        """Send RAFT RECOVER to `survivor` if some members of its shard have lost their disks.
+
+        Unless that is rejected, the shard's keys may return to older values.
+        """
         view, shard = survivor.view, self._production.shard_map.find_shard(survivor.shard_id)
         if view is None or shard is None:
             return
@@ -362,6 +403,7 @@ class DisasterWalk(Walk):
         )
 
     def _repeat_until_true(self, attempt: Callable[[], bool], failure_message: str) -> None:
+        """Call `attempt` at intervals until it succeeds; fail the test if it never does."""
         for _ in range(_ATTEMPTS_MAX):
             if attempt():
                 return
@@ -369,8 +411,8 @@ class DisasterWalk(Walk):
         raise PropertyViolated(REPAIR_SUCCEEDS, failure_message)
 
 
-def _remembers_any(machine: Machine, others: Sequence[Machine]) -> bool:
-    """Return whether a node's shard map lists one of the other machines, in its present shard."""
+def _remembers_any(machine: Machine, witnesses: Sequence[Machine]) -> bool:
+    """Return whether a node's shard map lists one of `witnesses`, in its present shard."""
     shards = machine.shard_map.shards if machine.shard_map is not None else ()
     listed = [(shard.shard_id, node.address) for shard in shards for node in shard.nodes]
-    return any((other.shard_id, other.address) in listed for other in others)
+    return any((witness.shard_id, witness.address) in listed for witness in witnesses)

@@ -99,6 +99,7 @@ def script_call(
         db_index = command.db_index
 
     def check(reply: Reply) -> None:
+        """Compare each command's reply with the model's, unless the script may fail and has."""
         if not (may_fail and isinstance(reply, ErrorReply)):
             for command, item in zip(commands, _require_array(reply, len(commands)), strict=True):
                 if not any(each.check_rejection(command, item) for each in restrictions):
@@ -113,6 +114,7 @@ def transaction_call(calls: Sequence[Call]) -> Call:
     """Combine calls into one transaction, whose check passes each reply to its call's check."""
 
     def check(reply: Reply) -> None:
+        """Pass each element of the transaction's reply to the check of its call."""
         for call, item in zip(calls, _require_array(reply, len(calls)), strict=True):
             call.check(item)
 
@@ -142,6 +144,7 @@ class ClientSession:
         sequence_number = self._last_sequence_number = self._last_sequence_number + 1
 
         def check(reply: Reply) -> None:
+            """Keep the reply for comparison with later retries, and run the call's own check."""
             self._unacknowledged[sequence_number] = call, reply
             call.check(reply)
 
@@ -161,6 +164,7 @@ class ClientSession:
             del self._unacknowledged[min(self._unacknowledged)]
 
         def check(reply: Reply) -> None:
+            """Fail the test unless the retry gets the original reply."""
             if reply != original_reply:
                 explanation = (
                     f"a repetition of {request!r:.200} returns {reply!r}, not {original_reply!r}"

@@ -34,8 +34,9 @@ class ClientCommand:
 
     @property
     def definition(self) -> Command:
+        """The command table's entry for this request."""
         command = command_for(self.request)
-        assert isinstance(command, Command), "a server rejects all others before they are logged"
+        assert isinstance(command, Command), "only known commands reach the log"
         return command
 
     @property
@@ -135,12 +136,14 @@ def _syntaxes_by_type() -> Mapping[str | None, Sequence[CommandSyntax]]:
         and command.group not in _EXCLUDED_GROUPS
         and not (syntax.is_always_rejected or syntax.is_admin or syntax.name in _EXCLUDED_COMMANDS)
     ]
-    typed = {
-        name: [syntax for syntax in usable if repr(name) in repr(syntax.terms)]
-        for name in KEY_TYPES
+    syntaxes_by_type = {
+        key_type: [syntax for syntax in usable if repr(key_type) in repr(syntax.terms)]
+        for key_type in KEY_TYPES
     }
-    generic = [syntax for syntax in usable if not any(syntax in pool for pool in typed.values())]
-    return {None: generic, **typed}  # type: ignore[dict-item]
+    untyped_syntaxes = [
+        syntax for syntax in usable if not any(syntax in pool for pool in syntaxes_by_type.values())
+    ]
+    return {None: untyped_syntaxes, **syntaxes_by_type}  # type: ignore[dict-item]
 
 
 def _definition_of(syntax: CommandSyntax) -> Command:

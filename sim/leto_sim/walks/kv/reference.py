@@ -152,6 +152,7 @@ class ReferenceModel:
             check_reply(command, actual, self.execute(command), is_from_lua=is_from_lua)
 
     def _refresh_contents(self) -> None:
+        """Read all keys of the reference machine into `contents`, checking that none is dead."""
         self.contents = read_checked_contents(self._machine, self.now_ms)
 
 
@@ -185,14 +186,16 @@ def check_reply(
     """
     if encode_reply(actual, RESP3) == encode_reply(expected, RESP3):
         return
-    name, actual, expected = command.definition.name, _as_resp2(actual), _as_resp2(expected)
-    if name in _ARBITRARY:
+    command_name, actual, expected = command.definition.name, _as_resp2(actual), _as_resp2(expected)
+    if command_name in _ARBITRARY:
         is_equal = isinstance(actual, ErrorReply) == isinstance(expected, ErrorReply)
-    elif name in _UNORDERED:
+    elif command_name in _UNORDERED:
         is_equal = _unordered(actual) == _unordered(expected)
     else:
-        step = Step(command.request, expected)
-        is_equal = is_from_lua and (not step.is_scriptable or step.accepts(actual))
+        expected_step = Step(command.request, expected)
+        is_equal = is_from_lua and (
+            not expected_step.is_scriptable or expected_step.accepts(actual)
+        )
     if not is_equal:
         raise PropertyViolated(MATCHES_REFERENCE, f"{command} returns {actual!r}, not {expected!r}")
 
@@ -203,6 +206,7 @@ def _as_resp2(reply: Reply) -> Reply:
 
 
 def _unordered(reply: Reply) -> list[str]:
+    """Return a reply's scalar values as sorted texts, for a comparison that ignores order."""
     return sorted(map(repr, flatten_reply(reply)))
 
 
@@ -276,12 +280,13 @@ def _read_key_content(
     """
 
     def read(*request: bytes) -> Reply:
+        """Run a read-only command in the key's database."""
         return machine.read(in_database(db_index, request), now_ms)
 
     type_name = machine.type_of(db_index, key).text
-    name, *options = _READS[type_name]
-    value: object = read(name, key, *options)
-    details: object = None
+    read_command, *options = _READS[type_name]
+    value: object = read(read_command, key, *options)
+    stream_metadata: object = None
     if isinstance(value, SetReply):
         value = sorted(strings_in(value))
     elif isinstance(value, MapReply):
@@ -291,5 +296,7 @@ def _read_key_content(
         times = read(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
         value = pairs and (pairs, times)
     elif type_name == "stream":
-        details = encode_reply(read(b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"), RESP3)
-    return value, machine.key_expires_at_ms(db_index, key), details, type_name
+        stream_metadata = encode_reply(
+            read(b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"), RESP3
+        )
+    return value, machine.key_expires_at_ms(db_index, key), stream_metadata, type_name

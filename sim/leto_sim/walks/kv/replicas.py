@@ -106,6 +106,7 @@ class Replicas:
         return replies
 
     def swap_roles(self) -> None:
+        """Make the follower the leader, and the leader the follower."""
         self.leader, self._follower = self._follower, self.leader
 
     def continue_snapshot(self, rng: Random) -> None:
@@ -150,7 +151,7 @@ class Replicas:
     def compare(self) -> None:
         """Check that both replicas have the same state, including its order and its sessions."""
         leader_snapshot, follower_snapshot = (
-            b"".join(r.machine.snapshot()) for r in (self.leader, self._follower)
+            b"".join(replica.machine.snapshot()) for replica in (self.leader, self._follower)
         )
         if leader_snapshot != follower_snapshot:
             leader, follower = format_snapshot_diff(leader_snapshot, follower_snapshot)
@@ -168,4 +169,5 @@ class Replicas:
 
 
 def _encoded(replies: Sequence[Reply]) -> list[bytes]:
+    """Encode replies in RESP3, so that they can be compared exactly."""
     return [encode_reply(reply, RESP3) for reply in replies]

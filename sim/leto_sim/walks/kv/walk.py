@@ -245,11 +245,11 @@ class KeyValueWalk(Walk):
         of its type.
         """
         if self._model.contents and not self._commands.recorded:
-            db_index, name = key = rng.choice(list(self._model.contents))
+            db_index, key_name = key = rng.choice(list(self._model.contents))
             ttl = b"%d" % rng.choice((5, 40, 4_000))
-            request: Request = (b"PEXPIRE", name, ttl)
+            request: Request = (b"PEXPIRE", key_name, ttl)
             if self._model.contents[key][3] == "hash" and rng.randrange(2):
-                request = (b"HPEXPIRE", name, ttl, b"FIELDS", b"1", self._elements_of(key)[0])
+                request = (b"HPEXPIRE", key_name, ttl, b"FIELDS", b"1", self._elements_of(key)[0])
             self.journal.log_event(str(command := ClientCommand(db_index, request)))
             self._commit_and_check([calls.single_call(self._model, command)])
 
@@ -385,11 +385,13 @@ class KeyValueWalk(Walk):
 
     @action(share=0.6, weight=2)
     def snapshot(self, rng: Random) -> None:
+        """Start or continue a snapshot; the follower restores it once it is complete."""
         self.journal.log_event("a snapshot starts or continues")
         self._replicas.continue_snapshot(rng)
 
     @action(share=0.5)
     def fail_over(self, _rng: Random) -> None:
+        """Swap the roles of the leader and the follower."""
         self.journal.log_event("the follower becomes the leader")
         self._replicas.swap_roles()
 
@@ -408,17 +410,21 @@ class KeyValueWalk(Walk):
         scannable = [key for key, content in self._model.contents.items() if content[3] in _SCANS]
         if not scannable:
             return
-        db_index, name = key = rng.choice(scannable)
-        cursor, missing = self._scans.pop(key, (b"0", self._elements_of(key)))
-        command = _SCANS[str(self._model.contents[key][3])][0]
-        cursor, *found = strings_in(self._read(db_index, command, name, cursor, b"COUNT", b"1"))
-        returned = found if command == b"SSCAN" else found[::2]
-        missing = [element for element in missing if element not in returned]
-        self.journal.log_event(f"{command!r} of {name!r} returns {cursor!r} {returned}")
+        db_index, key_name = key = rng.choice(scannable)
+        cursor, unseen_elements = self._scans.pop(key, (b"0", self._elements_of(key)))
+        scan_command = _SCANS[str(self._model.contents[key][3])][0]
+        cursor, *returned_strings = strings_in(
+            self._read(db_index, scan_command, key_name, cursor, b"COUNT", b"1")
+        )
+        returned = returned_strings if scan_command == b"SSCAN" else returned_strings[::2]
+        unseen_elements = [element for element in unseen_elements if element not in returned]
+        self.journal.log_event(f"{scan_command!r} of {key_name!r} returns {cursor!r} {returned}")
         if cursor != b"0":
-            self._scans[key] = cursor, missing
-        elif missing:
-            raise PropertyViolated(SCAN_IS_COMPLETE, f"{command!r} of {name!r} misses {missing}")
+            self._scans[key] = cursor, unseen_elements
+        elif unseen_elements:
+            raise PropertyViolated(
+                SCAN_IS_COMPLETE, f"{scan_command!r} of {key_name!r} misses {unseen_elements}"
+            )
 
     def _elements_of(self, key: Key) -> list[bytes]:
         """Return the members, fields or entry ids of a key; empty if it is a string or a list.
@@ -432,8 +438,10 @@ class KeyValueWalk(Walk):
             return [strings_in(entry)[0] for entry in entries]
         if content is None or content[3] not in _SCANS:
             return []
-        name, *options = _SCANS[str(content[3])][1]
-        return strings_in(self._model.execute(ClientCommand(key[0], (name, key[1], *options))))
+        read_command, *options = _SCANS[str(content[3])][1]
+        return strings_in(
+            self._model.execute(ClientCommand(key[0], (read_command, key[1], *options)))
+        )
 
     @action(share=0.7, weight=2)
     def pass_time(self, rng: Random) -> None:

@@ -150,7 +150,10 @@ class WalkedCluster(NodeLevelRun):
     def _have_members_compacted(self) -> bool:
         """Return whether each member has deleted the entries that its snapshot replaces."""
         disks = [process.durable_state for process in self._members()]
-        return all(d.snapshot is None or d.log.before_log >= d.snapshot.before_log for d in disks)
+        return all(
+            disk.snapshot is None or disk.log.before_log >= disk.snapshot.before_log
+            for disk in disks
+        )
 
     def _members(self) -> list[Process]:
         """Return the running nodes that belong to the leader's configuration."""
@@ -166,6 +169,7 @@ class WalkedCluster(NodeLevelRun):
         return True
 
     def _make_idle_check(self) -> IdleMemoryCheck:
+        """Return the check that idle members keep no excess memory."""
         return make_idle_check(self._members)
 
     def _check_memory_periodically(self, check_count: int) -> None:

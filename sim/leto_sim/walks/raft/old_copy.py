@@ -44,7 +44,10 @@ class OldCopy:
         self._node = Node(Config(), restored, rng)
 
     def responses_to(self, action: Action) -> list[AppendEntriesResponse]:
-        """Return the copy's responses if the leader's action sends it entries or a heartbeat."""
+        """Return the copy's responses if the leader's action sends it entries or a heartbeat.
+
+        The copy's own writes, applies and restores complete at once.
+        """
         if not isinstance(action, Send) or action.to != self._follower_id:
             return []
         message = action.message
@@ -72,12 +75,17 @@ class OldCopy:
 
 
 def start_old_copy(leader: Process, rng: Random) -> tuple[NodeId, OldCopy] | None:
-    """Start an old copy of a random follower; return None if none has an entry to lose."""
+    """Start a node from an outdated copy of a random follower's log, which lacks some entries.
+
+    Return the follower's id and that node, or None if no follower has an entry to lose.
+    """
     snapshot = leader.status.snapshot
-    shortest_length = max(1, 0 if snapshot is None else snapshot.last_included.index)
-    followers = [each for each in leader.status.followers if each.match_index > shortest_length]
-    if not followers or leader.memory_log.before_log.index > shortest_length:
+    last_index_min = max(1, 0 if snapshot is None else snapshot.last_included.index)
+    followers = [
+        candidate for candidate in leader.status.followers if candidate.match_index > last_index_min
+    ]
+    if not followers or leader.memory_log.before_log.index > last_index_min:
         return None
     follower = rng.choice(followers)
-    last_index = rng.randrange(shortest_length, follower.match_index)
+    last_index = rng.randrange(last_index_min, follower.match_index)
     return follower.node_id, OldCopy(leader, follower.node_id, last_index, rng)

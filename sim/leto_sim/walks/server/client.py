@@ -301,6 +301,7 @@ class Client:
         reads_and_results = [*zip(operation.commands, results, strict=True)]
 
         def matches_results(position: int) -> bool:
+            """Return whether all of the reads' results match the model's state at `position`."""
             replies = states[position].replies
             return all(
                 replies[operation.db_index, read] == result for read, result in reads_and_results

@@ -290,7 +290,7 @@ class Clients:
             """Send an operation to each target server that has none pending, reconnecting if
             needed.
             """
-            for machine in [each for each in machines if each.is_leader] or machines:
+            for machine in [candidate for candidate in machines if candidate.is_leader] or machines:
                 client = clients.get(machine.name)
                 if client is None or not (client.connection.is_open or client.result_count):
                     client = clients[machine.name] = self._connect(machine, db_index)
@@ -315,6 +315,7 @@ class Clients:
         scheduler, next_action_at = self._cluster.scheduler, 0
 
         def poll() -> bool:
+            """Call `action` if its interval has passed, and return whether the wait is over."""
             nonlocal next_action_at
             if not is_done() and scheduler.now >= next_action_at:
                 next_action_at = scheduler.now + _RETRY_US
@@ -375,6 +376,7 @@ class Clients:
         """
 
         def missing_pushes() -> Sequence[str]:
+            """Describe the invalidations and messages that any client has yet to receive."""
             return [text for client in self._all_clients for text in client.missing_pushes()]
 
         scheduler = self._cluster.scheduler

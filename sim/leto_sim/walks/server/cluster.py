@@ -38,7 +38,7 @@ class TurnRecorder(EventRecorder):
 
     Attributes:
         last_process: The name of the process that took the last turn.
-        last_kind: The signature of that turn.
+        last_signature: The signature of that turn.
     """
 
     def __init__(self, journal: Journal) -> None:
@@ -125,7 +125,11 @@ class WalkedCluster(ServerLevelRun):
         self._await_agreement()
 
     def _have_repairs_ended(self) -> bool:
-        """Return whether no server has damage that it must have noticed by now."""
+        """Return whether no server is being repaired, or has damage that it should have found.
+
+        Undetected damage counts only if the periodic check of the files runs within the test's
+        time.
+        """
         if not self.cluster.scenario.repairs:
             return True
         checks_files_soon = file_check.FILE_CHECK_INTERVAL_US < _PROGRESS_TIMEOUT_US

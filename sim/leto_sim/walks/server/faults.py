@@ -266,6 +266,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.3)
     def reset_connections(self, rng: Random) -> None:
+        """Reset all network connections of a random server."""
         self._inject_at_victim(rng, faults.ResetConnections)
 
     @action(share=0.4, weight=0.7)
@@ -282,6 +283,7 @@ class ClusterWalk(Walk):
             self._cut_all_power(_draw_downtime_us(rng))
 
     def _cut_all_power(self, down_us: Micros) -> None:
+        """Cut the power of every machine now, and restore it after `down_us`."""
         for victim in range(len(self._cluster.machines)):
             self._nemesis.log_and_inject(faults.CutPower(victim, down_us))
 
@@ -304,6 +306,7 @@ class ClusterWalk(Walk):
 
     @action(share=0.4)
     def stall_disk(self, rng: Random) -> None:
+        """Make a random server's disk hang for a while."""
         self._inject_at_victim(rng, faults.StallDisk, draw_duration_us(rng))
 
     @action(share=0.2)

@@ -27,7 +27,10 @@ class SharedUsers:
         self._must_exist: dict[bytes, bool] = {}  # without the users whose change is undecided
 
     def draw_change(self, rng: Random) -> tuple[str, Callable[[Sequence[Reply]], None]]:
-        """Return a command that creates or deletes a user, and the callback for its reply."""
+        """Return an ACL command that creates or deletes a user, and the callback for its reply.
+
+        Until a reply acknowledges the change, the user may or may not exist.
+        """
         existing = [user for user, exists in self._must_exist.items() if exists]
         creates = not existing or bool(rng.randrange(2))
         self._user_count += creates
@@ -35,6 +38,7 @@ class SharedUsers:
         self._must_exist.pop(user, None)
 
         def on_replies(replies: Sequence[Reply]) -> None:
+            """Record whether the user must exist, if the change was acknowledged."""
             if not isinstance(replies[0], ErrorReply):
                 self._must_exist[user] = creates
 
@@ -53,10 +57,15 @@ def create_key_listing(rng: Random, model: ReferenceModel) -> Call:
     first_position = 0
 
     def on_sent() -> None:
+        """Remember the reference model's newest state at the time of sending."""
         nonlocal first_position
         first_position = model.position
 
     def on_replies(replies: Sequence[Reply]) -> None:
+        """Fail unless each key that has existed since the sending is listed exactly once.
+
+        A model state has the reply to each read, whose second argument is the key.
+        """
         if isinstance(replies[0], ErrorReply):
             return
         listed, states = list(flatten_reply(replies[0])), model.states[first_position:]

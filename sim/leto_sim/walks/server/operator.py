@@ -26,7 +26,9 @@ class RecklessOperator(ServerOperator):
     @property
     def has_no_pending_change(self) -> bool:
         """True if no command of the operator awaits its reply. Also drops finished connections."""
-        self._connections = [each for each in self._connections if each.pending_count]
+        self._connections = [
+            connection for connection in self._connections if connection.pending_count
+        ]
         return super().has_no_pending_change and not self._connections
 
     @property
@@ -45,9 +47,11 @@ class RecklessOperator(ServerOperator):
             for member in committed.members
             if member.role is not MemberRole.JOINING
         }
-        machines = {(each.node_id, str(each.peer_port)) for each in self._cluster.machines}
+        expected_members = {
+            (machine.node_id, str(machine.peer_port)) for machine in self._cluster.machines
+        }
         is_stable = committed == leader.status.configuration and not committed.is_joint
-        return is_stable and members == machines
+        return is_stable and members == expected_members
 
     def send(
         self,
@@ -60,6 +64,7 @@ class RecklessOperator(ServerOperator):
         connection = Connection(self._cluster, machine)
 
         def finish(replies: Sequence[Reply]) -> None:
+            """Close the connection, and pass the replies on."""
             connection.close()
             on_replies(replies)
 
@@ -90,7 +95,9 @@ class RecklessOperator(ServerOperator):
             explanation = f"{machine.name} is a member, and exits: {stop.message}"
             raise PropertyViolated(NO_UNEXPECTED_EXIT, explanation, node=machine.name)
         join_addresses = [
-            other.client_address for other in cluster.machines if other is not machine
+            peer_machine.client_address
+            for peer_machine in cluster.machines
+            if peer_machine is not machine
         ]
         cluster.wipe(machine, ",".join(join_addresses))
         cluster.start(machine)

@@ -41,12 +41,17 @@ class Queue:
         self._received = Counter[bytes]()  # how often clients have received each job
 
     def create_failing_push(self, rng: Random) -> Call:
-        """Return a call like that of `create_push`, whose script replies with an error."""
+        """Return a call whose script pushes a job, and then replies with a misleading error.
+
+        The error looks like a server's rejection, but the push has taken effect and must not be
+        repeated.
+        """
         push = self.create_push()
         job = push.requests[0][-1]
         error = b"%b %b" % (rng.choice(_MISLEADING_CODES), job)
 
         def on_replies(replies: Sequence[Reply]) -> None:
+            """Record the push as acknowledged if the reply is the script's own error."""
             push.on_replies([1] if replies[0] == ErrorReply(error.decode()) else replies)
 
         return Call([(b"EVAL", _FAILING_PUSH, b"1", KEY, job, error)], on_replies)
@@ -57,6 +62,7 @@ class Queue:
         self._pushes[job] = RequestOutcome.OPEN
 
         def on_replies(replies: Sequence[Reply]) -> None:
+            """Record whether the push was acknowledged or rejected, or has an unknown outcome."""
             self._pushes[job] = outcome_of(replies[0])
 
         return Call([(b"RPUSH", KEY, job)], on_replies)
@@ -70,6 +76,7 @@ class Queue:
         request = words(rng.choice(_POPS).format(key=KEY.decode(), s=timeout_s))
 
         def on_replies(replies: Sequence[Reply]) -> None:
+            """Resolve the pop unless its outcome is unknown, and count the job that it got."""
             reply, outcome = replies[0], outcome_of(replies[0])
             if outcome is not RequestOutcome.UNKNOWN:
                 self.unresolved_pops.remove(call)

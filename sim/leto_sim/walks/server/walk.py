@@ -62,6 +62,7 @@ class ServerWalk(ClusterWalk):
         self._hang_up_percent = scenario.option("hang_up_percent", 25 * self._is_fault_free)
 
     def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+        """Create the simulated servers for the scenario."""
         return WalkedServers(server_scenario(scenario), traced=traced)
 
     def start(self) -> None:
@@ -99,6 +100,7 @@ class ServerWalk(ClusterWalk):
         run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
 
     def _remove_memory_limit(self) -> None:
+        """Set `maxmemory` to 0, so that the final checks can write."""
         self._run.execute(words("CONFIG SET maxmemory 0"))
 
     # --- Clients ---
@@ -128,18 +130,22 @@ class ServerWalk(ClusterWalk):
 
     @action(share=0.9, weight=12)
     def send_commands(self, rng: Random) -> None:
+        """Let a random client send plain commands."""
         self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.PLAIN))
 
     @action(share=0.35, weight=6)
     def send_transactions(self, rng: Random) -> None:
+        """Let a random client send MULTI/EXEC transactions."""
         self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.TRANSACTION))
 
     @action(share=0.2, weight=6)
     def send_watched_transactions(self, rng: Random) -> None:
+        """Let a random client send transactions that depend on a WATCH."""
         self._send(rng, self._clients.queue_watched_transaction)
 
     @action(share=0.35, weight=6)
     def send_scripts(self, rng: Random) -> None:
+        """Let a random client send Lua scripts."""
         self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.SCRIPT))
 
     @action(share=0.3, weight=6)
@@ -157,6 +163,7 @@ class ServerWalk(ClusterWalk):
         """Send miscellaneous commands, such as INFO, whose replies' content is not checked."""
 
         def queue(rng: Random, client: Client) -> None:
+            """Queue one random miscellaneous command on the client's connection."""
             client.connection.queue(Call([words(rng.choice(_OTHER_COMMANDS))]))
 
         self._send(rng, queue)
@@ -241,6 +248,7 @@ class ShardWalk(ServerWalk):
         )
 
     def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+        """Create simulated servers that will be split into shards."""
         return WalkedShards(sharded_scenario(scenario), traced=traced)
 
     def _remove_memory_limit(self) -> None:
@@ -319,10 +327,12 @@ class ProgramWalk(ClusterWalk):
         super().__init__(scenario, system, run)
 
     def start(self) -> None:
+        """Form the cluster, and then start the programs' workloads."""
         super().start()
         self._run.start_programs()
 
     def finish(self) -> None:
+        """Heal the cluster, and check that it makes progress and converges."""
         self._run.finish()
 
     def history_lines(self) -> Iterator[str]:

@@ -74,7 +74,9 @@ class ObjectWalk(SessionClients):
         """Apply the entries that start every log: the behaviour version, and the initial state."""
         self._apply(level_command(PROGRAMS_LEVEL), self._now_ms)
         initial_request = self._node.initial_request()
-        assert initial_request is not None, "the log is empty"
+        assert initial_request is not None, (
+            "a new object must have a request with its initial state"
+        )
         self._apply(initial_request, self._now_ms)
 
     def take(self, step: Step, rng: Random) -> None:

@@ -20,9 +20,11 @@ VALUES: Final[Sequence[Value]] = (
 )
 
 
-def _replace(name: str) -> Callable[[Any, int, Value], None]:
+def _replace(field_name: str) -> Callable[[Any, int, Value], None]:
     """Return an operation that assigns a field a new container with the same elements."""
-    return lambda target, _n, _value: setattr(target, name, deepcopy(getattr(target, name)))
+    return lambda target, _n, _value: setattr(
+        target, field_name, deepcopy(getattr(target, field_name))
+    )
 
 
 OPERATIONS: Final[Mapping[str, Callable[[Any, int, Value], object]]] = {
@@ -85,17 +87,24 @@ class Sample(Machine):
 
     @command
     def run(self, operations: tuple[Operation, ...]) -> str:
+        """Run the operations on this object as one replicated command; return their results."""
         return run_operations(self, operations)
 
 
 def new_plain_object() -> SimpleNamespace:
+    """Return an ordinary Python object with the same fields as a new replicated `Sample`."""
     inner = SimpleNamespace(value=None, items=[])
     return SimpleNamespace(value=None, mapping={}, items=[], members=set(), inner=inner)
 
 
 def run_operations(target: object, operations: Sequence[Operation]) -> str:
     """Run operations on either kind of object, and return their results as text."""
-    return repr([OPERATIONS[name](target, n, value) for name, n, value in operations])
+    return repr(
+        [
+            OPERATIONS[operation_name](target, integer_argument, value)
+            for operation_name, integer_argument, value in operations
+        ]
+    )
 
 
 def describe(target: Any) -> str:  # noqa: ANN401 - either kind of object

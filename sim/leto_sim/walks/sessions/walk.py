@@ -137,6 +137,7 @@ class SessionClients(Walk):
         return rng.choice(self._clients[-4:]) if self._clients else None
 
     def _is_live(self, client: _Client) -> bool:
+        """Return whether a session should still exist: it is neither closed nor expired."""
         return client.is_open and self._now_ms - client.active_ms <= sessions.SESSION_TTL_MS
 
     def _deliver(
@@ -199,6 +200,7 @@ class SessionWalk(SessionClients):
 
     @action(share=0.4)
     def close_session(self, rng: Random) -> None:
+        """Close one of the recently used sessions, in the machine and in the model."""
         if client := self._choose_client(rng):
             self.journal.log_event(f"session {client.session_id} is closed")
             self._apply(sessions.close(client.session_id, self._now_ms - self._leader_clock_lag_ms))
@@ -220,6 +222,7 @@ class SessionWalk(SessionClients):
         self.finish()
 
     def _apply(self, command: bytes) -> Reply:
+        """Apply an encoded session command to the active machine, and decode its reply."""
         return reply_of(call_checked("the node", "apply", self._sessions.apply, command))
 
     def _register_session(self, stamp_ms: int) -> Reply:

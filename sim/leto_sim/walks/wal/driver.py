@@ -158,6 +158,7 @@ class LogDriver:
         """
 
         def on_written() -> None:
+            """Queue the preallocation of log space if the disk has any, and call `then`."""
             if self.has_space:
                 size_bytes, is_idle = self.sizes.preallocate_bytes, not self._queue
                 self.submit(self.log.steps_to_preallocate(size_bytes, is_idle=is_idle))
@@ -242,16 +243,20 @@ class LogDriver:
         self._check_recovered(outcome, damage)
         return outcome
 
-    def _load_snapshot(self, directory: SimulatedDirectory, mark: SnapshotMark) -> Corrupt | None:
+    def _load_snapshot(
+        self, directory: SimulatedDirectory, snapshot_metadata: SnapshotMark
+    ) -> Corrupt | None:
         """Read a snapshot, and check that it is either intact or reported as corrupt."""
-        reader, content = SnapshotReader(mark, self.sizes.read_bytes), b""
+        reader, content = SnapshotReader(snapshot_metadata, self.sizes.read_bytes), b""
         while reader.step is not None:
-            data = directory.perform(reader.step) or b""
-            content += data
-            if corrupt := reader.feed(data):
-                return corrupt
-        if content != content_of(mark.last_included, mark.size_bytes):
-            raise PropertyViolated(NO_DAMAGE_RESTORED, f"snapshot {mark.last_included} is wrong")
+            chunk = directory.perform(reader.step) or b""
+            content += chunk
+            if corruption := reader.feed(chunk):
+                return corruption
+        if content != content_of(snapshot_metadata.last_included, snapshot_metadata.size_bytes):
+            raise PropertyViolated(
+                NO_DAMAGE_RESTORED, f"snapshot {snapshot_metadata.last_included} is wrong"
+            )
         return None
 
     def _check_recovered(self, recovered: Recovered, damage: Damage | None) -> None:

@@ -31,6 +31,7 @@ class StoredState:
 
     @property
     def last(self) -> EntryId:
+        """The id of the last entry, or of the last compacted one if the log is empty."""
         return self.entries[-1].id if self.entries else self.before_log
 
     def after(self, write: Write) -> Self:
@@ -38,12 +39,14 @@ class StoredState:
         snapshot, entries = write.snapshot or self.snapshot, list(self.entries)
         if write.truncate_from is not None:
             entries = [entry for entry in entries if entry.id.index < write.truncate_from]
-        compacted = 0 if snapshot is None else snapshot.before_log.index
+        compacted_index = 0 if snapshot is None else snapshot.before_log.index
         return attrs.evolve(
             self,
             hard_state=write.hard_state or self.hard_state,
             snapshot=snapshot,
-            entries=tuple(e for e in (*entries, *write.entries) if e.id.index > compacted),
+            entries=tuple(
+                entry for entry in (*entries, *write.entries) if entry.id.index > compacted_index
+            ),
             cluster_id=write.cluster_id or self.cluster_id,
         )
 

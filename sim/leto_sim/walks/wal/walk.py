@@ -136,6 +136,7 @@ class WalWalk(Walk):
 
     @property
     def _term(self) -> int:
+        """The current term, once all issued writes are durable."""
         return self._driver.latest_state.hard_state.current_term
 
     @property
@@ -147,6 +148,7 @@ class WalWalk(Walk):
 
     @action(share=1, weight=6)
     def append(self, rng: Random) -> None:
+        """Append a few entries to the log, sometimes in a new term."""
         self._append(rng, None)
 
     @action(share=0.6, weight=2)
@@ -206,6 +208,7 @@ class WalWalk(Walk):
         step, is_damaged = driver.log.step_for_entries(request), not rng.randrange(4)
 
         def check() -> None:
+            """Perform the read; it must return a prefix of the entries, or report the damage."""
             data = driver.directory.perform(step) or b""
             result = extract_entries(flip_bit(data, rng) if is_damaged else data, step, request)
             is_right = isinstance(result, tuple) and result and result == wanted[: len(result)]
@@ -230,7 +233,9 @@ class WalWalk(Walk):
             self._record_own_snapshot(node.snapshot_writer, rng)
             return
         newer_entry_ids = [
-            e.id for e in self._durable_entries if e.id > driver.latest_state.last_included
+            entry.id
+            for entry in self._durable_entries
+            if entry.id > driver.latest_state.last_included
         ]
         if newer_entry_ids:
             last_included = rng.choice((newer_entry_ids[-1], rng.choice(newer_entry_ids)))
@@ -267,6 +272,7 @@ class WalWalk(Walk):
         node.is_metadata_write_pending, compacts = True, rng.randrange(4)
 
         def on_recorded() -> None:
+            """Mark the snapshot's metadata as durable, and compact if that was chosen."""
             node.is_metadata_write_pending = False
             if compacts:
                 self.compact(rng)
@@ -377,6 +383,7 @@ class WalWalk(Walk):
 
     @action(share=0.3)
     def fill_or_free_disk(self, _rng: Random) -> None:
+        """Toggle whether the disk has free space."""
         self._driver.has_space = not self._driver.has_space
 
     @action(share=0.7, weight=2)
@@ -420,9 +427,12 @@ class WalWalk(Walk):
         return directory
 
 
-def _configuration(members: int) -> Configuration:
+def _configuration(member_count: int) -> Configuration:
     """Return a configuration with the given number of members, named n1, n2 and so on."""
-    numbers = range(1, members + 1)
+    numbers = range(1, member_count + 1)
     return Configuration(
-        tuple(Member(node_id=NodeId(n), name=f"n{n}", address=f"a{n}") for n in numbers)
+        tuple(
+            Member(node_id=NodeId(number), name=f"n{number}", address=f"a{number}")
+            for number in numbers
+        )
     )
