@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from struct import Struct
 from typing import Final
 
+from leto.machine import SnapshotUnreadable
 from leto.replicated.calls import CommandTable
 from leto.replicated.changes import ReadOnly
 from leto.replicated.machine import Machine, context_of
@@ -47,7 +48,9 @@ class BytesAdapter:
         reader = StateReader(self.machine)
         offset = 0
         while offset < len(content):
-            (size,) = _SIZE.unpack_from(content, offset)
+            size = int.from_bytes(content[offset : offset + _SIZE.size], "big")
             offset += _SIZE.size + size
+            if offset > len(content):
+                raise SnapshotUnreadable("the snapshot ends in the middle of a record")
             reader.read(content[offset - size : offset])
         reader.finish()
