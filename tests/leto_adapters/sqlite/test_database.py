@@ -224,3 +224,29 @@ async def test_a_sync_that_fails_stops_the_node(options, monkeypatch):
 def test_wrong_arguments_are_explained(options, machine, arguments, reason):
     with pytest.raises(InvalidSettings, match=reason):
         replicate(machine, **options["a"], **arguments)
+
+
+async def test_an_exhausted_autoincrement_stops_no_node_and_undoes_no_other_call(options, existing):
+    async with replicate(Sqlite(), initial=existing, **options["a"]) as db:
+        await db.execute("create table a (id integer primary key autoincrement)")
+        _, error, _ = await asyncio.gather(
+            db.execute(INSERT, ["before"]),
+            db.executemany("insert into a values (?)", [[2**63 - 1], [None]]),
+            db.execute(INSERT, ["after"]),
+            return_exceptions=True,
+        )
+
+        assert "SQLITE_FULL" == error.sqlite_errorname
+        assert [("old",), ("before",), ("after",)] == await db.query(
+            "select text from notes order by id"
+        )
+
+
+async def test_cancelled_queries_release_their_threads(options):
+    endless = "with recursive n (i) as (select 1 union all select i from n) select max(i) from n"
+    async with replicate(Sqlite(), **options["a"]) as db:
+        for _ in range(5):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(db.query(endless), 0.02)
+
+        assert [(1,)] == await db.query("select 1")

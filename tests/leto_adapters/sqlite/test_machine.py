@@ -7,6 +7,7 @@ from decimal import Decimal
 
 import pytest
 
+from leto_adapters.replicated.sqlite import limits
 from leto_adapters.replicated.sqlite.calls import SqlCodec, plain_parameters
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.replicated.sqlite.sql_text import check_statement, split_script
@@ -273,3 +274,55 @@ def test_an_existing_file_is_imported_with_its_wal_and_its_page_size(db, tmp_pat
 def test_a_file_that_cannot_be_replicated_is_not_imported(db, tmp_path, script, reason):
     with pytest.raises(sqlite3.NotSupportedError, match=reason):
         db.machine.install(make_file(tmp_path / "app.db", script))
+
+
+ENDLESS = "with recursive n (i) as (select 1 union all select i + 1 from n)"
+COUNTER = "create table a (id integer primary key autoincrement)"
+EXCESSIVE = {
+    f"{COUNTER}; insert into a values ({ROWID_MAX}), (null)": "AUTOINCREMENT",
+    f"{COUNTER}; insert or ignore into a values ({ROWID_MAX - 1}), (null), (null)": "AUTOINCREMENT",
+    f"{COUNTER}; insert into sqlite_sequence values ('a', {ROWID_MAX})": "rowid",
+    "pragma max_page_count = 1": "pragma",
+    "select * from pragma_max_page_count": "pragma",
+    "pragma hard_heap_limit = 1": "pragma",
+    "insert into t (v) values (zeroblob(1e8))": "too big",
+    "select zeroblob(1e18)": "too big",
+    "select zeroblob(2e7)": "rows",
+    f"{ENDLESS} select zeroblob(1e6) from n": "rows",
+    f"{ENDLESS} select count(*) from n": "instructions",
+    f"{ENDLESS} insert into t (v) select i from n": "instructions",
+    f"create trigger r after delete on t begin {ENDLESS} select i from n; end; delete from t": (
+        "instructions"
+    ),
+}
+
+
+@pytest.mark.parametrize("script", EXCESSIVE)
+@pytest.mark.parametrize("is_first_in_transaction", [False, True])
+def test_an_excessive_statement_fails_only_its_own_call(
+    db, script, is_first_in_transaction, monkeypatch
+):
+    monkeypatch.setattr(limits, "INSTRUCTIONS_MAX", 100_000)
+    db.run("insert into t values (2, current_timestamp)")
+    if is_first_in_transaction:
+        db.machine.commit({})
+
+    with pytest.raises(sqlite3.DatabaseError, match=EXCESSIVE[script]):
+        db.run("insert into t values (7, 'seven')", *split_script(script))
+
+    db.run("insert into t (v) values ('next')")
+    rows = db.query("select * from t order by id")
+    assert [(1, "one"), (2, "2031-04-05 06:07:08"), (3, "next")] == rows
+
+
+def test_each_call_has_its_own_limit_of_instructions(db, monkeypatch):
+    monkeypatch.setattr(limits, "INSTRUCTIONS_MAX", 100_000)
+    count = f"{ENDLESS} select count(*) from (select i from n limit 2000)"
+
+    assert [[(2000,)]] * 10 == [db.run(count).rows for _ in range(10)]
+    with pytest.raises(sqlite3.OperationalError, match="instructions"):
+        db.run(*[count] * 10)
+
+
+def test_a_query_reports_that_foreign_keys_are_enforced(open_database):
+    assert [(1,)] == open_database("a", foreign_keys=True).query("pragma foreign_keys")

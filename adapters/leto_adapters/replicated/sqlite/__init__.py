@@ -8,6 +8,7 @@ Modules, in reading order:
 - `calls`: the encoding of statements, results and errors in the log
 - `machine`: the state machine on disk, which owns the database file
 - `writer`: executes commands, and rejects those that would make replicas differ
+- `limits`: bounds the work and the memory of one command
 - `sql_text`: the checks that need only the text of a statement
 - `functions`: replaces SQL functions whose results would differ between nodes
 - `readers`: runs queries in threads

@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import threading
 from collections.abc import Iterable
 from typing import Any, Final, cast
 
@@ -125,7 +126,7 @@ class Sqlite(DiskObject):
         policy: ReadPolicy | None = None,
         at_least: int | None = None,
     ) -> list[Any]:
-        """Run a read-only statement on this node, in a thread.
+        """Run a read-only statement on this node, in a thread. Cancelling the call interrupts it.
 
         Args:
             sql: The statement, with `?` or `:name` for each parameter.
@@ -142,17 +143,22 @@ class Sqlite(DiskObject):
             sqlite3.Error: The statement has failed, or would write.
             NotDone: No leader confirmed the read within `timeout_s`.
         """
-        started_query = await self._caller.read(
-            lambda: self._machine.readers.submit(sql, parameters, self._row_factory),
-            policy,
-            at_least,
-        )
+        abandoned = threading.Event()
         try:
+            started_query = await self._caller.read(
+                lambda: self._machine.readers.submit(
+                    sql, parameters, self._row_factory, abandoned.is_set
+                ),
+                policy,
+                at_least,
+            )
             return await asyncio.wrap_future(started_query)
         except sqlite3.OperationalError as error:
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_INTERRUPT:
                 raise
             raise Refused("the node has closed its database during the query") from None
+        finally:
+            abandoned.set()
 
     def comparable_part(self, response: bytes) -> bytes:
         """Return results whole, but only the class of an error, whose message may vary."""

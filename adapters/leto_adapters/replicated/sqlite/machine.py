@@ -66,7 +66,7 @@ class SqliteMachine:
         )
         self._delete_leftovers()
         self._writer = Writer(self._path, foreign_keys=self._foreign_keys)
-        self.readers = Readers(self._path)
+        self.readers = Readers(self._path, foreign_keys=self.enforces_foreign_keys)
         return self._writer.read_notes()
 
     def apply(self, command: bytes, now_ms: int) -> bytes:
@@ -120,7 +120,7 @@ class SqliteMachine:
         incoming.rename(self._path)
         sync_directory(self._directory)
         old_writer, self._writer = self._writer, Writer(self._path, foreign_keys=self._foreign_keys)
-        self.readers.switch_to(self._path)
+        self.readers.switch_to(self._path, foreign_keys=self.enforces_foreign_keys)
         old_writer.close()
         self._delete_leftovers()
         return self._writer.read_notes()

@@ -6,6 +6,7 @@ last commit before it starts.
 
 import sqlite3
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
@@ -28,25 +29,33 @@ def connect_read_only(path: Path) -> sqlite3.Connection:
 
 
 class Readers:
-    """A pool of threads and read-only connections for the database file at `path`."""
+    """A pool of threads and read-only connections for the database file at `path`.
 
-    def __init__(self, path: Path) -> None:
+    `foreign_keys` is the writer's setting, which a query of that pragma reports.
+    """
+
+    def __init__(self, path: Path, *, foreign_keys: bool) -> None:
         self._threads = ThreadPoolExecutor(_THREAD_COUNT, thread_name_prefix="leto-query")
         self._is_closing = False
         self._lock = threading.Lock()  # protects the following attributes
         self._path = path
+        self._foreign_keys = foreign_keys
         self._idle: list[sqlite3.Connection] = []
 
     def submit(
-        self, sql: str, parameters: Parameters, row_factory: RowFactory | None
+        self,
+        sql: str,
+        parameters: Parameters,
+        row_factory: RowFactory | None,
+        is_abandoned: Callable[[], bool] = lambda: False,
     ) -> Future[list[Any]]:
-        """Start a query, and return a future for all of its rows."""
-        return self._threads.submit(self._query, sql, parameters, row_factory)
+        """Start a query, and return a future for its rows. It is interrupted if `is_abandoned`."""
+        return self._threads.submit(self._query, sql, parameters, row_factory, is_abandoned)
 
-    def switch_to(self, path: Path) -> None:
+    def switch_to(self, path: Path, *, foreign_keys: bool) -> None:
         """Use another file from now on. Running queries finish on the old one, even if deleted."""
         with self._lock:
-            self._path = path
+            self._path, self._foreign_keys = path, foreign_keys
             while self._idle:
                 self._idle.pop().close()
 
@@ -54,12 +63,21 @@ class Readers:
         """Interrupt long queries, and close all connections."""
         self._is_closing = True
         self._threads.shutdown()
-        self.switch_to(self._path)
+        self.switch_to(self._path, foreign_keys=self._foreign_keys)
 
-    def _query(self, sql: str, parameters: Parameters, row_factory: RowFactory | None) -> list[Any]:
+    def _query(
+        self,
+        sql: str,
+        parameters: Parameters,
+        row_factory: RowFactory | None,
+        is_abandoned: Callable[[], bool],
+    ) -> list[Any]:
         """Run a query on a connection from the pool, and return its rows."""
         with self._lock:
             path, connection = self._path, self._idle.pop() if self._idle else self._connect()
+        connection.set_progress_handler(
+            lambda: self._is_closing or is_abandoned(), _INSTRUCTIONS_PER_CHECK
+        )
         cursor = connection.cursor()
         try:
             cursor.row_factory = row_factory
@@ -76,9 +94,9 @@ class Readers:
         """Open a new connection, which can change neither the database nor itself."""
         connection = connect_read_only(self._path)
         connection.execute("pragma query_only = on")
+        connection.execute(f"pragma foreign_keys = {self._foreign_keys:d}")
         connection.execute("pragma schema_version").fetchall()  # opens the WAL while it exists
         connection.set_authorizer(_authorize)
-        connection.set_progress_handler(lambda: self._is_closing, _INSTRUCTIONS_PER_CHECK)
         return connection
 
 

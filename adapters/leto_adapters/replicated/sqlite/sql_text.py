@@ -27,7 +27,10 @@ _CALLED_FUNCTION: Final = re.compile(r"(\w+)\s*\(")
 _REASON_BY_STATEMENT: Final = {
     "vacuum": "VACUUM may renumber rows, and cannot run in a transaction",
     "explain": "EXPLAIN has different results on each node: pass it to query()",
-    "pragma": "only the pragmas user_version and application_id can be set; read others with query()",
+    "pragma": (
+        "only the pragmas user_version and application_id can be set; read others with query(), and"
+        " enforce foreign keys with Sqlite(foreign_keys=True)"
+    ),
 }
 
 

@@ -6,20 +6,23 @@ points, and restart at different times. So a command must not depend on the boun
 transactions, on the state of the connection, or on the host.
 
 Invariants:
-    1. A command that fails changes nothing, and leaves the transaction open.
+    1. A command that fails changes nothing, and leaves the transaction open. After some errors,
+       SQLite rolls back the whole transaction, so its earlier commands are executed again.
     2. No table has the largest possible rowid, after which SQLite would choose rowids at random.
     3. The time 'now' never reaches an index or a generated column, whose values must be repeatable.
 """
 
+import shutil
 import sqlite3
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto_adapters.replicated.sqlite.calls import encode_error, quote_name
 from leto_adapters.replicated.sqlite.functions import DeterministicFunctions
+from leto_adapters.replicated.sqlite.limits import CommandLimits
 from leto_adapters.replicated.sqlite.sql_text import (
     RESERVED_PREFIX,
     check_statement,
@@ -38,6 +41,7 @@ SCHEMA_PRAGMAS: Final = frozenset(
 _ROWID_MAX: Final = (1 << 63) - 1
 _TABLES_PER_CHECK: Final = 200  # below SQLite's limit on the terms of a compound SELECT
 _WAL_BYTES_KEPT: Final = 16 << 20
+_FREE_BYTES_MIN: Final = 1 << 20  # a disk with less is full
 _FOREIGN_KEYS_NOTE: Final = b"sqlite:foreign_keys"
 # FTS and R-trees use the last two internally. `check_statement` rejects them as statements.
 _ALLOWED_PRAGMAS: Final = SCHEMA_PRAGMAS | {
@@ -81,12 +85,15 @@ class Writer:
     Args:
         path: The database file, which is created if it does not exist.
         foreign_keys: Whether to enforce foreign keys, unless the database already records that.
+        spills_to_disk: Whether a large transaction may write to files before its commit.
 
     Raises:
         sqlite3.NotSupportedError: The database has a definition that cannot be replicated.
     """
 
-    def __init__(self, path: Path, *, foreign_keys: bool) -> None:
+    def __init__(self, path: Path, *, foreign_keys: bool, spills_to_disk: bool = True) -> None:
+        self._path = path
+        self._uncommitted: list[tuple[bytes, int]] = []  # successful commands, with their times
         """Open and configure the database, and check that its schema and rows can be replicated."""
         self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         self._functions = DeterministicFunctions(self._connection)
@@ -97,6 +104,9 @@ class Writer:
         self._functions_with_stored_results: set[str] = set()
         self._checkpoints_automatically = True
         try:
+            if not spills_to_disk:
+                self._run("pragma cache_spill = off")
+                self._run("pragma temp_store = memory")
             self.enforces_foreign_keys = self._set_up(foreign_keys=foreign_keys)
             self._check_definitions()
             self._load_schema()
@@ -156,6 +166,7 @@ class Writer:
             self._checkpoints_automatically = may_checkpoint
             self._run(f"pragma wal_autocheckpoint = {1000 if may_checkpoint else 0}")
         self._run("commit")
+        self._uncommitted.clear()
 
     def _begin(self) -> None:
         """Begin a write transaction, unless one is open."""
@@ -170,32 +181,82 @@ class Writer:
         Raises:
             sqlite3.Error: This host has failed, for example because its disk is full.
         """
+        try:
+            response = self._execute_command(command, now_ms)
+        except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
+            if _is_full(error) and self._is_full_on_every_host(command, now_ms):
+                error.args = ("an AUTOINCREMENT column has used up its values",)
+            elif _is_host_error(error):
+                raise
+            response = encode_error(self._with_rejection_reason(error))
+            self._undo_command()
+        else:
+            self._uncommitted.append((command, now_ms))
+        return response
+
+    def _execute_command(self, command: bytes, now_ms: int, *, is_replay: bool = False) -> bytes:
+        """Execute a command in a savepoint, which an error leaves open, and return its results."""
         self._begin()
         self._run("savepoint command")
         self._run("replace into _leto_rowid (rowid) values (0)")  # resets last_insert_rowid()
         self._functions.now_ms = now_ms
         self._functions.rejection = self._rejection = None
-        try:
-            response = to_bytes(
-                [self._execute(*statement) for statement in _statements_of(command)]
-            )
-        except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
-            if _is_host_error(error) or not self._connection.in_transaction:
-                raise
-            self._run("rollback to command")
-            if self._may_have_changed_schema:
-                self._load_schema()
-            response = encode_error(self._with_rejection_reason(error))
+        with CommandLimits(self._connection, counts_instructions=not is_replay) as limits:
+            results = [self._execute(limits, *statement) for statement in _statements_of(command)]
+        response = to_bytes(results)
         self._may_have_changed_schema = False
         self._run("release command")
         return response
+
+    def _undo_command(self) -> None:
+        """Return to the state before the command that has just failed."""
+        if not self._connection.in_transaction:
+            self._load_schema()
+            self._replay(self._uncommitted)
+            return
+        self._run("rollback to command")
+        if self._may_have_changed_schema:
+            self._load_schema()
+        self._may_have_changed_schema = False
+        self._run("release command")
+
+    def _replay(self, commands: list[tuple[bytes, int]]) -> None:
+        """Begin a transaction with commands that have succeeded in one that was rolled back."""
+        self._begin()
+        for command, now_ms in commands:
+            self._execute_command(command, now_ms, is_replay=True)
+
+    def _is_full_on_every_host(self, command: bytes, now_ms: int) -> bool:
+        """Roll back the transaction, and return whether SQLITE_FULL was the command's own fault.
+
+        SQLite reports an exhausted AUTOINCREMENT exactly like a full disk. To tell them apart,
+        repeat the transaction on a connection that keeps all changes in memory.
+        """
+        self._connection.rollback()
+        if shutil.disk_usage(self._path).free < _FREE_BYTES_MIN:
+            return False  # a command that has filled the disk may not fit into memory
+        with closing(
+            Writer(self._path, foreign_keys=self.enforces_foreign_keys, spills_to_disk=False)
+        ) as in_memory:
+            in_memory._replay(self._uncommitted)  # noqa: SLF001 - the same class
+            try:
+                in_memory._execute_command(command, now_ms)  # noqa: SLF001 - the same class
+            except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
+                return _is_full(error)
+        return False
 
     def _with_rejection_reason(self, error: Exception) -> Exception:
         """Replace SQLite's vague error if a function or the authorizer has rejected the command."""
         rejection = self._functions.rejection or self._rejection
         return error if rejection is None else not_replicable(rejection)
 
-    def _execute(self, sql: str, parameters: Any, is_repeated: bool) -> list[object]:  # noqa: ANN401, FBT001
+    def _execute(
+        self,
+        limits: CommandLimits,
+        sql: str,
+        parameters: Any,  # noqa: ANN401 - as decoded
+        is_repeated: bool,  # noqa: FBT001
+    ) -> list[object]:
         """Execute one statement, and return its row count, last rowid, column names and rows.
 
         `is_repeated` selects `executemany`. Fail if the statement has used up a table's rowids, or
@@ -206,7 +267,7 @@ class Writer:
         self._is_in_command = True
         try:
             (cursor.executemany if is_repeated else cursor.execute)(sql, parameters)
-            rows = cursor.fetchall()
+            rows = limits.fetch_rows(cursor)
             columns = [column[0] for column in cursor.description or ()]
             result: list[object] = [cursor.rowcount, cursor.lastrowid or None, columns, rows]
         finally:
@@ -312,6 +373,10 @@ def _check_action(action: int, subject: str, detail: str) -> str | None:
     if table in _LOCAL_TABLES or table.startswith(RESERVED_PREFIX):
         return f"{table} differs between nodes"
     return _REASON_BY_ACTION.get(action)
+
+
+def _is_full(error: Exception) -> bool:
+    return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
 
 
 def _is_host_error(error: Exception) -> bool:
