@@ -145,10 +145,11 @@ def _print_held_instructions(options: Namespace, held_slots: HeldSlots, source_t
         else f"the shard that owns slot {held_slots.chosen_slot}"
     )
     print(
-        f"{options.raftdir}: {slots_text}, from {source_text}."
-        f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}\n"
-        "It serves no keys until you send it RAFT MEET, with the address of a node of another"
-        " shard. If no other shard is left, send RAFT SERVE"
+        f"{options.raftdir}: {slots_text}, from {source_text}.\n"
+        f"Start the node {options.id.name} with its usual settings, including -secret. It serves no"
+        " keys until you send it RAFT MEET, with the address of a node of another shard. If no"
+        " other shard is left, send RAFT SERVE.\n"
+        "Until then, the node has the passwords of the backup; with --empty, that of its settings"
     )
 
 

@@ -358,10 +358,17 @@ def merge_unreachable(errors: Mapping[Address, Unreachable]) -> Unreachable:
         addresses_by_reason.setdefault(reason, []).append(str(address))
     return Unreachable(
         "; ".join(
-            f"{', '.join(failed_addresses)} {reason}"
+            _describe_failed_addresses(failed_addresses, reason)
             for reason, failed_addresses in addresses_by_reason.items()
         )
     )
+
+
+def _describe_failed_addresses(addresses: Sequence[str], reason: str) -> str:
+    """Return a sentence about addresses that have failed for a reason that starts with a verb."""
+    first_address, *other_addresses = addresses
+    suffix = f" (the same for {', '.join(other_addresses)})" if other_addresses else ""
+    return f"{first_address} {reason}{suffix}"
 
 
 def make_request(*args: str | bytes | int) -> Request:
