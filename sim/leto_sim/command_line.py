@@ -6,7 +6,7 @@ lets `main` handle a Ctrl-C during the import.
 
 import os
 import sys
-from argparse import ArgumentParser, Namespace
+from argparse import Action, ArgumentParser, Namespace
 from collections.abc import Mapping, Sequence
 from importlib import import_module
 from io import TextIOWrapper
@@ -51,6 +51,14 @@ class _Parser(ArgumentParser):
         sys.exit(EXIT_USAGE)
 
 
+class _PrintVersion(Action):
+    """The action of `--version`. It imports `leto` only when it runs, so `--help` stays fast."""
+
+    def __call__(self, parser: ArgumentParser, *_arguments: object, **_options: object) -> NoReturn:
+        print(f"leto-sim {import_module('leto.version').NUMBER}")
+        parser.exit()
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run `leto-sim` with `arguments` (by default `sys.argv`), and return the exit code."""
     args = sys.argv[1:] if arguments is None else arguments
@@ -90,6 +98,7 @@ def _run(name: str, args: Sequence[str]) -> int:
         prog="leto-sim",
         description="Simulate clusters of Leto with faults. Each run can be repeated exactly.",
     )
+    parser.add_argument("--version", action=_PrintVersion, nargs=0, help="print the version")
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for command_name, purpose in COMMANDS.items():
         subparser = subparsers.add_parser(

@@ -4,6 +4,7 @@ Nodes are selected by number (`victim`), and sets of nodes by bit mask (`left`, 
 keeps its meaning when shrinking removes other faults from the plan.
 """
 
+from collections.abc import Mapping
 from enum import Enum
 from typing import Final, TypeAlias
 
@@ -519,12 +520,13 @@ class PlannedServerFault:
 # --- Formatting --------------------------------------------------------------------------
 
 
-def describe_fault(fault: attrs.AttrsInstance) -> str:
-    """Format a fault for a trace, with units: `Crash(victim=leader, down=20 ms)`."""
-    fields = (
-        _describe_field(field.name, getattr(fault, field.name))
-        for field in attrs.fields(type(fault))
-    )
+def describe_fault(fault: attrs.AttrsInstance, node_names: Mapping[str, str] | None = None) -> str:
+    """Format a fault for a trace, with units: `Crash(victim=leader, down=20 ms)`.
+
+    `node_names` has, by field, the text to show in place of a victim's number or a bit mask.
+    """
+    values = attrs.asdict(fault, recurse=False) | dict(node_names or {})
+    fields = (_describe_field(field, value) for field, value in values.items())
     return f"{type(fault).__name__}({', '.join(filter(None, fields))})"
 
 

@@ -50,7 +50,9 @@ def test_a_command_that_cannot_go_on_ends_without_a_traceback(
     "arguments,complaint",
     [
         ((), "the following arguments are required: COMMAND"),
-        (("run",), "the following arguments are required: --seed"),
+        (("run",), "one of the arguments SEED --seed is required"),
+        (("run", "1", "--seed", "2"), "argument --seed: not allowed with argument SEED"),
+        (("replay", "1", "--level", "raft-wlk"), "wal-walk"),
         (("run", "--seed", "x"), "argument --seed: must be a whole number, not 'x'"),
         (("run", "--seed", "1", "--nodes", "10"), "must be a number from 1 to 9, not '10'"),
         (("run", "--seed", "1", "--level", "moon"), "invalid choice: 'moon'"),

@@ -122,8 +122,12 @@ class CommittedLog:
         known_committed_id = self.id_at(commit_index)
         if known_committed_id is not None:
             if not node.memory_log.contains(known_committed_id):
+                own_id = node.memory_log.id_at(commit_index) or commit_index
                 raise node_violation(
-                    COMMITTED_NEVER_LOST, node, f"commits another entry than {known_committed_id}"
+                    COMMITTED_NEVER_LOST,
+                    node,
+                    f"committed its own entry {own_id}, but the cluster had already committed"
+                    f" entry {known_committed_id}",
                 )
             return ()
         newly_committed = [

@@ -1,9 +1,11 @@
 """Helpers shared by subcommands: flags, scenario selection, output files and progress bars."""
 
 import os
+import shlex
 import shutil
 import sys
 from argparse import SUPPRESS, ArgumentParser, ArgumentTypeError, Namespace
+from collections.abc import Mapping
 from concurrent.futures import Executor
 from contextlib import suppress
 from functools import partial
@@ -27,6 +29,7 @@ from leto_sim.world.result import RunResult
 
 DEFAULT_LEVEL: Final = "node"
 DEFAULT_EVENTS: Final = 10_000
+SEED_FLAG_HELP: Final = "another way to give the seed"
 _COLUMNS_MAX: Final = 200
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600}
 _LOG_INTERVAL_SECONDS: Final = 30.0  # between progress lines if stderr is not a terminal
@@ -118,10 +121,19 @@ def load_executor(name: str) -> Executor:
 
 def add_scenario_flags(parser: ArgumentParser) -> None:
     """Add the argument that selects a seed or a scenario file, and the flags for seeds."""
-    parser.add_argument("scenario", metavar="SEED|FILE", help="a seed, or a scenario file")
+    source = parser.add_mutually_exclusive_group(required=True)
+    source.add_argument(
+        "scenario", nargs="?", metavar="SEED|FILE", help="a seed, or a scenario file"
+    )
+    source.add_argument("--seed", type=parse_seed, metavar="N", help=SEED_FLAG_HELP)
     add_size_flags(parser)
     # So that `selected_scenario` sees if they were given.
     parser.set_defaults(level=None, events=None, split=None)
+
+
+def seed_or_file(arguments: Namespace) -> str:
+    """Return the seed or the file that the command line names, with or without `--seed`."""
+    return str(arguments.scenario if arguments.seed is None else arguments.seed)
 
 
 def parse_positive(text: str, most: int | None = None) -> int:
@@ -156,10 +168,10 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
     For a file, reject the flags that only apply to seeds, and warn of each invariant that was left
     out of the file because it cannot be imported.
     """
-    if _is_seed(arguments.scenario):
+    if _is_seed(seed_or_file(arguments)):
         level = selected_level(arguments)
         scenario = level.scenario_for_seed(
-            int(arguments.scenario),
+            int(seed_or_file(arguments)),
             nodes=arguments.nodes,
             events_max=arguments.events or DEFAULT_EVENTS,
             splits=bool(arguments.split),
@@ -190,11 +202,19 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
 def format_command_line(name: str, scenario: int | str, options: Namespace) -> str:
     """Return the command line that runs the subcommand `name` on the same seed or scenario file."""
     if not _is_seed(str(scenario)):
-        return f"leto-sim {name} {scenario}"
+        return f"leto-sim {name} {shlex.quote(str(scenario))}"
     level, events = options.level or DEFAULT_LEVEL, options.events or DEFAULT_EVENTS
     nodes_flag = "" if options.nodes is None else f" --nodes {options.nodes}"
     split_flag = " --split" if options.split else ""
     return f"leto-sim {name} {scenario} --level {level}{nodes_flag} --events {events}{split_flag}"
+
+
+def format_debug_commands(arguments: Namespace) -> Mapping[str, str]:
+    """Return the command lines that replay, view and shrink the selected run, by subcommand."""
+    return {
+        subcommand: format_command_line(subcommand, seed_or_file(arguments), arguments)
+        for subcommand in ("replay", "view", "shrink")
+    }
 
 
 def describe_success(saved: SavedScenario) -> str:

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.levels import AnyRun
-from leto_sim.reports.text import render_replay
+from leto_sim.reports.tested import describe_tested
+from leto_sim.reports.text import format_commands, render_replay
 
 
 def add_flags(parser: ArgumentParser) -> None:
@@ -30,12 +31,18 @@ def run(arguments: Namespace) -> int:
     simulation.journal.halt_at = last_event = arguments.until
     result = shared.run_with_progress(simulation, saved.scenario.events_max)
     node_lines = list(_describe_nodes(simulation, arguments.node))
-    print(render_replay(result, lines=arguments.lines, columns=shared.terminal_columns()))
-    if result.violation is None:
-        if last_event is not None and result.events >= last_event:
-            print(f"stopped after event {result.events}; nothing is violated so far")
-        else:
-            print(f"{shared.describe_success(saved)}; the run ends with event {result.events}")
+    columns = shared.terminal_columns()
+    print(render_replay(result, lines=arguments.lines, columns=columns))
+    if result.violation is not None:
+        print("", *format_commands(**shared.format_debug_commands(arguments)), sep="\n")
+    elif last_event is not None and result.events >= last_event:
+        print(f"stopped after event {result.events}; nothing is violated so far")
+    else:
+        tested = describe_tested(
+            level.name, saved.scenario, simulation.journal.fault_counts, columns
+        )
+        print(*tested, sep="\n")
+        print(f"{shared.describe_success(saved)}; the run ends with event {result.events}")
     for line in node_lines:
         print(line)
     return 0 if result.violation is None else 1

@@ -4,18 +4,21 @@ import json
 from argparse import ArgumentParser, Namespace
 
 from leto_sim.commands import arguments as shared
+from leto_sim.reports.tested import describe_tested
 from leto_sim.reports.text import render
 
 
 def add_flags(parser: ArgumentParser) -> None:
     """Add the flags of `leto-sim run` to its parser."""
-    parser.add_argument(
-        "--seed",
+    source = parser.add_mutually_exclusive_group(required=True)
+    source.add_argument(
+        "scenario",
+        nargs="?",
         type=shared.parse_seed,
-        required=True,
-        metavar="N",
-        help="the number that decides everything that happens",
+        metavar="SEED",
+        help="the number from which all random choices of the run are derived",
     )
+    source.add_argument("--seed", type=shared.parse_seed, metavar="N", help=shared.SEED_FLAG_HELP)
     shared.add_size_flags(parser)
     shared.add_path_flag(parser, "--history", "write the clients' operations to this file")
     parser.add_argument("--json", action="store_true", help="print a JSON object")
@@ -26,7 +29,10 @@ def run(arguments: Namespace) -> int:
     level = shared.selected_level(arguments)
     shared.check_writable("--history", arguments.history)
     scenario = level.scenario_for_seed(
-        arguments.seed, nodes=arguments.nodes, events_max=arguments.events, splits=arguments.split
+        int(shared.seed_or_file(arguments)),
+        nodes=arguments.nodes,
+        events_max=arguments.events,
+        splits=arguments.split,
     )
     simulation = level.create_run(scenario)
     result = shared.run_with_progress(simulation, arguments.events)
@@ -38,17 +44,17 @@ def run(arguments: Namespace) -> int:
     if arguments.json:
         print(json.dumps(result.as_json()))
     else:
-        replay_command, view_command, shrink_command = (
-            shared.format_command_line(subcommand, arguments.seed, arguments)
-            for subcommand in ("replay", "view", "shrink")
-        )
+        commands, columns = shared.format_debug_commands(arguments), shared.terminal_columns()
         print(
             render(
                 result,
-                replay_command,
-                view_command,
-                shrink=shrink_command,
-                columns=shared.terminal_columns(),
+                commands["replay"],
+                commands["view"],
+                shrink=commands["shrink"],
+                tested=describe_tested(
+                    level.name, scenario, simulation.journal.fault_counts, columns
+                ),
+                columns=columns,
             )
         )
     return 0 if result.violation is None else 1

@@ -26,7 +26,7 @@ def run(arguments: Namespace) -> int:
     simulation = level.create_run(saved.scenario, traced=True)
     recording = simulation.record()
     result = shared.run_with_progress(simulation, saved.scenario.events_max)
-    replay_command = shared.format_command_line("replay", arguments.scenario, arguments)
+    replay_command = shared.format_command_line("replay", shared.seed_or_file(arguments), arguments)
     shared.write_file(
         "--output", file, render_page(build_document(recording, result, simulation, replay_command))
     )

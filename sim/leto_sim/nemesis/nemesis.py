@@ -58,8 +58,20 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
 
     def log_and_inject(self, fault: attrs.AttrsInstance) -> None:
         """Record a fault in the journal, and inject it."""
-        self.cluster.log_event(str(fault), lambda: f.describe_fault(fault))
+        describe = partial(self._describe_with_names, fault)
+        self.cluster.journal.log_fault(type(fault).__name__, str(fault), describe)
         self.inject(fault)
+
+    def _describe_with_names(self, fault: attrs.AttrsInstance) -> str:
+        """Format a fault for a trace, with the names of the nodes that it selects right now."""
+        node_names = {}
+        for field, value in attrs.asdict(fault, recurse=False).items():
+            if field == "victim" and (victim := self.resolve_victim(value)) is not None:
+                node_names[field] = f"leader {victim}" if value == f.LEADER else victim
+            elif field in {"left", "right"}:
+                names = self.endpoint_names if isinstance(fault, f.OnLinks) else self._node_names
+                node_names[field] = f"{{{', '.join(_select_by_mask(names, value))}}}"
+        return f.describe_fault(fault, node_names)
 
     def _inject_common(self, fault: f.CommonFault) -> None:
         """Inject a fault that both simulation levels support.

@@ -1,11 +1,12 @@
 """Text reports of a run: its outcome, its last events, its nodes, and client operations.
 
-A trace has one column per node, with its role and term: `L3` is the leader of term 3, `f3` a
-follower, `n3` a non-voting follower, `c4` a candidate, and `p3` a pre-candidate. `x` is a node that
-is down, and the prefix `z` marks a paused one.
+A trace has one column per node, with its role and term, such as `L3` for the leader of term 3.
+`leto_sim.reports.legend` explains this notation below the trace.
 """
 
+import re
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import groupby
 from textwrap import wrap
 from typing import NamedTuple, TypeAlias
@@ -19,6 +20,7 @@ from leto.raft.status import FollowerStatus, Status
 from leto.raft.traces import NameOf
 from leto.raft.types import Index, Micros, NodeId, Term
 from leto_sim.checkers.machine_state import MachineState
+from leto_sim.reports.legend import explain_notation
 from leto_sim.workloads import HistoryEntry, Workload
 from leto_sim.world.durable_log import LogImage
 from leto_sim.world.result import Evidence, RunResult, TraceLine, Violation
@@ -28,6 +30,8 @@ LISTED_ENTRIES_MAX = 20
 _ROWS_MAX = 15  # so that the whole report fits on one screen
 _ROWS_MIN = 4
 _EXPLANATION_LINES_MAX = 5
+_FAULT_LINES_MAX = 4
+_LABEL_COLUMNS = 12
 _NODE_COLUMNS_MAX = 7
 _PAYLOAD_BYTES_MAX = 32
 
@@ -41,6 +45,7 @@ def render(
     view: str = "",
     *,
     shrink: str = "",
+    tested: Sequence[str] = (),
     columns: int = COLUMNS,
 ) -> str:
     """Format a run's result as a report that fits on one screen.
@@ -50,36 +55,67 @@ def render(
         command: The command that replays the run.
         view: The command that shows the run as a page.
         shrink: The command that shrinks the run.
+        tested: Lines that say what the run tested, for the summary of a passing run.
         columns: The width of the report.
 
     Returns:
-        A summary. After a violation, it also has the explanation, the last events, and those of the
-        commands that were given.
+        A summary. After a violation, it also has the explanation, the preceding fault, the last
+        events with a legend, and those of the commands that were given.
     """
     if result.violation is None:
-        return "\n".join(_format_summary(result))
+        verdict, *statistics = _format_summary(result)
+        return "\n".join([verdict, *tested, *statistics])
     # The evidence matters more than the last events, so it takes rows from them.
     evidence = result.violation.evidence
     rows = max(_ROWS_MIN, _ROWS_MAX - len(evidence.lines) - len(evidence.events))
-    commands = {"replay": command, "view": view, "shrink": shrink}
+    violation_lines = _format_violation(result.violation, columns)
+    trace_lines = list(_format_trace(result, rows, columns))
     return "\n".join(
         [
-            *_format_violation(result.violation, columns),
+            *violation_lines,
             "",
-            *_format_trace(result, rows, columns),
+            *trace_lines,
             "",
+            *_format_legend([*violation_lines, *trace_lines], columns),
             *_format_summary(result),
-            *(f"{name:<12}{text}" for name, text in commands.items() if text),
+            *format_commands(replay=command, view=view, shrink=shrink),
         ]
     )
 
 
 def render_replay(result: RunResult, *, lines: int, columns: int = COLUMNS) -> str:
-    """Format the last `lines` rows of a run's trace, followed by its violation, if any."""
+    """Format the last `lines` rows of a run's trace, a legend, and the violation, if any."""
+    trace_lines = list(_format_trace(result, lines, columns))
     violation_lines = (
-        () if result.violation is None else ("", *_format_violation(result.violation, columns))
+        () if result.violation is None else _format_violation(result.violation, columns)
     )
-    return "\n".join([*_format_trace(result, lines, columns), *violation_lines])
+    legend = _format_legend([*trace_lines, *violation_lines], columns)
+    return "\n".join([*trace_lines, "", *legend, *violation_lines])
+
+
+def format_commands(**commands: str) -> Sequence[str]:
+    """Return a labelled line for each command that is not empty. Commands are never wrapped."""
+    return [f"{label:<{_LABEL_COLUMNS}}{text}" for label, text in commands.items() if text]
+
+
+def format_labelled_list(label: str, phrases: Sequence[str], columns: int) -> Sequence[str]:
+    """List `phrases` after a label, with commas, breaking lines only between two phrases."""
+    lines: list[str] = []
+    for phrase in phrases:
+        if not lines:
+            lines.append(f"{label:<{_LABEL_COLUMNS}}{phrase}")
+        elif len(f"{lines[-1]}, {phrase},") <= columns:
+            lines[-1] += f", {phrase}"
+        else:
+            lines[-1] += ","
+            lines.append(f"{'':<{_LABEL_COLUMNS}}{phrase}")
+    return lines
+
+
+def _format_legend(report_lines: Sequence[str], columns: int) -> Sequence[str]:
+    """Return the lines that explain the notation in `report_lines`, followed by an empty one."""
+    legend = format_labelled_list("legend", explain_notation("\n".join(report_lines)), columns)
+    return [*legend, ""] if legend else []
 
 
 def _format_summary(result: RunResult) -> Iterable[str]:
@@ -94,15 +130,39 @@ def _format_summary(result: RunResult) -> Iterable[str]:
     )
 
 
-def _format_violation(violation: Violation, columns: int) -> Iterable[str]:
-    """Return the lines that show a violation: its title, its explanation and its evidence."""
+def _format_violation(violation: Violation, columns: int) -> Sequence[str]:
+    """Return a violation's title, its explanation, the faults before it, and its evidence."""
     node_suffix = f", on {violation.node}" if violation.node is not None else ""
     title = f"VIOLATED: {violation.property_name} (event {violation.event}{node_suffix})"
-    explanation = wrap(
-        violation.explanation, columns - 2, max_lines=_EXPLANATION_LINES_MAX, placeholder=" …"
+    wrap_text = partial(wrap, width=columns - 2, placeholder=" …")
+    lines = (
+        *wrap_text(violation.explanation, max_lines=_EXPLANATION_LINES_MAX),
+        *wrap_text(_describe_preceding_faults(violation), max_lines=_FAULT_LINES_MAX),
+        *violation.evidence.lines,
     )
-    lines = (*explanation, *violation.evidence.lines)
     return (title, *(_truncate(f"  {line}", columns) for line in lines))
+
+
+def _describe_preceding_faults(violation: Violation) -> str:
+    """Name the last fault before a violation, and the last one that named the responsible node.
+
+    Return an empty string if no fault was recorded.
+    """
+    faults = violation.evidence.faults
+    if not faults:
+        return ""
+
+    def describe(fault: TraceLine) -> str:
+        elapsed_ms = (violation.time_us - fault.time_us) / 1e3
+        return (
+            f"{fault.text.removeprefix('* ')} at event {fault.event}, {elapsed_ms:.0f} ms earlier"
+        )
+
+    sentence = f"The last fault was {describe(faults[-1])}."
+    on_node = [fault for fault in faults if violation.node in re.findall(r"\w+", fault.text)]
+    if not on_node or on_node[-1] is faults[-1]:
+        return sentence
+    return f"{sentence} The last one naming {violation.node} was {describe(on_node[-1])}."
 
 
 def _format_trace(result: RunResult, row_count: int, columns: int) -> Iterable[str]:

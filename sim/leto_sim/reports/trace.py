@@ -8,6 +8,7 @@ a failed one is repeated with tracing.
 import marshal
 import re
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 from hashlib import blake2b
@@ -60,6 +61,8 @@ class Journal:
         self._scheduler = scheduler
         self._state_labels = state_labels
         self.events = 0
+        self.fault_counts = Counter[str]()  # how many faults of each kind were injected
+        self.fault_lines: list[TraceLine] = []  # their trace lines, if the run is traced
         self.is_traced = traced
         self.halt_at: int | None = None
         self.listener: Callable[[TraceLine], None] | None = None  # called for each trace line
@@ -210,6 +213,13 @@ class Journal:
         self.record_event("world", text)
         if self.is_traced:
             self.trace(f"* {text if describe is None else describe()}")
+
+    def log_fault(self, kind: str, text: str, describe: Callable[[], str] | None = None) -> None:
+        """Record a fault like `log_event`, and remember it for reports, which count each `kind`."""
+        self.log_event(text, describe)
+        self.fault_counts[kind] += 1
+        if self.is_traced:
+            self.fault_lines.append(self._lines[-1])
 
 
 def _data_of(entry: Entry) -> bytes:
@@ -365,7 +375,7 @@ _EVENT_FORMATTERS: Final[dict[type[Event], Callable[..., str]]] = {
     events.SplitApplied: lambda e, _: (
         f"applied {e.index}, which makes this node a voter of a new cluster"
     ),
-    events.DiskSpaceChanged: lambda e, _: "disk has room" if e.has_room else "disk is full",
+    events.DiskSpaceChanged: lambda e, _: "disk has space" if e.has_room else "disk is full",
     events.SnapshotRequested: lambda e, _: f"snapshot requested #{e.request_id}",
     events.SnapshotTaken: lambda e, _: f"snapshot taken {e.last_included}",
     events.SnapshotRestored: lambda e, _: f"snapshot restored {e.last_included}",

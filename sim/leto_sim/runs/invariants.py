@@ -132,7 +132,7 @@ class CustomFaultRunner:
         `find_method` also accepts `strike`, the name that `inject` had in earlier releases.
         """
         if not self._is_over:
-            self._cluster.log_event(str(scheduled.fault))
+            self._cluster.journal.log_fault(type(scheduled.fault).__name__, str(scheduled.fault))
             self._active_faults.append(scheduled.fault)
             find_method(scheduled.fault, "inject", "strike")(self._view)
             self._cluster.scheduler.after(scheduled.for_us, self._heal_fault, scheduled.fault)

@@ -139,7 +139,7 @@ class Run(ABC):
         )
 
     def _evidence_of(self, error: PropertyViolated) -> Evidence:
-        """Return a violation's evidence, with node states and the trace lines of related writes."""
+        """Return a violation's evidence, with node states, related writes and earlier faults."""
         evidence, texts = error.evidence(), [error.explanation]
         operations = [
             operation for operation in self.operations() if operation.is_in_evidence(evidence)
@@ -154,6 +154,7 @@ class Run(ABC):
             evidence,
             lines=(*evidence.lines, *node_lines),
             events=self.journal.lines_about(" ".join(texts), operations),
+            faults=tuple(self.journal.fault_lines),
         )
 
     def _describe_node_history(self, error: PropertyViolated) -> Iterator[str]:

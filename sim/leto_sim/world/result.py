@@ -18,6 +18,7 @@ class Evidence:
     # text).
     operations: tuple[tuple[str, int, str], ...] = ()
     events: "tuple[TraceLine, ...]" = ()  # the trace lines of the writes involved
+    faults: "tuple[TraceLine, ...]" = ()  # the trace lines of all faults before the violation
 
 
 class PropertyViolated(Exception):

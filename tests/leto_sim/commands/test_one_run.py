@@ -1,15 +1,20 @@
 """`leto-sim run`, `replay`, `view` and `drift`, as their users see them."""
 
 import json
+import re
 import time
 
 import pytest
 
+from leto.version import NUMBER
 from leto_sim.command_line import main
 from leto_sim.commands import arguments, drift
 from leto_sim.commands.drift import DriftResult
+from leto_sim.faults import Crash, PlannedFault
+from leto_sim.levels import LEVELS, WALKS
 from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.reports.tested import MAIN_CHECKS
 from leto_sim.scenario_files import SavedScenario, write_scenario
 
 SHORT = ("--nodes", "3", "--events", "600")
@@ -22,7 +27,42 @@ def file(tmp_path):
 
 def test_a_green_run_is_summed_up(capsys):
     assert 0 == main(["run", "--seed", "5", *SHORT])
-    assert capsys.readouterr().out.startswith("seed 5, node level: every property holds\nevents   ")
+    output = capsys.readouterr().out
+
+    assert output.startswith("seed 5, node level: every property holds\nnodes       3 at the start")
+    assert re.search(r"^faults      \d+ [A-Z]", output, re.MULTILINE)
+    assert "\nchecked     one leader per term, " in output
+
+
+def test_each_level_says_what_it_checks():
+    assert {*LEVELS, *WALKS} == set(MAIN_CHECKS)
+
+
+@pytest.mark.parametrize("command", ["run", "replay"])
+def test_the_seed_may_be_given_with_or_without_its_flag(command, capsys):
+    outputs, size = set(), ["--nodes", "1", "--events", "20"]
+    for flags in (["0", *size], [*size, "0"], ["--seed", "0", *size]):
+        assert 0 == main([command, *flags])
+        outputs.add(capsys.readouterr().out)
+
+    assert 1 == len(outputs)
+
+
+def test_the_version_is_printed(capsys):
+    with pytest.raises(SystemExit, match="0"):
+        main(["--version"])
+
+    assert f"leto-sim {NUMBER}\n" == capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("gloomy")
+def test_a_violation_names_the_preceding_fault_with_its_node(file, capsys):
+    plan = (PlannedFault(1_000, Crash(1, 5_000)),)
+    scenario = Scenario(seed=3, events_max=200, plan=plan)
+    file.write_text(write_scenario(SavedScenario(level="node", scenario=scenario)))
+
+    assert 1 == main(["replay", str(file)])
+    assert "The last fault was Crash(victim=id2, down=5 ms) at event " in capsys.readouterr().out
 
 
 def test_json_has_these_keys_and_no_other(capsys):
@@ -65,7 +105,8 @@ def test_a_seed_is_shown_up_to_an_event(level, capsys):
     lines = capsys.readouterr().out.splitlines()
     assert 0 == exit_code
     assert ["event", "ms", "id1", "id2", "id3"] == lines[0].split()[:5]
-    assert 6 == len(lines)
+    assert 5 == lines.index("")
+    assert lines[6].startswith("legend ")
     assert "stopped after event 300; nothing is violated so far" == lines[-1]
 
 
@@ -82,12 +123,15 @@ def test_a_node_tells_all_about_itself(capsys):
 
 
 @pytest.mark.usefixtures("gloomy")
-def test_a_violation_is_shown_last(capsys):
+def test_a_violation_is_shown_after_the_trace_with_the_commands(capsys):
     assert 1 == main(["replay", "5", *SHORT])
 
-    lines = capsys.readouterr().out.splitlines()
-    assert lines[-2].startswith("VIOLATED: the sun shines (event ")
-    assert "  it does not" == lines[-1]
+    *_, violation, commands = capsys.readouterr().out.split("\n\n")
+    assert violation.startswith("VIOLATED: the sun shines (event ")
+    assert "  it does not" == violation.splitlines()[1]
+    assert commands.startswith(
+        "replay      leto-sim replay 5 --level node --nodes 3 --events 600\n"
+    )
 
 
 def test_a_file_that_violates_nothing_any_more_says_what_that_may_mean(file, capsys):

@@ -57,8 +57,30 @@ def test_a_violation_fits_one_screen_whatever_clients_saw():
         assert ["replay      replay it", "view        view it", "shrink      shrink it"] == lines[
             -3:
         ]
-        assert len(lines) <= 32
+        assert len(lines) <= 36  # with the legend
         assert max(map(len, lines)) <= COLUMNS
+
+
+def test_a_violation_names_the_last_fault_and_the_last_one_on_its_node():
+    faults = tuple(
+        TraceLine(event=event, time_us=event * 1_000, state_labels=(), text=f"* {text}")
+        for event, text in [(7, "Crash(victim=id1)"), (900, "Pause(victim=id12)")]
+    )
+    violation = attrs.evolve(VIOLATION, evidence=Evidence(faults=faults))
+
+    report = " ".join(render(attrs.evolve(BROKEN, violation=violation)).split())
+
+    assert "The last fault was Pause(victim=id12) at event 900, 335 ms earlier." in report
+    assert "The last one naming id1 was Crash(victim=id1) at event 7, 1228 ms earlier." in report
+
+
+def test_the_legend_explains_only_the_notation_that_the_report_uses():
+    report = " ".join(render(BROKEN).split())
+
+    assert (
+        "legend L3 = leader in term 3, f = follower, z = paused, x = down,"
+        " id1 < id2 = id1 receives from id2, t3 = term 3 seed 5"
+    ) in report
 
 
 def test_each_node_has_a_lane_and_each_event_its_steps_below_it():

@@ -272,7 +272,7 @@ class RaftWalk(Walk):
 
     def _log_links(self, fault: str, links: Sequence[tuple[str, str]], for_us: Micros) -> None:
         names = " ".join(f"{source}>{target}" for source, target in links)
-        self.journal.log_event(f"links {fault} for {for_us // MS} ms: {names}")
+        self.journal.log_fault(f"links {fault}", f"links {fault} for {for_us // MS} ms: {names}")
 
     @action(share=0.25, weight=0.5)
     def disturb_network(self, rng: Random) -> None:
@@ -326,7 +326,9 @@ class RaftWalk(Walk):
         if leader is None or not started:
             return
         follower_id, old_copy = started
-        self.journal.log_event(f"{leader.name} reaches only an old copy of a follower")
+        self.journal.log_fault(
+            "outdated follower", f"{leader.name} reaches only an old copy of a follower"
+        )
         self._nemesis.isolate(leader.name)
         self._nemesis.after(8 * HEARTBEAT_US, self._nemesis.heal_links)
         self.write(rng)
@@ -355,7 +357,9 @@ class RaftWalk(Walk):
         if self._sent_by_message_type:
             messages = rng.choice(list(self._sent_by_message_type.values()))
             source, send = rng.choice(rng.choice((messages, messages[-4:])))
-            self.journal.log_event(f"an earlier {type(send.message).__name__} is sent again")
+            self.journal.log_fault(
+                "message repeated", f"an earlier {type(send.message).__name__} is sent again"
+            )
             self._cluster.network.send(source, send.to, send.message)
 
     @action(share=0.5, weight=3)
@@ -389,7 +393,7 @@ class RaftWalk(Walk):
         if leader is None:
             self._wait_until(lambda: cluster.leader is not None)
             return
-        self.journal.log_event(f"{leader.name} is cut off")
+        self.journal.log_fault("leader cut off", f"{leader.name} is cut off")
         if rng.randrange(2):
             self._nemesis.heal_links()
         self._nemesis.isolate(leader.name)

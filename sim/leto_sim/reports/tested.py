@@ -1,0 +1,48 @@
+"""The part of a passing run's report that says what was tested."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from leto_sim.reports.text import format_labelled_list
+from leto_sim.walks.scenario import WalkScenario
+from leto_sim.world.scenario import AnyScenario
+
+_RAFT_SAFETY: Final = ("one leader per term", "matching logs", "no committed entry lost")
+_PROGRESS: Final = "progress once the faults end"
+_CLUSTER_CHECKS: Final = (*_RAFT_SAFETY, "equal state machines", "linearizability", _PROGRESS)
+_SERVER_WALK_CHECKS: Final = (*_RAFT_SAFETY, "replies match a reference model", _PROGRESS)
+
+MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
+    "node": _CLUSTER_CHECKS,
+    "server": _CLUSTER_CHECKS,
+    "raft-walk": (*_RAFT_SAFETY, _PROGRESS),
+    "wal-walk": ("the recovered log matches a plain list of entries",),
+    "kv-walk": ("replies match a reference model", "replicas agree"),
+    "session-walk": ("sessions match a reference model", "each command is applied at most once"),
+    "object-walk": ("the object matches plain dicts, lists and sets",),
+    "server-walk": _SERVER_WALK_CHECKS,
+    "shard-walk": _SERVER_WALK_CHECKS,
+    "disaster-walk": ("only a lost shard's keys go back to older values",),
+    "program-walk": (*_RAFT_SAFETY, _PROGRESS),
+}
+"""The most important properties that each level checks."""
+
+
+def describe_tested(
+    level_name: str, scenario: AnyScenario, fault_counts: Counter[str], columns: int
+) -> Sequence[str]:
+    """Return lines with a run's nodes, its faults, and the main properties that were checked.
+
+    For a walk, they list the steps of its scenario instead, since those include the faults.
+    """
+    if isinstance(scenario, WalkScenario):
+        label, counts = "steps", Counter(step.action for step in scenario.plan)
+    else:
+        label, counts = "faults", fault_counts
+    counted_kinds = [f"{count} {kind}" for kind, count in counts.most_common()]
+    return [
+        *format_labelled_list("nodes", [f"{scenario.nodes} at the start"], columns),
+        *format_labelled_list(label, counted_kinds or ["none"], columns),
+        *format_labelled_list("checked", MAIN_CHECKS.get(level_name, ()), columns),
+    ]
