@@ -115,14 +115,6 @@ def _build_raft_config(machine: object, config: object, *, is_on_disk: bool) -> 
     return raft_config
 
 
-def _check_timeouts(patience_s: object, timeout_s: object) -> None:
-    """Raise `InvalidSettings` unless the timeouts for joining and for calls are seconds or None."""
-    if patience_s is not None and not isinstance(patience_s, int | float):
-        raise _invalid_argument("patience_s", patience_s, "a number of seconds, or None")
-    if timeout_s is not None and (not isinstance(timeout_s, int | float) or timeout_s <= 0):
-        raise _invalid_argument("timeout_s", timeout_s, "a number of seconds, or None")
-
-
 def _check_machine(machine: object) -> None:
     """Raise `InvalidSettings` unless `machine` is a new replicated object or a state machine."""
     if isinstance(machine, type):
