@@ -334,7 +334,10 @@ def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int
 def _find_unmatched_errors(
     members: Sequence[Member], errors: Mapping[Address, Unreachable]
 ) -> list[str]:
-    """Return the errors of the addresses that may belong to members whose address is unknown."""
+    """Return the errors of the addresses that may belong to members whose address is unknown.
+
+    Such a member has an empty address. `errors` says why each address was unreachable.
+    """
     member_addresses = {member.address for member in members}
     if "" not in member_addresses:
         return []

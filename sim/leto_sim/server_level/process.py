@@ -236,7 +236,7 @@ class Process:
 
     def _submit(self, job: world.DiskJob) -> None:
         """Queue a disk job that the program has ordered."""
-        assert self.disk_queue is not None, "a program that has no disk orders disk jobs"
+        assert self.disk_queue is not None, "only a process with a disk may order disk jobs"
         self.disk_queue.submit(job)
 
     def _set_timer(self) -> None:

@@ -203,6 +203,7 @@ class RaftWalk(Walk):
 
     @action()
     def snapshot(self, rng: Random) -> None:
+        """Ask a random node to take a snapshot."""
         self._request(self._choose_host(rng).live_process, ev.SnapshotRequested)
 
     @action(share=0.4)
@@ -234,10 +235,12 @@ class RaftWalk(Walk):
 
     @action(share=0.6, weight=1.5)
     def crash(self, rng: Random) -> None:
+        """Crash a random node, which restarts at once or after a random downtime."""
         self._inject(self._choose_host(rng), faults.Crash, rng.choice((1, _draw_duration_us(rng))))
 
     @action(share=0.25)
     def pause(self, rng: Random) -> None:
+        """Freeze a random node's process for a random duration."""
         self._inject(self._choose_host(rng), faults.Pause, _draw_duration_us(rng))
 
     @action(share=0.6, weight=1.5)
@@ -265,12 +268,17 @@ class RaftWalk(Walk):
 
     def _draw_links(self, rng: Random) -> Sequence[tuple[str, str]]:
         """Choose a node, and return all or about half of its links, as (source, target) names."""
-        name, share = self._choose_host(rng).name, rng.choice((0.5, 1))
-        others = [host.name for host in self._nemesis.machines if host.name != name]
-        links = [link for other in others for link in ((name, other), (other, name))]
+        node_name, share = self._choose_host(rng).name, rng.choice((0.5, 1))
+        peer_names = [host.name for host in self._nemesis.machines if host.name != node_name]
+        links = [
+            link
+            for peer_name in peer_names
+            for link in ((node_name, peer_name), (peer_name, node_name))
+        ]
         return [link for link in links if rng.random() < share]
 
     def _log_links(self, fault: str, links: Sequence[tuple[str, str]], for_us: Micros) -> None:
+        """Log that the (source, target) links are cut or delayed (`fault`) for `for_us`."""
         names = " ".join(f"{source}>{target}" for source, target in links)
         self.journal.log_fault(f"links {fault}", f"links {fault} for {for_us // MS} ms: {names}")
 
@@ -285,6 +293,7 @@ class RaftWalk(Walk):
 
     @action(share=0.4)
     def stall_disk(self, rng: Random) -> None:
+        """Make a random node's disk hang for a random duration."""
         self._inject(self._choose_host(rng), faults.StallDisk, _draw_duration_us(rng))
 
     @action(share=0.3)
@@ -305,6 +314,7 @@ class RaftWalk(Walk):
 
     @action(share=0.1, weight=0.5)
     def fail_disk(self, rng: Random) -> None:
+        """Make a random node's disk fail, so that the node is down for a random duration."""
         self._inject(self._choose_host(rng), faults.FailDisk, _draw_duration_us(rng))
 
     @action(share=0.1)
@@ -320,7 +330,11 @@ class RaftWalk(Walk):
 
     @action(share=0.1)
     def answer_from_old_copy(self, rng: Random) -> None:
-        """Cut off the leader, and let an old copy of one follower answer it for a while."""
+        """Cut off the leader, and let a node with an outdated copy of a follower's log answer it.
+
+        The leader must not commit entries on such answers. `last_turn` is the node that handled the
+        last event, that event, and the resulting actions.
+        """
         leader = self._cluster.leader
         started = leader and not leader.processor.is_deferring and start_old_copy(leader, rng)
         if leader is None or not started:
@@ -433,6 +447,7 @@ class RaftWalk(Walk):
     # --- Inspection ---
 
     def result(self, error: PropertyViolated | None = None) -> RunResult:
+        """Return the simulated cluster's result, labelled with this walk's name."""
         return attrs.evolve(self._run.result(error), level=self.level)
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
