@@ -33,6 +33,7 @@ class CommandLimits:
         self._previous_value_bytes_max = connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
 
     def __enter__(self) -> Self:
+        """Limit the size of values, and start counting SQLite's instructions if that is enabled."""
         self._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _VALUE_BYTES_MAX)
         if self._counts_instructions:
             self._connection.set_progress_handler(self._count_instructions, _INSTRUCTIONS_PER_CHECK)

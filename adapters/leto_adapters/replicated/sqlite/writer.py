@@ -93,7 +93,9 @@ class Writer:
 
     def __init__(self, path: Path, *, foreign_keys: bool, spills_to_disk: bool = True) -> None:
         self._path = path
-        self._uncommitted: list[tuple[bytes, int]] = []  # successful commands, with their times
+        self._uncommitted_commands: list[
+            tuple[bytes, int]
+        ] = []  # successful commands, with their times
         """Open and configure the database, and check that its schema and rows can be replicated."""
         self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         self._functions = DeterministicFunctions(self._connection)
@@ -166,7 +168,7 @@ class Writer:
             self._checkpoints_automatically = may_checkpoint
             self._run(f"pragma wal_autocheckpoint = {1000 if may_checkpoint else 0}")
         self._run("commit")
-        self._uncommitted.clear()
+        self._uncommitted_commands.clear()
 
     def _begin(self) -> None:
         """Begin a write transaction, unless one is open."""
@@ -191,7 +193,7 @@ class Writer:
             response = encode_error(self._with_rejection_reason(error))
             self._undo_command()
         else:
-            self._uncommitted.append((command, now_ms))
+            self._uncommitted_commands.append((command, now_ms))
         return response
 
     def _execute_command(self, command: bytes, now_ms: int, *, is_replay: bool = False) -> bytes:
@@ -212,7 +214,7 @@ class Writer:
         """Return to the state before the command that has just failed."""
         if not self._connection.in_transaction:
             self._load_schema()
-            self._replay(self._uncommitted)
+            self._replay(self._uncommitted_commands)
             return
         self._run("rollback to command")
         if self._may_have_changed_schema:
@@ -238,7 +240,7 @@ class Writer:
         with closing(
             Writer(self._path, foreign_keys=self.enforces_foreign_keys, spills_to_disk=False)
         ) as in_memory:
-            in_memory._replay(self._uncommitted)  # noqa: SLF001 - the same class
+            in_memory._replay(self._uncommitted_commands)  # noqa: SLF001 - the same class
             try:
                 in_memory._execute_command(command, now_ms)  # noqa: SLF001 - the same class
             except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
@@ -376,6 +378,7 @@ def _check_action(action: int, subject: str, detail: str) -> str | None:
 
 
 def _is_full(error: Exception) -> bool:
+    """Return whether an error is SQLITE_FULL: a full disk, or an exhausted AUTOINCREMENT."""
     return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
 
 

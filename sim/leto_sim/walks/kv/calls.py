@@ -102,11 +102,13 @@ def script_call(
         """Compare each command's reply with the model's, unless the script may fail and has."""
         if not (may_fail and isinstance(reply, ErrorReply)):
             for command, item in zip(commands, _require_array(reply, len(commands)), strict=True):
-                if not any(each.check_rejection(command, item) for each in restrictions):
+                if not any(
+                    restriction.check_rejection(command, item) for restriction in restrictions
+                ):
                     model.check(command, item, is_from_lua=True)
 
     start = (b"FCALL", b"all") if is_function else (b"EVAL", _BODY)
-    user = GUEST if any(isinstance(each, Guest) for each in restrictions) else None
+    user = GUEST if any(isinstance(restriction, Guest) for restriction in restrictions) else None
     return Call(commands[0].db_index, (*start, b"0", *arguments), check, user)
 
 

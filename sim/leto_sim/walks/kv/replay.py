@@ -57,4 +57,5 @@ def _may_run_in_script(command: ClientCommand, step: Step) -> bool:
 
 @cache
 def _load_queries() -> Sequence[str]:
+    """Return the recorded sessions in `queries.txt`, each as unparsed text."""
     return QUERIES_FILE.read_text(encoding="ascii").strip().split("\n\n")

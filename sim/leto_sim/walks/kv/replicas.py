@@ -22,7 +22,7 @@ from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.world.result import PropertyViolated
 
 ENTRY_BYTES_MAX = 1 << 24
-_PLENTY = Headroom()
+_PLENTY_OF_MEMORY = Headroom()
 
 
 @attrs.frozen
@@ -87,7 +87,7 @@ class Replicas:
         now_ms: int,
         bytes_max: int = ENTRY_BYTES_MAX,
         growth_error: ErrorReply | None = None,
-        headroom: Headroom = _PLENTY,
+        headroom: Headroom = _PLENTY_OF_MEMORY,
     ) -> Sequence[Reply]:
         """Apply the requests as one log entry on both replicas, and return the leader's replies.
 
@@ -96,7 +96,7 @@ class Replicas:
         With `growth_error`, memory or a disk is full. The leader also replaces the requests that
         need more memory than `headroom` with their rejections.
         """
-        if headroom != _PLENTY or any(map(has_script, requests)):
+        if headroom != _PLENTY_OF_MEMORY or any(map(has_script, requests)):
             self.leader.machine.memory_headroom = lambda: headroom
             effects = self.leader.machine.prepare(now_ms, bytes_max)
             requests = run_steps(effects.rewrite_requests(requests, growth_error))
@@ -126,6 +126,7 @@ class Replicas:
             self.finish_snapshot(rng)
 
     def _start_snapshot(self, rng: Random) -> tuple[int, list[bytes], Iterator[bytes]]:
+        """Begin a snapshot of either replica; return its index, no chunks yet, and an iterator."""
         source = rng.choice((self.leader, self._follower)).machine
         return len(self._log), [], source.snapshot(rng.choice((1, 100, 1 << 16)))
 

@@ -64,6 +64,7 @@ class Guest:
 
     @property
     def _has_all_keys(self) -> bool:
+        """True if the pattern `*` gives the user both read and write access."""
         return {"R", "W"} <= set(self._permissions.get(b"*", ""))
 
     def check_rejection(self, command: ClientCommand, reply: Reply) -> bool:

@@ -1,6 +1,6 @@
-"""A model of the script cache and of the function libraries, in plain dictionaries.
+"""A model of the script cache and of the function libraries, for a randomized test.
 
-Each script and each function returns a constant, which shows which code has run.
+Each script and each function returns a constant (its *result*), which shows which code has run.
 """
 
 from collections.abc import Callable
@@ -55,6 +55,7 @@ class StoredCode:
         [request] = rng.choices([*choices], [weight for weight, _ in choices.values()])
 
         def check(reply: Reply) -> None:
+            """Update the model, and fail the test if the reply contradicts it."""
             state = f"scripts {self._cached_until_ms} and libraries {self._libraries}"
             if not choices[request][1](reply):
                 explanation = f"{request} returns {reply!r} at {self._now_ms()}, with {state}"
@@ -62,36 +63,47 @@ class StoredCode:
 
         return Call(0, request, check)
 
-    # Each of these updates the model, and returns whether the reply is right.
-
-    def _on_run(self, result: int, reply: Reply) -> bool:
+    def _on_run(self, script_result: int, reply: Reply) -> bool:
+        """Record that a script has run and so stays cached; return whether the reply is right."""
         until_ms = self._now_ms() + _EVAL_CACHED_MS_MIN
-        self._cached_until_ms[result] = max(until_ms, self._cached_until_ms.get(result, 0))
-        return reply == result
+        self._cached_until_ms[script_result] = max(
+            until_ms, self._cached_until_ms.get(script_result, 0)
+        )
+        return reply == script_result
 
-    def _on_evalsha(self, result: int, reply: Reply) -> bool:
+    def _on_evalsha(self, script_result: int, reply: Reply) -> bool:
+        """Return whether EVALSHA's reply is right: NOSCRIPT only if the script may be evicted."""
         if isinstance(reply, ErrorReply) and reply.message.startswith("NOSCRIPT"):
-            return self._cached_until_ms.pop(result, 0) < self._now_ms()
-        return result in self._cached_until_ms and self._on_run(result, reply)
+            return self._cached_until_ms.pop(script_result, 0) < self._now_ms()
+        return script_result in self._cached_until_ms and self._on_run(script_result, reply)
 
-    def _on_load(self, result: int, digest: bytes, reply: Reply) -> bool:
-        self._cached_until_ms[result] = _FOREVER_MS
+    def _on_load(self, script_result: int, digest: bytes, reply: Reply) -> bool:
+        """Record that SCRIPT LOAD caches a script forever; return whether the reply is right."""
+        self._cached_until_ms[script_result] = _FOREVER_MS
         return reply == digest
 
     def _on_script_flush(self, reply: Reply) -> bool:
+        """Empty the model's script cache, and return whether the reply is OK."""
         self._cached_until_ms.clear()
         return reply == OK
 
-    def _on_library_load(self, library: bytes, content: tuple[bytes, int], reply: Reply) -> bool:
-        others = [stored for name, stored in self._libraries.items() if name != library]
-        if content[0] in dict(others):  # the name of a function must be unique
+    def _on_library_load(
+        self, library: bytes, function_and_result: tuple[bytes, int], reply: Reply
+    ) -> bool:
+        """Model FUNCTION LOAD REPLACE, and return whether its reply is right."""
+        other_libraries = [
+            stored for library_name, stored in self._libraries.items() if library_name != library
+        ]
+        if function_and_result[0] in dict(other_libraries):  # the name of a function must be unique
             return isinstance(reply, ErrorReply)
-        self._libraries[library] = content
+        self._libraries[library] = function_and_result
         return reply == library
 
     def _on_delete(self, library: bytes, reply: Reply) -> bool:
+        """Delete a library from the model; return whether the reply was OK just if it existed."""
         return (reply == OK) == (self._libraries.pop(library, None) is not None)
 
     def _on_fcall(self, function: bytes, reply: Reply) -> bool:
+        """Return whether FCALL has returned the function's result, or an error if it is missing."""
         result = dict(self._libraries.values()).get(function)
         return isinstance(reply, ErrorReply) if result is None else reply == result

@@ -103,7 +103,7 @@ class KeyValueWalk(Walk):
         self._has_library = False
         self._stored_code = StoredCode(lambda: self._model.now_ms)
         self._guest: Guest | None = None  # scripts use it once its rules have been changed
-        self._space = _PLENTY_OF_SPACE
+        self._free_space = _PLENTY_OF_SPACE
         self._victim_tokens: dict[Key, bytes] = {}  # chosen for eviction, with their WATCH tokens
         self._pending_read_checks: list[
             Callable[[], None]
@@ -210,7 +210,7 @@ class KeyValueWalk(Walk):
     def _send_in_session(self, session: ClientSession, call: Call) -> None:
         """Send a SESSION PERFORM. It keeps the session alive, unless it is rejected."""
         [reply] = self._send_entry([call])
-        if not self._space.explains(reply):
+        if not self._free_space.explains(reply):
             session.active_ms = self._model.now_ms
 
     @action(share=0.2, weight=4)
@@ -287,7 +287,7 @@ class KeyValueWalk(Walk):
             self._replicas.commit([calls.LOAD_LIBRARY], self._model.now_ms)
         sender = "" if guest is None else " of the guest"
         self.journal.log_event(f"the last {len(commands)} commands are one script{sender}")
-        admission = ScriptAdmission(self._space.growth_error)
+        admission = ScriptAdmission(self._free_space.growth_error)
         restrictions = (admission,) if guest is None else (guest, admission)
         return [
             calls.script_call(
@@ -310,8 +310,8 @@ class KeyValueWalk(Walk):
     def change_free_space(self, rng: Random) -> None:
         """Fill the leader's memory or disk, leave it only a little memory, or free both."""
         if not self._commands.recorded:
-            self._space = FreeSpace.draw(rng)
-            self.journal.log_event(f"the leader has {self._space}")
+            self._free_space = FreeSpace.draw(rng)
+            self.journal.log_event(f"the leader has {self._free_space}")
 
     @action(share=0.25, weight=4)
     def evict(self, rng: Random) -> None:
@@ -342,6 +342,7 @@ class KeyValueWalk(Walk):
         is_evicted = self._model.may_evict(key) and token == self._watch_token_of(key)
 
         def check(reply: Reply) -> None:
+            """Require success, and delete the key in the reference model if it is evicted."""
             _expect_success(reply)
             if is_evicted:
                 self._model.execute(ClientCommand(db_index, (b"DEL", name)))
@@ -349,6 +350,7 @@ class KeyValueWalk(Walk):
         return Call(0, control_command(EVICT, b"%d" % db_index, name, token), check)
 
     def _watch_token_of(self, key: Key) -> bytes:
+        """Return the leader's WATCH token for a key, which changes whenever the key does."""
         return watch_token_of(self._replicas.leader.machine.keyspace(key[0]), key[1])
 
     # --- What the reference model never sees ---
@@ -434,7 +436,7 @@ class KeyValueWalk(Walk):
         content = self._model.contents.get(key)
         if content is not None and content[3] == "stream":
             entries = self._model.execute(ClientCommand(key[0], (b"XRANGE", key[1], b"-", b"+")))
-            assert isinstance(entries, tuple), entries
+            assert isinstance(entries, tuple), f"XRANGE must return an array, not {entries!r}"
             return [strings_in(entry)[0] for entry in entries]
         if content is None or content[3] not in _SCANS:
             return []
@@ -474,7 +476,7 @@ class KeyValueWalk(Walk):
         self, entry: Sequence[Call], bytes_max: int = ENTRY_BYTES_MAX
     ) -> Sequence[Reply]:
         """Commit and check calls of clients, which the leader may reject for a lack of space."""
-        return self._commit_and_check(entry, bytes_max, self._space)
+        return self._commit_and_check(entry, bytes_max, self._free_space)
 
     def _commit_and_check(
         self,
