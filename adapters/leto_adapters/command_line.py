@@ -13,6 +13,7 @@ Each startup error is reported as one line with a remedy. The exit codes are:
 """
 
 import asyncio
+import difflib
 import gc
 import os
 import random
@@ -57,11 +58,12 @@ from leto_adapters.option_values import (
 from leto_adapters.options import (
     FLAGS,
     HELP,
+    SWITCHES,
     Options,
+    format_flags,
     parse_flags,
     read_options,
     unknown_variables,
-    usage,
 )
 from leto_adapters.reload import ReadSecrets, Reloader
 from leto_adapters.resources import raise_file_limit
@@ -91,6 +93,16 @@ EXIT_INTERRUPTED_TWICE = 130  # the shell's code for a process killed by SIGINT
 
 
 RESERVED_DESCRIPTORS: Final = 128  # for files, peers, and clients that are being rejected
+
+_SYNOPSIS: Final = """\
+Usage of leto:
+  leto -id NAME [-flag value ...]   Run a node.
+  leto COMMAND [ARGUMENT ...]       Run a command; leto COMMAND -h explains it.
+
+Example: start a cluster on this machine, add a second node, and check both.
+  leto -id id1 -raftdir ./id1
+  leto -id id2 -raftdir ./id2 -listen :6379 -raftbind :16379 -join 127.0.0.1:5379
+  leto status"""
 
 
 class CannotStart(Exception):
@@ -368,7 +380,7 @@ def main() -> int:
     try:
         options = read_options(arguments, os.environ)
         if not HELP.isdisjoint(options.values):
-            return _print_output(_format_help())
+            return _print_output(usage())
         if "version" in options.values:
             return _print_output(f"leto {running_version()}")
         if "show-settings" in options.values:
@@ -438,21 +450,33 @@ def _print_settings(options: Options) -> int:
     return 0
 
 
-def _format_help() -> str:
-    """Return the text of `leto -h`: the node's flags, followed by the subcommands."""
+def usage() -> str:
+    """Return the text of `leto -h`: a synopsis, an example, the commands and the flags."""
     commands = [f"  leto {name:<10} {summary}" for name, summary in COMMANDS.items()]
-    return "\n".join([usage(), "", "Commands (run one with -h for its options):", *commands])
+    return "\n".join([_SYNOPSIS, "", "Commands:", *commands, "", format_flags()])
 
 
-def _run_command(subcommand_name: str, *arguments: str) -> int:
-    """Import and run a subcommand, and return its exit code."""
-    subcommand_name = ALIASES.get(subcommand_name, subcommand_name)
-    if subcommand_name not in COMMANDS:
-        remedy = f"every flag is written -flag value; there are {', '.join(COMMANDS)}"
-        print(f"leto: unexpected argument {subcommand_name!r}: {remedy}", file=sys.stderr)
+def _run_command(name: str, *arguments: str) -> int:
+    """Import and run the subcommand `name`, and return its exit code."""
+    if name == "help":
+        if not arguments or arguments[0].startswith("-"):
+            return _print_output(usage())
+        return _run_command(arguments[0], "-h")
+    name = ALIASES.get(name, name)
+    if name not in COMMANDS:
+        print(f"leto: unknown command {name!r}; {_suggest_command(name)}", file=sys.stderr)
         return EXIT_WRONG_FLAGS
-    exit_code: int = import_module(f"leto_adapters.commands.{subcommand_name}").main(arguments)
+    exit_code: int = import_module(f"leto_adapters.commands.{name}").main(arguments)
     return exit_code
+
+
+def _suggest_command(unknown_name: str) -> str:
+    """Return a hint with the command or flag that is most like `unknown_name`, if there is one."""
+    flags = [f"-{name}" for name in (*SWITCHES, *(flag.name for flag in FLAGS))]
+    matches = difflib.get_close_matches(unknown_name, [*COMMANDS, "help", *flags], n=1, cutoff=0.7)
+    return (
+        f"did you mean `leto {matches[0]}`?" if matches else "leto -h lists the commands and flags"
+    )
 
 
 if __name__ == "__main__":

@@ -11,8 +11,11 @@ import codecs
 import difflib
 import json
 import re
+import textwrap
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
+from operator import attrgetter
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -25,6 +28,7 @@ from leto_adapters.option_values import WrongOption, settings_from, tls_files_fr
 VARIABLE_PREFIX: Final = "LETO_"
 SOURCE_FLAG: Final = "flag"
 SOURCE_DEFAULT: Final = "default"
+_HELP_COLUMNS: Final = 80
 
 # Kubernetes sets these variables in every pod, for each service whose name begins with "leto".
 _KUBERNETES_VARIABLE_PATTERN: Final = re.compile(
@@ -49,80 +53,105 @@ class Flag:
         return VARIABLE_PREFIX + self.name.upper().replace("-", "_")
 
 
-FLAGS: Final = (
-    Flag("advertise", "address at which other nodes reach this node"),
-    Flag("announce", "address at which clients reach this node, if it differs from -advertise"),
-    Flag("archive", "directory that keeps backups and the log, for point-in-time recovery"),
-    Flag("archive-keep", "how far back the archive can restore, such as 12h or 30d", "7d"),
-    Flag("config", "file with settings (TOML); flags and LETO_* variables override it"),
-    Flag("diskreserve", "disk space that writes must leave free, such as 512mb", "64mb"),
-    Flag(
-        "hand-back",
-        "transfer the leadership to a node of higher priority that has kept up for this long, such as 10s; 0: never",
-        "0",
+FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
+    "The node and its cluster": (
+        Flag("id", "node id"),
+        Flag("join", "join to already exist cluster"),
+        Flag("listen", "server listen address", ":5379"),
+        Flag("raftbind", "raft bus transport bind address", ":15379"),
+        Flag("raftdir", "raft data directory", "./"),
+        Flag("advertise", "address at which other nodes reach this node"),
+        Flag("announce", "address at which clients reach this node, if it differs from -advertise"),
+        Flag("unixsocket", "path of a Unix socket on which clients can also connect, without TLS"),
+        Flag("unixsocketperm", "permissions of the Unix socket, in octal", "700"),
+        Flag("http", "address of a web page about the node, and of /metrics for Prometheus"),
+        Flag("archive", "directory that keeps backups and the log, for point-in-time recovery"),
+        Flag("archive-keep", "how far back the archive can restore, such as 12h or 30d", "7d"),
+        Flag("pass-over", "numbers of log entries to skip, because no node can apply them"),
     ),
-    Flag("http", "address of a web page about the node, and of /metrics for Prometheus"),
-    Flag("id", "node id"),
-    Flag("join", "join to already exist cluster"),
-    Flag("leader-wait", "how long a write waits while there is no leader, at most 4s", "3s"),
-    Flag("listen", "server listen address", ":5379"),
-    Flag("log-format", "format of log lines: text or json", "text"),
-    Flag("log-level", "least important lines to log: debug, info, warning or error", "info"),
-    Flag("master-name", "name of the leader for clients of Sentinel", "mymaster"),
-    Flag("maxclients", "how many clients may be connected", "10000"),
-    Flag(
-        "maxmemory",
-        "refuse writes when keys and values reach this size; auto: a share of the memory; 0: no limit",
-        "auto",
+    "Reads and writes": (
+        Flag(
+            "writes",
+            "what a follower does with a write: refuse, moved, readonly or forward",
+            "refuse",
+        ),
+        Flag(
+            "standalone",
+            "yes: look like one standalone Redis primary to clients; implies -writes forward",
+            "no",
+        ),
+        Flag(
+            "reads",
+            "how reads are answered: linearizable, lease (see RAFT HELP), or local (may be stale)",
+            "linearizable",
+        ),
+        Flag(
+            "hand-back",
+            "transfer the leadership to a node of higher priority that has kept up for this long, such as 10s; 0: never",
+            "0",
+        ),
+        Flag("leader-wait", "how long a write waits while there is no leader, at most 4s", "3s"),
+        Flag("master-name", "name of the leader for clients of Sentinel", "mymaster"),
     ),
-    Flag(
-        "maxmemory-clients",
-        "memory for the buffers, transactions and subscriptions of all clients: a size, or a share of the memory",
-        "25%",
+    "Limits": (
+        Flag("maxclients", "how many clients may be connected", "10000"),
+        Flag(
+            "maxmemory",
+            "refuse writes when keys and values reach this size; auto: a share of the memory; 0: no limit",
+            "auto",
+        ),
+        Flag(
+            "maxmemory-clients",
+            "memory for the buffers, transactions and subscriptions of all clients: a size, or a share of the memory",
+            "25%",
+        ),
+        Flag("diskreserve", "disk space that writes must leave free, such as 512mb", "64mb"),
+        Flag(
+            "timeout", "close connections that are idle for this long, such as 5min; 0: never", "0"
+        ),
+        Flag(
+            "repair", "yes: repair damaged data from the other nodes; no: exit with code 4", "yes"
+        ),
+        Flag(
+            "watchdog",
+            "end the process if its event loop has not run for this long; 0: never",
+            "2min",
+        ),
     ),
-    Flag("pass-over", "numbers of log entries to skip, because no node can apply them"),
-    Flag("protected-mode", "yes: refuse clients of other machines without a password", "no"),
-    Flag("raftbind", "raft bus transport bind address", ":15379"),
-    Flag("raftdir", "raft data directory", "./"),
-    Flag(
-        "reads",
-        "how reads are answered: linearizable, lease (see RAFT HELP), or local (may be old)",
-        "linearizable",
+    "Security": (
+        Flag(
+            "requirepass",
+            "password of a new cluster; file:/path reads it from a file, so that ps does not show it",
+            is_secret=True,
+        ),
+        Flag("protected-mode", "yes: refuse remote clients while no password is set", "no"),
+        Flag(
+            "secret",
+            "secret by which the nodes of a cluster recognise each other, or file:/path",
+            is_secret=True,
+        ),
+        Flag(
+            "secret-optional", "yes: accept nodes without the secret, while you introduce it", "no"
+        ),
+        Flag("tls-cert", "certificate of this node; with -tls-key and -tls-ca, both ports use TLS"),
+        Flag("tls-key", "private key of this node"),
+        Flag("tls-ca", "certificate of the CA that signs all certificates (PEM)"),
+        Flag("tls-auth-clients", "whether clients need a certificate: yes, no or optional", "no"),
+        Flag("tls-optional", "yes: accept connections without TLS, while you introduce it", "no"),
     ),
-    Flag("repair", "yes: repair damaged data from the other nodes; no: exit with 4", "yes"),
-    Flag(
-        "requirepass",
-        "password of a new cluster; file:/path reads it from a file, so that ps does not show it",
-        is_secret=True,
+    "Settings, logs and help": (
+        Flag("config", "file with settings (TOML); flags and LETO_* variables override it"),
+        Flag("log-format", "format of log lines: text or json", "text"),
+        Flag("log-level", "least important lines to log: debug, info, warning or error", "info"),
     ),
-    Flag(
-        "secret",
-        "secret by which the nodes of a cluster recognise each other, or file:/path",
-        is_secret=True,
-    ),
-    Flag("secret-optional", "yes: accept nodes without the secret, while you introduce it", "no"),
-    Flag(
-        "standalone",
-        "yes: look like one standalone Redis primary to clients; implies -writes forward",
-        "no",
-    ),
-    Flag("timeout", "close connections that are idle for this long, such as 5min; 0: never", "0"),
-    Flag("tls-auth-clients", "whether clients need a certificate: yes, no or optional", "no"),
-    Flag("tls-ca", "certificate of the CA that signs all certificates (PEM)"),
-    Flag("tls-cert", "certificate of this node; with -tls-key and -tls-ca, both ports use TLS"),
-    Flag("tls-key", "private key of this node"),
-    Flag("tls-optional", "yes: accept connections without TLS, while you introduce it", "no"),
-    Flag("unixsocket", "path of a Unix socket on which clients can also connect, without TLS"),
-    Flag("unixsocketperm", "permissions of the Unix socket, in octal", "700"),
-    Flag(
-        "watchdog",
-        "end the process if its event loop has not run for this long; 0: never",
-        "2min",
-    ),
-    Flag(
-        "writes", "what a follower does with a write: refuse, moved, readonly or forward", "refuse"
-    ),
-)
+}
+"""The flags by heading, in the order of `leto -h`.
+
+`-id`, `-join`, `-listen`, `-raftbind` and `-raftdir` keep the order and the help texts that they
+have in the original Go program.
+"""
+
+FLAGS: Final = tuple(sorted(chain(*FLAG_GROUPS.values()), key=attrgetter("name")))
 
 SWITCHES: Final = {
     "show-settings": "print all settings and where each comes from, as a file for -config, and exit",
@@ -271,15 +300,28 @@ def _parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
     return values
 
 
-def usage() -> str:
-    """Return the flag section of `leto -h`, in the format of Go's flag package."""
-    lines = ["Usage of leto:"]
-    for flag in FLAGS:
-        default = f' (default "{flag.default}")' if flag.default else ""
-        lines += [f"  -{flag.name} string", f"        {flag.description}{default}"]
-    for name, description in SWITCHES.items():
-        lines += [f"  -{name}", f"        {description}"]
-    return "\n".join(lines)
+def format_flags() -> str:
+    """Return the flags of `leto -h` under their headings, in the format of Go's flag package."""
+    lines = []
+    for heading, flags in FLAG_GROUPS.items():
+        lines += ["", f"{heading}:"]
+        for flag in flags:
+            default = f' (default "{flag.default}")' if flag.default else ""
+            lines += [f"  -{flag.name} string", *_wrap_description(flag.description + default)]
+    for switch, description in SWITCHES.items():  # they belong under the last heading
+        lines += [f"  -{switch}", *_wrap_description(description)]
+    return "\n".join(lines[1:])
+
+
+def _wrap_description(description: str) -> Sequence[str]:
+    indent = " " * 8
+    return textwrap.wrap(
+        description,
+        _HELP_COLUMNS,
+        initial_indent=indent,
+        subsequent_indent=indent,
+        break_on_hyphens=False,
+    )
 
 
 # --- the config file -----------------------------------------------------------------------
@@ -348,7 +390,7 @@ def _resolve_flag_name(key: str, path: Path) -> str:
 def _suggest_name(unknown_name: str, names: Mapping[str, str]) -> str:
     """Return a "did you mean" hint. `names` maps normalized names to their proper spellings."""
     matches = difflib.get_close_matches(_normalize_name(unknown_name), names, n=1)
-    return f"did you mean {names[matches[0]]}?" if matches else "leto -h names all"
+    return f"did you mean {names[matches[0]]}?" if matches else "leto -h lists all settings"
 
 
 def _normalize_name(name: str) -> str:

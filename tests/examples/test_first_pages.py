@@ -153,7 +153,7 @@ def test_the_first_tutorial_goes_as_it_is_printed(terminals):
     for command, shown in blocks(TUTORIAL):
         if command == "leto -h":
             help_lines = terminals.run(command).splitlines()
-            assert [] == [line for line in shown.splitlines()[:-1] if line not in help_lines]
+            assert {"  ..."} == set(shown.splitlines()) - set(help_lines)
         elif command.startswith("leto"):
             port = re.search(r'-listen ":(\d+)"', command)
             terminals.start(command)

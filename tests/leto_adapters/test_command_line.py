@@ -12,10 +12,10 @@ from leto.raft.errors import ClockWentBack
 from leto.server import ReadMode, WriteMode
 from leto.server.world import Started, Stop, StopRequested
 from leto_adapters import command_line
-from leto_adapters.command_line import SignalHandler, main
+from leto_adapters.command_line import SignalHandler, main, usage
 from leto_adapters.directory import DataDirectory
 from leto_adapters.option_values import parse_size, settings_from
-from leto_adapters.options import parse_flags, usage
+from leto_adapters.options import parse_flags
 from leto_adapters.version import running_version
 
 
@@ -36,6 +36,31 @@ def test_help_prints_the_usage_and_succeeds(flag, monkeypatch, capsys):
     assert told.out.startswith(usage() + "\n")
     assert "  leto status " in told.out
     assert "" == told.err
+
+
+def test_help_is_also_a_command(monkeypatch, capsys):
+    assert 0 == run_main(monkeypatch, "help")
+    assert usage() + "\n" == capsys.readouterr().out
+
+
+def test_help_explains_a_command(monkeypatch, capsys):
+    with pytest.raises(SystemExit, match="0"):
+        run_main(monkeypatch, "help", "backup")
+
+    assert "leto backup" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "typed, hint",
+    [
+        ("stauts", "did you mean `leto status`?"),
+        ("version", "did you mean `leto -version`?"),
+        ("xyz", "leto -h lists the commands and flags"),
+    ],
+)
+def test_an_unknown_command_gets_a_hint(typed, hint, monkeypatch, capsys):
+    assert 2 == run_main(monkeypatch, typed)
+    assert f"leto: unknown command {typed!r}; {hint}\n" == capsys.readouterr().err
 
 
 def test_version_is_printed(monkeypatch, capsys):

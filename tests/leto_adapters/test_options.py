@@ -45,7 +45,7 @@ def test_a_file_means_the_same_however_it_was_saved(encoding, line_end, saved):
     [
         (b"listen = :5379", 'at line 1, column 10); a line is written name = "value"'),
         (b"lissen = 1", "there is no setting 'lissen': did you mean listen?"),
-        (b"xyz = 1", "there is no setting 'xyz': leto -h names all"),
+        (b"xyz = 1", "there is no setting 'xyz': leto -h lists all settings"),
         (b"[listen]\nport = 1", "listen is a section, and the file has none"),
         (b"id = 2026-01-01", 'id is not a text: write the value in "quotes"'),
         (b"leader-wait='1s'\nleader_wait='2s'", "leader-wait is there twice"),
@@ -88,7 +88,7 @@ def test_unknown_variables_get_a_hint_unless_kubernetes_sets_them():
     assert {
         "LETO_ADVERTIZE": "did you mean LETO_ADVERTISE?",
         "leto_join": "did you mean LETO_JOIN?",
-        "LETO_PORT": "leto -h names all",
+        "LETO_PORT": "leto -h lists all settings",
     } == unknown_variables(harmless | wrong)
 
 

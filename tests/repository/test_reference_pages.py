@@ -15,7 +15,7 @@ from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.settings import ReadMode
 from leto_adapters.commands import COMMANDS as COMMANDS_BESIDE_THE_SERVER
 from leto_adapters.http.metrics import render_metrics
-from leto_adapters.options import FLAGS
+from leto_adapters.options import FLAG_GROUPS, FLAGS
 from tests.support.pages import assert_generated
 from tests.support.sims import Servers
 
@@ -174,6 +174,14 @@ def test_the_page_of_commands_has_every_subcommand_of_raft():
     helped = {line.split()[0] for line in lines[1:] if not line.startswith(" ")}
 
     assert {*helped, "DIVIDE"} == set(re.findall(r"`RAFT (\w+)", page))  # HELP omits former names
+
+
+def test_the_help_groups_the_flags_like_the_page_of_the_command_line():
+    sections = (REFERENCE / "command-line.md").read_text().split("\n## ")
+    text_by_heading = dict(section.split("\n", 1) for section in sections)
+
+    for heading, flags in FLAG_GROUPS.items():
+        assert all(f"| `-{flag.name}` |" in text_by_heading[heading] for flag in flags)
 
 
 def test_the_page_of_the_command_line_has_every_flag_and_its_default():
