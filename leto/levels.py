@@ -14,7 +14,8 @@ support it (`leto.control_commands.level_command`).
            checks, and type tags in application values.
     5      Shards.
     6      Owners and exact replies for sessions, and a corrected ACL check for SORT.
-    7      See the constants below.
+    7      Eviction; a common id and shared users for shards; further Redis 7.4 and 8 behaviour;
+           and rollback inside frozen values for application state machines.
 
 A released level never changes its meaning. After a release, a new level is needed for a new write
 command, for a new option of an existing one, and for any change to what an entry stores or replies.
