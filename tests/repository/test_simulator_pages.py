@@ -1,10 +1,11 @@
-"""The reference pages of the simulator name every fault that there is."""
+"""The reference pages of the simulator name every fault, and the properties that catch bugs."""
 
 import re
 from pathlib import Path
 from typing import get_args
 
 from leto_sim.node_level.faults import Fault
+from leto_sim.search.mutants.catalog import read_catalog
 from leto_sim.server_level.faults import ServerFault
 
 ROOT = Path(__file__).parents[2]
@@ -21,3 +22,11 @@ def test_every_fault_is_on_its_page():
     faults = {fault.__name__ for fault in (*get_args(Fault), *get_args(ServerFault))}
 
     assert faults == first_cells("faults.md")
+
+
+def test_every_property_that_catches_a_planted_bug_is_on_its_page():
+    bugs = read_catalog(ROOT / "tests" / "mutants").mutants
+    properties = {name for bug in bugs for name in bug.description.caught_by}
+    page = (PAGES / "checks.md").read_text()
+
+    assert [] == sorted(name for name in properties if name not in page)
