@@ -81,4 +81,4 @@ def test_the_directory_of_a_running_node_is_refused(run_repair, tmp_path, capsys
     assert 1 == run_repair([files_of(node) for node in (1, 2, 3)])
 
     running.close()
-    assert "a node runs with" in capsys.readouterr().err
+    assert "is in use by a running node" in capsys.readouterr().err

@@ -79,7 +79,7 @@ def test_the_data_of_a_running_node_and_a_directory_without_any_are_refused(
 
     running.close()
     in_use, empty = capsys.readouterr().err.splitlines()
-    assert in_use.startswith(f"leto check: a node runs with {stored}")
+    assert in_use.startswith(f"leto check: {stored} is in use by a running node")
     assert f"leto check: {tmp_path} holds no data of a node" == empty
 
 

@@ -50,7 +50,9 @@ def open_stopped_directory(path: Path) -> Iterator[int]:
             try:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError as error:
-                raise Failed(f"a node runs with {path}: stop it first, or ask it") from error
+                raise Failed(
+                    f"{path} is in use by a running node; stop the node, or use `leto status`"
+                ) from error
         yield directory
 
 

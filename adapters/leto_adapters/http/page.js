@@ -34,8 +34,8 @@ function showFacts(said) {
     "Disk free": said.disk_free_bytes === null ? "" : inBytes(said.disk_free_bytes),
     Clients: number.format(said.clients),
     "Up for": inTime(said.uptime_s),
-    "Nodes hold": said.compared
-      ? `${said.compared === "equal" ? "the same" : "not the same"} as of ${new Date(said.compared_at_ms).toLocaleString()}` : "",
+    "Last comparison": said.compared
+      ? `${said.compared === "equal" ? "identical" : "different"} at ${new Date(said.compared_at_ms).toLocaleString()}` : "",
     Version: said.version,
   };
   byId("facts").replaceChildren(...Object.entries(facts).filter(([, value]) => value).map(([name, value]) => {

@@ -97,7 +97,7 @@ AdminHandler: TypeAlias = Callable[
 
 # NOMASTERLINK is the only error after which redis-server neither falls back to SYNC nor gives up.
 _PSYNC_UNSUPPORTED: Final = ErrorReply(
-    "NOMASTERLINK Leto sends no redis-server what changes: `leto export` makes a file for it to load"
+    "NOMASTERLINK a redis-server cannot replicate from Leto; use `leto export` to copy the data"
 )
 
 _RECOVER_WAIT_US: Final = 10_000_000  # detecting a lost quorum takes 2 or 3 election timeouts

@@ -67,7 +67,9 @@ class DiskSpace:
             )
         elif not self.has_space and free_bytes >= needed_bytes + self._reserve_bytes // 4:
             self.has_space = True
-            self._turn.log_info("disk has room again: writes are taken", free_bytes=free_bytes)
+            self._turn.log_info(
+                "enough disk space is free again: writes are accepted", free_bytes=free_bytes
+            )
         return previous_flags != (self.has_space, self.has_reserve)
 
     @property

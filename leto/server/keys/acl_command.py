@@ -95,7 +95,10 @@ class AclCommands:
             self._timers.call_in(_RETRY_US, self.warn_if_open)
         elif self._access_control.is_open_to_network:
             remedy = "CONFIG SET requirepass, or listen on 127.0.0.1"
-            turn.log_warning("clients of other machines need no password", remedy=remedy)
+            turn.log_warning(
+                "no password is set: anyone who can reach this port can read and change all data",
+                remedy=remedy,
+            )
 
     def _serve_acl(self, connection: ClientConnection, request: Request) -> None:
         """Serve ACL: replicate SETUSER and DELUSER, and reply to the other subcommands locally.

@@ -170,4 +170,6 @@ class MemoryLimit:
             )
         elif self._is_full and (not limit_bytes or data_bytes < _RECOVERED_SHARE * limit_bytes):
             self._is_full = False
-            self._turn.log_info("memory has room again: writes are taken", data_bytes=data_bytes)
+            self._turn.log_info(
+                "memory use is below the limit again: writes are accepted", data_bytes=data_bytes
+            )

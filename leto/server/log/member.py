@@ -355,7 +355,7 @@ class LocalMember(LinkListener):
         if level_request is None:
             return
         self._turn.log_warning(
-            "Unix time by the log was not that of the members' clocks",
+            "cluster time differed from the nodes' clocks and was corrected",
             corrected_by=f"{(correction_ms - machine.correction_ms) / 1000:+.1f} s",
         )
         self._log.batches.submit([level_request, clock_command(correction_ms)], first=True)

@@ -58,7 +58,7 @@ def parse_reply(reply: bytes) -> Reply:
     """Parse one encoded reply; return an error reply if the peer has sent something malformed."""
     parser = ReplyParser()
     parser.feed(reply)
-    return next(iter(parser.take(1)), ErrorReply("ERR that is not a Leto"))
+    return next(iter(parser.take(1)), ErrorReply("ERR not a Leto node"))
 
 
 class ShardConnection(Endpoint):

@@ -54,7 +54,7 @@ def parse_gossip_response(replies: list[bytes] | ConnectionFailure) -> GossipRep
     reply = parse_reply(replies[0])
     if isinstance(reply, ErrorReply):
         return reply.message
-    return parse_report(reply) or "that is not a Leto"
+    return parse_report(reply) or "not a Leto node"
 
 
 def fetch_report(

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 _ROWS_MAX: Final = 18
 _ROWS_BEFORE_FAULT: Final = 5  # rows shown before the first fault
+_ROWS_AT_END: Final = 10  # rows shown from the end, in addition to `_ROWS_MAX`
 _COLUMNS: Final = 110
 _REQUEST_COLUMNS: Final = 50
 _IMMEDIATE_US: Final = 10_000
@@ -76,7 +77,7 @@ def _needs_separate_rows(call: Call, calls: CallTracker) -> bool:
 
 
 def format_call_table(calls: CallTracker) -> Iterator[str]:
-    """Yield at most one screen of calls and events in time order, around the first fault.
+    """Yield the calls and events around the first fault, and the last ones, in time order.
 
     A repeated call with an unchanged outcome is omitted. Rows are `(time, rank, source, text)`; at
     equal times, the rank puts starts (0) before calls (1) and other events (2).
@@ -104,12 +105,14 @@ def format_call_table(calls: CallTracker) -> Iterator[str]:
         calls.first_fault_us is None or row[0] < calls.first_fault_us for row in rows
     )
     first_visible_row = max(0, min(first_fault_row - _ROWS_BEFORE_FAULT, len(rows) - _ROWS_MAX))
-    visible_rows = rows[first_visible_row : first_visible_row + _ROWS_MAX]
+    gap_start = first_visible_row + _ROWS_MAX
+    gap_end = max(gap_start, len(rows) - _ROWS_AT_END)
+    visible_rows = [*rows[first_visible_row:gap_start], *rows[gap_end:]]
     width = max((len(source) for _, _, source, _ in visible_rows), default=0)
     if first_visible_row:
         yield f"{'…':>10}  ({first_visible_row} lines before)"
-    for time_us, _, source, description in visible_rows:
+    for position, (time_us, _, source, description) in enumerate(visible_rows):
+        if position == _ROWS_MAX and gap_end > gap_start:
+            yield f"{'…':>10}  ({gap_end - gap_start} lines omitted)"
         line = f"{time_us / 1e6:>10.4f}  {source:<{width}}  {description}"
         yield line if len(line) <= _COLUMNS else f"{line[: _COLUMNS - 1]}…"
-    if remaining := len(rows) - first_visible_row - len(visible_rows):
-        yield f"{'…':>10}  ({remaining} lines after)"

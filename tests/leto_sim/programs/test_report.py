@@ -1,6 +1,7 @@
 """What is told of a run that failed."""
 
 import asyncio
+from types import SimpleNamespace
 
 import redis.asyncio
 
@@ -39,3 +40,14 @@ def test_replies_are_shown_as_python_values():
     world.run(test)
 
     assert ["(OK, 1, 1)", "{b'f': b'v'}", "1.5"] == [call.outcome for call in world.calls.all]
+
+
+def test_a_long_table_is_cut_in_the_middle_and_keeps_its_end():
+    events = [(number, "worker", f"event {number}") for number in range(100)]
+    calls = SimpleNamespace(all=[], events=events, first_fault_us=0)
+
+    lines = list(format_call_table(calls))
+
+    assert lines[0].endswith("event 0")
+    assert lines[18].endswith("(72 lines omitted)")
+    assert lines[-1].endswith("event 99")

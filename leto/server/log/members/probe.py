@@ -99,7 +99,7 @@ class Probe:
             else:
                 self._continue_auth(self._auth_exchange, reply)
         if self._parser.error is not None:
-            self.fail(f"that is not a Leto: {self._parser.error}")
+            self.fail(f"not a Leto node: {self._parser.error}")
 
     def _continue_auth(self, exchange: AuthExchange, reply: Reply) -> None:
         """Send the next authentication request; at the end, send `INFO raft` or fail the probe."""

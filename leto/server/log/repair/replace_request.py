@@ -92,7 +92,7 @@ class ReplaceRequest:
         elif isinstance(reply, ErrorReply):
             self._on_error(reply)
         else:
-            self._try_next_target("that is not a Leto")
+            self._try_next_target("not a Leto node")
 
     def _on_error(self, error: ErrorReply) -> None:
         """Follow a redirect, stop the node if the refusal is final, or try the next target."""

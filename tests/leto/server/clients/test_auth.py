@@ -185,7 +185,11 @@ def test_a_node_that_serves_everybody_says_so_when_it_starts(world, settings, wa
     machine = world.founded(**settings)
     world.run(200)
 
-    assert warnings == len(machine.messages("clients of other machines need no password"))
+    assert warnings == len(
+        machine.messages(
+            "no password is set: anyone who can reach this port can read and change all data"
+        )
+    )
 
 
 def test_little_is_held_for_those_who_have_not_said_a_password(world):

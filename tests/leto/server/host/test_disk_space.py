@@ -40,7 +40,11 @@ def test_the_operator_is_told_of_each_change_once():
             "disk full: writes are refused",
             (("free_bytes", 99), ("needed_bytes", 100)),
         ),
-        LogLine(LogLevel.INFO, "disk has room again: writes are taken", (("free_bytes", 200),)),
+        LogLine(
+            LogLevel.INFO,
+            "enough disk space is free again: writes are accepted",
+            (("free_bytes", 200),),
+        ),
     ] == turn.take_orders()
 
 

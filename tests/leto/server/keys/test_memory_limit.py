@@ -47,7 +47,7 @@ def test_the_limit_follows_from_the_memory_that_is_left(world):
     client.execute("SNAPSHOT")
     measure(machine, 250 * MIB)  # Python gives little back, but uses it again
     assert OK == client.execute("SET a b")
-    assert machine.messages("memory has room again: writes are taken")
+    assert machine.messages("memory use is below the limit again: writes are accepted")
 
 
 def test_eviction_keeps_a_cache_below_the_derived_limit(world):

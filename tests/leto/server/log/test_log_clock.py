@@ -9,7 +9,7 @@ from leto.server.log.entries import HEADER
 from leto.server.log.log_clock import StampClock
 
 SECOND_US = 1_000_000
-CORRECTED = "Unix time by the log was not that of the members' clocks"
+CORRECTED = "cluster time differed from the nodes' clocks and was corrected"
 CLOCK_IS_OFF = "a node's clock is off: does it run NTP?"
 
 

@@ -131,7 +131,7 @@ def test_a_passing_refusal_is_no_end(world, reply):
 @pytest.mark.parametrize(
     "answer,reason",
     [
-        (b"HTTP/1.1 400 Bad Request\r\n", "that is not a Leto"),
+        (b"HTTP/1.1 400 Bad Request\r\n", "not a Leto node"),
         (b"LR\x00\x01", "that is the port for nodes: give the member's -listen port"),
     ],
 )
