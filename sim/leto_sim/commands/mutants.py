@@ -253,6 +253,11 @@ def _select_mutants(catalog: MutantCatalog, arguments: Namespace) -> list[Mutant
     }
     if unknown := sorted(requested_names - known_names):
         raise MutantError(f"no planted bug is called {', '.join(unknown)} (see --list)")
+    levels = sorted({mutant.description.level for mutant in catalog.mutants})
+    if arguments.level not in (None, *levels):
+        raise MutantError(
+            f"no planted bug has the level {arguments.level!r}; the levels are {', '.join(levels)}"
+        )
     mutants = [
         mutant
         for mutant in catalog.mutants
@@ -260,5 +265,5 @@ def _select_mutants(catalog: MutantCatalog, arguments: Namespace) -> list[Mutant
         and arguments.level in (None, mutant.description.level)
     ]
     if not mutants:
-        raise MutantError("no planted bug is left to hunt (see --list)")
+        raise MutantError("no planted bug matches the selection (see --list)")
     return mutants

@@ -128,7 +128,7 @@ def test_the_bugs_of_the_working_copy_are_found_from_any_folder_in_it(
     "flag,value,reason",
     [
         ("--only", "nemo", "no planted bug is called nemo"),
-        ("--level", "node", "no planted bug is left"),
+        ("--level", "node", "has the level 'node'; the levels are counter"),
         ("--json", "no/report.json", "there is no folder"),
         ("--markdown", "no/page.md", "there is no folder"),
         ("--markdown", "bugs/lost.toml", "there is no '<!--"),
