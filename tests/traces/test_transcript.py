@@ -207,6 +207,8 @@ def test_the_tutorial_shows_what_is_tested_here():
     repository = Path(__file__).parents[2]
     tutorial = (repository / "docs/tutorial/a-cluster-in-ten-minutes.md").read_text()
 
-    shown = [HELP, FIRST, SECOND, THIRD, REQUEST_FIRST_NODE, WRITE_TO_SECOND_NODE, NEW_LEADER]
+    usage, flags = HELP.split("\n", 1)  # the help has other lines between these two parts
+    shown = [usage, flags, FIRST, SECOND, THIRD]
+    shown += [REQUEST_FIRST_NODE, WRITE_TO_SECOND_NODE, NEW_LEADER]
 
     assert [] == [block for block in shown if block.rstrip() not in tutorial]
