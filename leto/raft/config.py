@@ -68,6 +68,10 @@ class Config:
         has_initial_state: Whether the state machine may hold data that no log entry has put there.
             The only member of a cluster then takes a snapshot before it accepts a membership
             change, so that every new member starts from that snapshot.
+        checks_snapshot_receivers: Whether a leader sends a snapshot only after the follower has
+            shown that it still has the entries that it acknowledged. This takes up to two heartbeat
+            intervals. A follower that has lost them gets no snapshot, and appears in the leader's
+            status with `has_lost_entries`; the driver must replace it by a member with a new id.
 
     Raises:
         InvalidConfig: A value is invalid, or two values conflict. The message lists the problems,
@@ -105,6 +109,7 @@ class Config:
     trailing_bytes: int = 16 * MIB
     snapshots_on_demand: bool = False
     has_initial_state: bool = False
+    checks_snapshot_receivers: bool = False
 
     def __attrs_post_init__(self) -> None:
         problems = [*self._check_values()] or [*self._check_relations()]

@@ -45,6 +45,8 @@ class SnapshotTransfer:
     requested_at: Micros  # when the chunk at `offset` was last queued, read or sent
     is_waiting: bool = False  # queued until the shared window has capacity
     was_lost: bool = False  # the last chunk timed out, so other transfers go first
+    # If not 0, the chunk waits until the follower has acknowledged this heartbeat round.
+    required_round: int = 0
 
 
 @attrs.define

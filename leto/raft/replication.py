@@ -26,10 +26,10 @@ from leto.raft.log_updates import extend_log, truncate_log
 from leto.raft.messages import NO_SPACE, AppendEntries, AppendEntriesResponse, Conflict
 from leto.raft.progress import Mode, Progress
 from leto.raft.roles import Follower, Leader
-from leto.raft.snapshot_sending import start_transfer
+from leto.raft.snapshot_sending import entry_to_check, start_transfer
 from leto.raft.state import State
 from leto.raft.traces.log import EntriesRejected, FollowerBackedUp, FollowerMatched
-from leto.raft.types import BEFORE_LOG, EntryId, Index, Micros, NodeId
+from leto.raft.types import EntryId, Index, Micros, NodeId
 
 # Cached enum members: they are compared for every follower on every event.
 _PROBE, _REPLICATE, _SNAPSHOT = Mode.PROBE, Mode.REPLICATE, Mode.SNAPSHOT
@@ -185,7 +185,7 @@ def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
         return
     if progress.next_index <= state.log.before_log.index:
         if not progress.is_disk_full:
-            start_transfer(state, progress)
+            start_transfer(state, leader, progress)
     elif progress.next_index <= state.log.released_index:
         _read_entries(state, leader, progress)
     elif progress.mode is _PROBE:
@@ -294,7 +294,7 @@ def _send_heartbeat(state: State, leader: Leader, progress: Progress) -> None:
     """Send one follower an AppendEntries without entries."""
     prev_index = progress.next_index - 1
     if progress.mode is _SNAPSHOT or prev_index < state.log.before_log.index:
-        prev = BEFORE_LOG  # always matches, so it only asserts leadership
+        prev = entry_to_check(state, leader, progress)
     else:
         # Use the last entry sent, so that the follower rejects the heartbeat if any was lost.
         prev = state.log.id_at(prev_index)

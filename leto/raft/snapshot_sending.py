@@ -3,6 +3,10 @@
 Each transfer has one chunk in flight: the driver reads it, the leader sends it, and the follower
 requests the next. All transfers share one flow-control window, and unacknowledged chunks are
 resent. The follower's side is `leto.raft.snapshot_receiving`.
+
+A snapshot would hide that a follower has lost acknowledged entries. So with
+`Config.checks_snapshot_receivers`, heartbeats name the last entry that the follower acknowledged,
+and the first chunk and each resent one wait until the follower has accepted a new heartbeat.
 """
 
 from leto.raft.actions import ReadSnapshotChunk
@@ -14,7 +18,7 @@ from leto.raft.progress import Progress, SnapshotTransfer
 from leto.raft.roles import Leader
 from leto.raft.state import State
 from leto.raft.traces.snapshots import SnapshotSendAbandoned, SnapshotSendStarted, SnapshotSent
-from leto.raft.types import NodeId
+from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 
 HEARTBEATS_BEFORE_RESENDING = 5
 """The base timeout for a chunk, in heartbeat intervals. It includes the follower's fsync."""
@@ -23,7 +27,7 @@ BYTES_PER_HEARTBEAT = 64 * KIB
 """The assumed throughput of a slow link. A chunk's timeout grows with its size at this rate."""
 
 
-def start_transfer(state: State, progress: Progress) -> None:
+def start_transfer(state: State, leader: Leader, progress: Progress) -> None:
     """Start sending the current snapshot to a follower that needs compacted entries (§5.1)."""
     assert state.snapshot is not None, "a compacted log must have a snapshot"
     if state.snapshots.is_storage_damaged:
@@ -36,8 +40,34 @@ def start_transfer(state: State, progress: Progress) -> None:
         )
     )
     state.trace(SnapshotSendStarted, progress.node_id, state.snapshot.last_included)
+    _require_check(state, leader, progress)
     _queue_chunk_read(state, progress)
     _read_queued_chunks(state)
+
+
+def entry_to_check(state: State, leader: Leader, progress: Progress) -> EntryId:
+    """Return the `prev` of a heartbeat for a follower that needs a snapshot.
+
+    This is the last entry that the follower acknowledged, or else `BEFORE_LOG`, which always
+    matches. The entry may be compacted, so its term is known only if this leader has appended it.
+    """
+    if state.config.checks_snapshot_receivers and progress.match_index >= leader.noop_index:
+        return EntryId(state.current_term, progress.match_index)
+    return BEFORE_LOG
+
+
+def _require_check(state: State, leader: Leader, progress: Progress) -> None:
+    """Hold the next chunk until the follower accepts a new heartbeat, if that checks an entry."""
+    assert progress.transfer is not None, "a follower in snapshot mode must have a transfer"
+    if entry_to_check(state, leader, progress) != BEFORE_LOG:
+        progress.transfer.required_round = leader.round + 1
+
+
+def _is_held_back(state: State, progress: Progress, transfer: SnapshotTransfer) -> bool:
+    """Return whether the follower has lost acknowledged entries, or has yet to show otherwise."""
+    return state.config.checks_snapshot_receivers and (
+        progress.has_lost_entries or progress.acked_round < transfer.required_round
+    )
 
 
 def _queue_chunk_read(state: State, progress: Progress) -> None:
@@ -58,7 +88,13 @@ def _read_queued_chunks(state: State) -> None:
     assert isinstance(leader, Leader), "only a leader sends snapshots"
     transfers = [p.transfer for p in leader.progress.values() if p.transfer is not None]
     in_flight_bytes = sum(_current_chunk_size(state, t) for t in transfers if not t.is_waiting)
-    waiting = [t for t in transfers if t.is_waiting]
+    waiting = [
+        p.transfer
+        for p in leader.progress.values()
+        if p.transfer is not None
+        and p.transfer.is_waiting
+        and not _is_held_back(state, p, p.transfer)
+    ]
     for transfer in sorted(waiting, key=lambda t: (t.was_lost, t.requested_at)):
         size_bytes = _current_chunk_size(state, transfer)
         if (
@@ -79,6 +115,7 @@ def _current_chunk_size(state: State, transfer: SnapshotTransfer) -> int:
 def _read_chunk(state: State, transfer: SnapshotTransfer) -> None:
     """Emit `ReadSnapshotChunk` for the transfer's current chunk."""
     transfer.is_waiting, transfer.is_reading, transfer.requested_at = False, True, state.now
+    transfer.required_round = 0
     state.snapshots.reading[transfer.id] = transfer.snapshot.last_included
     state.actions.append(
         ReadSnapshotChunk(
@@ -131,7 +168,8 @@ def on_install_snapshot_response(
     transfer = progress.transfer
     if transfer is None or transfer.id != message.transfer:
         return
-    if transfer.is_reading or transfer.is_waiting:
+    # On a slow link, every response may arrive after its timeout, while the resend awaits a check.
+    if transfer.is_reading or (transfer.is_waiting and not transfer.required_round):
         return  # a late or duplicate response
     if message.match_index >= transfer.snapshot.last_included.index:
         state.trace(SnapshotSent, sender, transfer.snapshot.last_included)
@@ -163,5 +201,6 @@ def resend_lost_chunks(state: State, leader: Leader) -> None:
             progress.become_probe(progress.match_index + 1)  # start over with the newer snapshot
         elif not transfer.is_waiting:
             transfer.was_lost = True
+            _require_check(state, leader, progress)  # the follower may have restarted
             _queue_chunk_read(state, progress)
     _read_queued_chunks(state)

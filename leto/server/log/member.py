@@ -15,6 +15,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
+import attrs
+
 from leto.control_commands import clock_command
 from leto.raft.actions import AnnounceRole, Committed, Outcome, Refused, RoleName, Transferred
 from leto.raft.configuration import Configuration
@@ -118,7 +120,10 @@ class LocalMember(LinkListener):
         self._events: deque[Event] = deque()
         self.identity = identity
         self.links = links
-        node = Node(host.settings.raft, opened.restored, host.rng)
+        config = host.settings.raft
+        if host.settings.repairs:
+            config = attrs.evolve(config, checks_snapshot_receivers=True)
+        node = Node(config, opened.restored, host.rng)
         self.repairer = repairer = Repairer(
             host,
             log.repair_state,

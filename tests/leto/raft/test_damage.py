@@ -10,12 +10,19 @@ from leto.raft.config import Config
 from leto.raft.configuration import AddMember, MemberRole, RemoveMember
 from leto.raft.entries import ENTRY_OVERHEAD_BYTES
 from leto.raft.events import ReadFailed
-from leto.raft.messages import AppendEntriesResponse, Conflict, PreVote, RequestVote
+from leto.raft.messages import (
+    AppendEntriesResponse,
+    Conflict,
+    InstallSnapshotResponse,
+    PreVote,
+    RequestVote,
+)
 from leto.raft.types import EntryId
 from tests.support.hosts import Make, member
-from tests.support.situations import answer, behind, led, until_transfer
+from tests.support.situations import KEEP_NOTHING, answer, behind, led, until_transfer
 
 NEW_ID = 9
+CHECKS_RECEIVERS = attrs.evolve(KEEP_NOTHING, checks_snapshot_receivers=True)
 
 
 def followers_with_lost_entries(leader):
@@ -51,6 +58,103 @@ def test_the_leader_notices_a_follower_that_has_lost_acknowledged_entries():
 
     assert followers_with_lost_entries(cluster[1]) == [2]
     assert cluster[2].status.last_log == EntryId(1, 1)
+
+
+def compact_without_third_node(config):
+    """Return a cluster whose cut-off node 3 needs a snapshot, and an old copy of its disk."""
+    cluster = Make.cluster(config=config)
+    leader = cluster.elect(1)
+    cluster.beat(1)
+    old_disk = copy.deepcopy(cluster[3].disk)
+    leader.propose(b"a")
+    cluster.settle()
+    cluster.cut_off = {3}
+    for command in (b"b", b"c"):
+        leader.propose(command)
+        cluster.settle()
+    leader.request_snapshot()
+    cluster.settle()
+    leader.propose(b"d")
+    cluster.settle()
+    leader.request_snapshot()
+    cluster.settle()
+    return cluster, old_disk
+
+
+@pytest.mark.parametrize("absent_heartbeats", range(8))
+def test_a_follower_that_has_lost_entries_is_noticed_and_gets_no_snapshot(absent_heartbeats):
+    cluster, old_disk = compact_without_third_node(CHECKS_RECEIVERS)
+    heartbeats(cluster, 1, absent_heartbeats)
+
+    restart_from(cluster, 3, old_disk)
+    cluster.cut_off = set()
+    heartbeats(cluster, 1, 20)
+
+    assert followers_with_lost_entries(cluster[1]) == [3]
+    assert cluster[3].status.last_log == EntryId(1, 1)
+
+
+def test_a_lost_chunk_is_not_resent_to_a_follower_that_has_lost_entries_since():
+    cluster, old_disk = compact_without_third_node(CHECKS_RECEIVERS)
+    cluster.cut_off = set()
+    leader = until_checked_transfer(cluster)
+    cluster.cut_off = {3}
+    heartbeats(cluster, 1, 4)
+
+    restart_from(cluster, 3, old_disk)
+    cluster.cut_off = set()
+    heartbeats(cluster, 1, 20)
+
+    assert followers_with_lost_entries(leader) == [3]
+    assert cluster[3].status.last_log == EntryId(1, 1)
+
+
+def until_checked_transfer(cluster):
+    """Send heartbeats until the leader reads the first chunk, and return the leader."""
+    leader = cluster[1]
+    leader.tick()
+    while not leader.chunk_reads:
+        cluster.settle()
+        leader.tick()
+    return leader
+
+
+def test_a_slow_response_to_a_chunk_counts_while_the_follower_is_checked_again():
+    cluster, _ = compact_without_third_node(CHECKS_RECEIVERS)
+    cluster.cut_off = set()
+    leader = until_checked_transfer(cluster)
+    transfer_id, snapshot = leader.chunk_reads[0].transfer, leader.snapshot
+    cluster.cut_off = {3}
+    heartbeats(cluster, 1, 8)
+
+    leader.receive(3, InstallSnapshotResponse(term=1, transfer=transfer_id, next_offset=1))
+    cluster.cut_off = set()
+    until_checked_transfer(cluster)
+
+    assert [(read.last_included, read.offset) for read in leader.chunk_reads] == [
+        (snapshot.last_included, 1)
+    ]
+
+
+def test_a_restarted_follower_with_all_its_entries_gets_the_snapshot():
+    cluster, _ = compact_without_third_node(CHECKS_RECEIVERS)
+
+    restart_from(cluster, 3, cluster[3].disk)
+    cluster.cut_off = set()
+    heartbeats(cluster, 1, 10)
+
+    assert followers_with_lost_entries(cluster[1]) == []
+    assert list(cluster[3].disk.contents.values()) == [b"abcd"]
+
+
+def test_snapshot_receivers_are_not_checked_by_default():
+    cluster, old_disk = compact_without_third_node(KEEP_NOTHING)
+
+    restart_from(cluster, 3, old_disk)
+    cluster.cut_off = set()
+    heartbeats(cluster, 1, 10)
+
+    assert list(cluster[3].disk.contents.values()) == [b"abcd"]
 
 
 def test_a_delayed_rejection_is_not_mistaken_for_a_loss():

@@ -314,7 +314,8 @@ def test_the_database_of_another_cluster_is_rejected():
     assert "another cluster" in HostWorld(2, check_raft=False).run(test)
 
 
-def test_a_feed_skips_no_change_silently_when_its_node_is_repaired():
+@pytest.mark.parametrize("missed_orders", [0, 15])  # after 15, the node needs a snapshot
+def test_a_feed_skips_no_change_silently_when_its_node_is_repaired(missed_orders):
     followed_tokens = []
 
     async def follow():
@@ -341,6 +342,7 @@ def test_a_feed_skips_no_change_silently_when_its_node_is_repaired():
         await shop.order(3, healthy)
         await shop.check()
         victim.kill()
+        await shop.order(missed_orders, healthy)
         for path in list(data.rglob("*.*")):
             path.unlink()
         for path, content in old_copy.items():
