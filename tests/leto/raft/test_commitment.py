@@ -8,14 +8,14 @@ from leto.raft.events import Applied
 
 def test_applied_is_what_was_ordered(make):
     leader = make.leader()
-    with pytest.raises(EventOutOfOrder, match="applied 1, but nothing was ordered"):
+    with pytest.raises(EventOutOfOrder, match=r"Applied\(1\) .* pending Apply: none"):
         leader.handle(Applied(1))
-    with pytest.raises(EventOutOfOrder, match="applied 0, but nothing was ordered"):
+    with pytest.raises(EventOutOfOrder, match=r"Applied\(0\) .* pending Apply: none"):
         leader.handle(Applied(0))
 
     leader.propose(b"x", b"y")
     leader.written()
-    with pytest.raises(EventOutOfOrder, match="applied 2, but 3 was ordered"):
+    with pytest.raises(EventOutOfOrder, match=r"Applied\(2\) .* pending Apply: 3"):
         leader.handle(Applied(2))
 
     assert 1 == leader.status.last_applied

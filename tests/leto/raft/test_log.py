@@ -195,9 +195,9 @@ def test_the_latest_applied_entries_stay_in_memory(make):
 def test_a_log_has_no_gaps_and_its_terms_never_fall(make):
     log = log_of(BEFORE_LOG, list(make.entries(2)))
 
-    with pytest.raises(AssertionError, match="gap: 3@2 after 1@2"):
+    with pytest.raises(AssertionError, match="3@2 must directly follow 1@2"):
         log.append([make.entry(3, 2)])
-    with pytest.raises(AssertionError, match="term fell: 2@1 after 1@2"):
+    with pytest.raises(AssertionError, match="must not decrease: 2@1 after 1@2"):
         log.append([make.entry(2, 1)])
 
 

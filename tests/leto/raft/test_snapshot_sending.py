@@ -40,7 +40,7 @@ def test_a_chunk_that_was_not_ordered_is_the_callers_mistake(cluster):
     leader = until_transfer(cluster)
     (order,) = leader.chunk_reads
 
-    with pytest.raises(EventOutOfOrder, match=f"the transfer {order.transfer + 1} was ordered"):
+    with pytest.raises(EventOutOfOrder, match=f"pending for transfer {order.transfer + 1}"):
         leader.handle(SnapshotChunkRead(transfer=order.transfer + 1, offset=0, data=b"abcd"))
 
     assert [] == leader.sent(InstallSnapshot)

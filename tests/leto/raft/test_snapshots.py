@@ -81,11 +81,11 @@ def test_a_snapshot_that_was_not_ordered_is_the_callers_mistake(make):
     leader = make.leader()
     taken = SnapshotTaken(last_included=EntryId(1, 1), size_bytes=0, checksum=0)
 
-    with pytest.raises(EventOutOfOrder, match="1@1 was not ordered"):
+    with pytest.raises(EventOutOfOrder, match="no TakeSnapshot is pending for 1@1"):
         leader.handle(taken)
 
     leader.request_snapshot()
-    with pytest.raises(EventOutOfOrder, match="0@0 was not ordered"):
+    with pytest.raises(EventOutOfOrder, match="no TakeSnapshot is pending for 0@0"):
         leader.handle(attrs.evolve(taken, last_included=EntryId(0, 0)))
     assert [] == leader.writes
 
