@@ -233,7 +233,7 @@ async def _serve(
             exit_stack.enter_context(
                 closing(HttpPort(http_sockets, server.status, runtime.sync_latency))
             )
-        return await (runtime.run() if archiver is None else archiver.run_beside(runtime.run()))
+        return await (runtime.run() if archiver is None else archiver.archive_while(runtime.run()))
 
 
 class SignalHandler:

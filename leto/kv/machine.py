@@ -46,7 +46,7 @@ from leto.kv.requests.envelope import (
     in_database,
     split_database,
     unwrap_envelope,
-    user_in,
+    username_in_envelope,
 )
 from leto.kv.requests.sessions import (
     sender_of,
@@ -482,7 +482,7 @@ class KeyValueMachine(KeyValueState):
         keyspace = self._databases[db_index]
         if request[0] == WATCH:
             return read_watch_tokens(keyspace, request[1:])
-        username, request = user_in(request), unwrap_envelope(request)
+        username, request = username_in_envelope(request), unwrap_envelope(request)
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return command

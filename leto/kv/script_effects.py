@@ -47,7 +47,7 @@ from leto.kv.requests.envelope import (
     FORWARDED,
     OUTCOME,
     unwrap_envelope,
-    user_in,
+    username_in_envelope,
 )
 from leto.kv.requests.sessions import parse_session_numbers
 from leto.kv.requests.transactions import TRANSACTION, decode_requests
@@ -447,5 +447,5 @@ def _session_args(request: Request, command_level: int) -> Request:
         return ()
     if isinstance(parse_session_numbers(inner), ErrorReply):
         return ()
-    user = user_in(request) if command_level >= SESSION_OWNERS_LEVEL else None
+    user = username_in_envelope(request) if command_level >= SESSION_OWNERS_LEVEL else None
     return inner[2:5] if user is None else (*inner[2:5], user)

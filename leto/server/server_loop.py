@@ -24,7 +24,7 @@ from leto.server.host.links import Links
 from leto.server.host.shared_port import shared_port_acceptor
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.machine_files import files_of
+from leto.server.log.machine_files import as_machine_files
 from leto.server.log.member import FrontendMessage, LocalMember, LogListener
 from leto.server.log.repair.startup import Startup
 from leto.server.world import (
@@ -210,7 +210,9 @@ class ServerLoop(LogListener):
                 self._log.log_clock.start()
                 connection_table.listen(Port.CLIENT, self._frontend.clients.accept)
                 log, on_opened = self._log, self._on_boot_finished
-                Startup(self._host, log.repair_state, files, files_of(log.machine), on_opened).run()
+                Startup(
+                    self._host, log.repair_state, files, as_machine_files(log.machine), on_opened
+                ).run()
             case StopRequested(reason=reason):
                 self._begin_shutdown(reason)
             case _:

@@ -29,7 +29,7 @@ def test_messages_come_from_whoever_said_hello(hellos):
 def test_nobody_is_heard_before_saying_hello(hellos):
     inbox = peers.Inbox(hellos[0])
 
-    with pytest.raises(ConnectionError, match="hello"):
+    with pytest.raises(ConnectionError, match="before its Hello"):
         inbox.feed(encode(MESSAGE))
 
 

@@ -46,7 +46,7 @@ def node(tmp_path, free_ports):
         with closing(DataDirectory(tmp_path / "data")) as directory:
             runtime = Runtime(server, directory, {Port.CLIENT: listen(Address("127.0.0.1", port))})
             serving = asyncio.create_task(
-                archiver.run_beside(runtime.run()) if is_archiving else runtime.run()
+                archiver.archive_while(runtime.run()) if is_archiving else runtime.run()
             )
             await until(lambda: server.status.raft is not None and server.status.raft.last_applied)
             async with redis.asyncio.Redis(host="127.0.0.1", port=port) as client:

@@ -7,7 +7,7 @@ from leto.archive.replay import Cutoff, replay
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import merge_rows_command
 from leto.kv.sharding.shard_map import Shard
-from leto_adapters.archive.folders import Folder, describe_state
+from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.commands import inspect, restore
 from leto_adapters.commands.backup_file import write_backup
@@ -29,7 +29,7 @@ def state_after(index):
 def back_up(folder, index, path=None, machine=None):
     machine = machine or state_after(index)
     path = path or folder.backup_path(index, machine.unix_ms)
-    description = describe_state(machine, folder.cluster_id, "a", index, machine.unix_ms)
+    description = build_backup_description(machine, folder.cluster_id, "a", index, machine.unix_ms)
     write_backup(path, [description], [(0, chunk) for chunk in machine.snapshot(1 << 20)])
     return path
 

@@ -31,7 +31,7 @@ from leto.raft.types import Index
 from leto.server.admin.status import ServerStatus
 from leto.server.world import LogLevel, LogLine
 from leto_adapters import logs
-from leto_adapters.archive.folders import Folder, describe_state
+from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.archive.settings import ArchiveSettings
 from leto_adapters.commands.backup_file import write_backup
@@ -90,7 +90,7 @@ class Archiver:
         self._pending.append((folder, batch))
         self._pending_bytes += batch.size_bytes
 
-    async def run_beside(self, serving: Awaitable[ResultT]) -> ResultT:
+    async def archive_while(self, serving: Awaitable[ResultT]) -> ResultT:
         """Archive while `serving` runs, then try briefly to write the rest; return its result."""
         log_task = asyncio.create_task(self._archive_entries())
         backup_task = asyncio.create_task(self._maintain_backups())
@@ -258,7 +258,7 @@ class Archiver:
         assert status.member is not None, "a node with a folder has booted"
         assert status.store is not None, "only a key-value server has an archive"
         index, unix_ms = status.member.raft_driver.applied_index, status.log_clock.unix_time_ms()
-        description = describe_state(
+        description = build_backup_description(
             status.store, folder.cluster_id, status.settings.name, index, unix_ms
         )
         path, loop = folder.backup_path(index, unix_ms), asyncio.get_running_loop()

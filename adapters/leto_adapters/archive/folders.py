@@ -46,7 +46,7 @@ def to_unix_ms(moment: datetime) -> int:
     return (moment - _EPOCH) // _MILLISECOND
 
 
-def describe_state(
+def build_backup_description(
     machine: KeyValueMachine, cluster_id: int, node_name: str, index: Index, unix_ms: int
 ) -> Description:
     """Return the header for a backup of `machine`, with the fields that `leto backup` writes."""

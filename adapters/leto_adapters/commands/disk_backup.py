@@ -13,7 +13,7 @@ from leto_adapters.commands.subcommand import Failed
 from leto_adapters.replicated.machine_directory import RESTORED_FILE
 
 
-def restore_for_program(backup: Backup, path: Path) -> str:
+def restore_disk_machine(backup: Backup, path: Path) -> str:
     """Create a data directory at `path` with the backup's file, and return the next steps.
 
     Raises:

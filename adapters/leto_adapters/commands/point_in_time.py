@@ -29,7 +29,7 @@ from leto.steps import run_to_end
 from leto.wal import Corrupt, has_file
 from leto_adapters.archive.folders import (
     Folder,
-    describe_state,
+    build_backup_description,
     find_folders,
     format_time,
     to_unix_ms,
@@ -132,7 +132,9 @@ def open_backups(options: Namespace) -> Iterator[Sequence[Backup]]:
         temporary_directory = exit_stack.enter_context(
             tempfile.TemporaryDirectory(dir=options.raftdir)
         )
-        description = describe_state(machine, history.cluster_id, "replay", index, machine.unix_ms)
+        description = build_backup_description(
+            machine, history.cluster_id, "replay", index, machine.unix_ms
+        )
         chunks = ((0, chunk) for chunk in machine.snapshot(_CHUNK_BYTES))
         replayed_backups = write_backup(
             Path(temporary_directory) / "replayed.backup", [description], chunks

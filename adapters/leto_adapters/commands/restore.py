@@ -23,7 +23,7 @@ from leto.server.sharding.restored_log import RestoredLog
 from leto.wal import SyncFile, WriteAt
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup
-from leto_adapters.commands.disk_backup import restore_for_program
+from leto_adapters.commands.disk_backup import restore_disk_machine
 from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
 from leto_adapters.commands.point_in_time import add_cutoff_flags, open_backups
 from leto_adapters.commands.shards import ALL_SLOTS, parse_slot_range
@@ -105,7 +105,7 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
     if int(description["command_level"]) > COMMAND_LEVEL:
         raise Failed(f"{backup.path} was written by a newer Leto: restore it with that one")
     if description.get("storage") == "file":
-        print(restore_for_program(backup, options.raftdir))
+        print(restore_disk_machine(backup, options.raftdir))
         return 0
     held_slots = None
     if options.slots is not None:

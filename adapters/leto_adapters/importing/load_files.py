@@ -19,7 +19,7 @@ from leto_adapters.importing.files import DataFiles, FileItem
 from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
 from leto_adapters.importing.settings import print_advice_for_files
 from leto_adapters.importing.target import Target
-from leto_adapters.importing.writes import WriteStream
+from leto_adapters.importing.writes import WriteTranslator
 
 LISTED_KEYS_MAX: Final = 20
 
@@ -32,7 +32,7 @@ def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> boo
     Raises:
         Failed: A file is corrupt, or has unsupported data and `skips_unknown` is false.
     """
-    aof_translator = WriteStream()
+    aof_translator = WriteTranslator()
     has_writes = False
     unsupported: dict[str, str] = {}
     for index, item in enumerate(files.read()):
@@ -52,7 +52,7 @@ def check_files(files: DataFiles, report: Report, *, skips_unknown: bool) -> boo
 
 
 def _find_unsupported(
-    item: FileItem, aof_translator: WriteStream
+    item: FileItem, aof_translator: WriteTranslator
 ) -> Iterator[tuple[bytes, int | None, str]]:
     """Yield (key, database, reason) for each part of `item` that Leto cannot import.
 
@@ -92,7 +92,7 @@ def write_files(files: DataFiles, target: Target, report: Report, *, has_writes:
     """
     if has_writes:
         target.delete_all_keys()
-    rdb_writer, aof_translator = DumpWriter(target, report), WriteStream()
+    rdb_writer, aof_translator = DumpWriter(target, report), WriteTranslator()
     for index, item in enumerate(files.read(was_checked=True)):
         if has_writes:
             target.pause_expiry()

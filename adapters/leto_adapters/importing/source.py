@@ -15,7 +15,7 @@ from leto_adapters.importing.report import Report
 from leto_adapters.importing.servers import Server
 from leto_adapters.importing.spool import FullResyncNeeded, Spool
 from leto_adapters.importing.target import Target
-from leto_adapters.importing.writes import WriteStream
+from leto_adapters.importing.writes import WriteTranslator
 
 _REQUESTS_PER_BATCH: Final = 1_000
 _READ_TIMEOUT_S: Final = 1.0
@@ -42,7 +42,7 @@ class SourceServer:
         self._has_all_keys = has_all_keys
         self.spool = Spool()
         self.link = ReplicationLink(server, self.spool, report.print_message)
-        self._write_translator = WriteStream()
+        self._write_translator = WriteTranslator()
         self._parser = RequestParser()
         self._read_bytes = 0  # of the command stream, fed to the parser
 
@@ -81,7 +81,9 @@ class SourceServer:
         rdb_input = RdbInput(self._read_chunks(), is_checksum_verified=True)
         yield from read_dump(rdb_input)
         # A replica forwards its master's stream, whose last SELECT came before the snapshot.
-        self._write_translator = WriteStream(int(rdb_input.aux_fields.get(b"repl-stream-db", b"0")))
+        self._write_translator = WriteTranslator(
+            int(rdb_input.aux_fields.get(b"repl-stream-db", b"0"))
+        )
         self._parser = RequestParser()
         self._read_bytes = 0
         self._feed(rdb_input.read_buffered())

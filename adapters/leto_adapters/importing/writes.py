@@ -26,7 +26,7 @@ _ANNOTATION: Final = b"#"  # starts a timestamp annotation in an AOF
 _SECOND_MS: Final = 1_000
 
 
-class WriteStream:
+class WriteTranslator:
     """A translator for one stream of replicated commands, which tracks the selected database."""
 
     def __init__(self, database: int = 0) -> None:

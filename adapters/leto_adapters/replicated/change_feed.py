@@ -59,7 +59,7 @@ class ChangeFeed(Asynchronous):
         """
         self._caller = caller
         self._calls_since_yield = 0
-        caller.check_indexes_known()
+        caller.check_log_indexes_known()
         self.position = (
             caller.machine.change_log.committed if after is None else _to_position(after)
         )

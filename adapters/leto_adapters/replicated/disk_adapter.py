@@ -56,11 +56,11 @@ class DiskAdapter(SessionMachine, MachineFiles):
         comparable_part: Returns the part of a result that must be equal on all nodes.
 
     Attributes:
-        run_in_turn: Runs a function in the node's next turn. Set it before the node starts.
+        run_in_next_turn: Runs a function in the next turn. Set it before the node starts.
     """
 
     summary = "a state machine on disk"
-    run_in_turn: Callable[[Callable[[], None]], None]
+    run_in_next_turn: Callable[[Callable[[], None]], None]
 
     def __init__(
         self,
@@ -171,10 +171,10 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
     # --- repair --------------------------------------------------------------------------
 
-    def save_first_state(self) -> None:
+    def save_initial_state(self) -> None:
         """Do nothing: a repair needs no copy of the initial state, since `set_aside` empties it."""
 
-    def return_to_first_state(self) -> None:
+    def restore_initial_state(self) -> None:
         """Prepare for a repair: drop the callbacks of the server that has stopped.
 
         The next server calls `set_aside`, which returns the machine itself to its empty state.
@@ -326,7 +326,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
                 on_done(finished.result())
 
         self._thread.submit(work).add_done_callback(
-            lambda finished: loop.call_soon_threadsafe(self.run_in_turn, partial(report, finished))
+            lambda finished: loop.call_soon_threadsafe(
+                self.run_in_next_turn, partial(report, finished)
+            )
         )
 
     # --- backups -------------------------------------------------------------------------

@@ -39,7 +39,8 @@ class BytesCodec:
 class DiskNode(ReplicatedNode[MachineT]):
     """The handle that `replicate` yields for a `DiskMachine`. Its commands take effect once."""
 
-    caller: Caller  # attached by `replicate`
+    caller: Caller
+    """The object that submits this node's calls. `replicate` attaches it; do not use it."""
 
     async def propose(self, command: bytes, *, once: str | None = None) -> bytes:
         """Replicate a command and return its result. Any node accepts this call.

@@ -59,7 +59,7 @@ class ServerRunner:
             CannotListen: The address cannot be bound.
         """
         if self._settings.repairs and self._settings.join is not None:
-            self._machine.save_first_state()
+            self._machine.save_initial_state()
         return asyncio.create_task(self._supervise(await self._start_server()))
 
     def request_stop(self, reason: str) -> None:
@@ -87,7 +87,7 @@ class ServerRunner:
         while (stop := await server_task).exit_code == EXIT_RESTART:
             if self._is_stopping:
                 return Stop(0, "")  # the next start continues the repair
-            self._machine.return_to_first_state()
+            self._machine.restore_initial_state()
             server_task = await self._start_server()
             self.on_restart()
         return stop

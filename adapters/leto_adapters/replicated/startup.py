@@ -291,7 +291,7 @@ async def _run_node(
         settings = _with_bootstrap_priority(options.settings, server_machine)
         runner = ServerRunner(settings, server_machine, directory, options.tls)
         if isinstance(server_machine, DiskAdapter):
-            server_machine.run_in_turn = partial(_run_in_turn, runner)
+            server_machine.run_in_next_turn = partial(_run_in_turn, runner)
         run_task = await runner.start()
         try:
             node_class = DiskNode if isinstance(machine, DiskMachine) else ReplicatedNode

@@ -70,7 +70,7 @@ def unwrap_envelope(request: Request) -> Request:
     return request
 
 
-def user_in(request: Request) -> bytes | None:
+def username_in_envelope(request: Request) -> bytes | None:
     """Return the user that `AS` names, or None if the request has no `AS`."""
     while request[0] in _ENVELOPE_PREFIXES:
         if request[0] == AS_USER:

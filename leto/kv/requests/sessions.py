@@ -26,7 +26,7 @@ from leto.kv.acl import DEFAULT_USER
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
 from leto.kv.requests.classify import session_inner_request, session_routing_key
-from leto.kv.requests.envelope import AS_USER, user_in
+from leto.kv.requests.envelope import AS_USER, username_in_envelope
 from leto.levels import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL, SHARDING_LEVEL
 from leto.resp import (
     OK,
@@ -87,7 +87,7 @@ def with_user(user: bytes, request: Request) -> Request:
 
 def sender_of(request: Request) -> bytes:
     """Return the user who sent a SESSION command or a script, from the request's envelope."""
-    user = user_in(request)
+    user = username_in_envelope(request)
     return DEFAULT_USER if user is None else user
 
 

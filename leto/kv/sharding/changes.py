@@ -262,7 +262,7 @@ class StoredShardMap:
         stored = self._databases[SHARD_MAP_DB]
         stored.remove(_PENDING_SPLIT_SLOT_KEY)
         for keyspace in self._databases:
-            keyspace.remove_hidden(buckets)
+            keyspace.remove_other_shards_keys(buckets)
         if buckets.stop < BUCKET_COUNT:
             stored.put(_SWEPT_BUCKETS_KEY, b"%d" % buckets.stop)
         else:

@@ -27,11 +27,11 @@ class ExpiryIndex:
         self.unswept_count = 0
         self.paused_until_ms = 0
 
-    def is_due(self, expires_at_ms: int, unix_ms: int) -> bool:
+    def has_expired(self, expires_at_ms: int, unix_ms: int) -> bool:
         """Return whether something with this expiry time has expired at `unix_ms`."""
         return expires_at_ms <= unix_ms and self.paused_until_ms <= unix_ms
 
-    def count_due_keys(self, unix_ms: int) -> int:
+    def count_expired_keys(self, unix_ms: int) -> int:
         """Count the stored keys that have expired at `unix_ms`, including the unswept ones."""
         if unix_ms < self.paused_until_ms:
             return self.unswept_count
@@ -39,14 +39,14 @@ class ExpiryIndex:
 
     def keys_expiring_by(self, unix_ms: int) -> list[bytes]:
         """Return the visible keys that will expire by this time, earliest first."""
-        return [key for _, key in self.keys[self.unswept_count : self.count_due_keys(unix_ms)]]
+        return [key for _, key in self.keys[self.unswept_count : self.count_expired_keys(unix_ms)]]
 
-    def first_with_due_elements(self, unix_ms: int) -> bytes | None:
+    def first_with_expired_elements(self, unix_ms: int) -> bytes | None:
         """Return the key of the collection whose elements expired first, or None if none have."""
         if not self.elements:
             return None
         expires_at_ms, key = self.elements[0]
-        return key if self.is_due(expires_at_ms, unix_ms) else None
+        return key if self.has_expired(expires_at_ms, unix_ms) else None
 
     @property
     def next_expiry_ms(self) -> int | None:
@@ -65,7 +65,7 @@ class ExpiryIndex:
         drops.
         """
         self.keys.remove((expires_at_ms, key))
-        if self.is_due(expires_at_ms, unix_ms):
+        if self.has_expired(expires_at_ms, unix_ms):
             self.unswept_count -= 1
 
     def clear(self) -> None:

@@ -532,7 +532,7 @@ class Keyspace:
         """Set the expiry time of a visible key. Delete the key if that time has already passed."""
         bucket = self._writable_bucket(key)
         self._remove_expiry(bucket, key)
-        if self._expiry.is_due(expires_at_ms, self.stamp_ms):
+        if self._expiry.has_expired(expires_at_ms, self.stamp_ms):
             self._remove(bucket, key)
             return
         bucket.expires_at_ms[key] = expires_at_ms
@@ -550,7 +550,7 @@ class Keyspace:
         """Delete a key, and return whether it was visible."""
         return self._remove(self._writable_bucket(key), key)
 
-    def remove_hidden(self, buckets: range) -> None:
+    def remove_other_shards_keys(self, buckets: range) -> None:
         """Delete the keys that belong to other shards from the buckets with these indexes."""
         is_own_key = self.key_filter
         assert is_own_key is not None, "the filter is set while other shards' keys are stored"
@@ -638,7 +638,7 @@ class Keyspace:
     def collections_with_expired_elements(self, unix_ms: int) -> Iterator[tuple[bytes, Collection]]:
         """Iterate over the key and value of each collection with elements that expire by then."""
         for expires_at_ms, key in self._expiry.elements:
-            if not self._expiry.is_due(expires_at_ms, unix_ms):
+            if not self._expiry.has_expired(expires_at_ms, unix_ms):
                 break
             value = self.get(key)
             if isinstance(value, Collection):
@@ -661,7 +661,7 @@ class Keyspace:
         The result is the same whether these steps run in advance or inside `advance_time`, because
         all expired elements of a collection count as one change.
         """
-        while (key := self._expiry.first_with_due_elements(unix_ms)) is not None:
+        while (key := self._expiry.first_with_expired_elements(unix_ms)) is not None:
             bucket = self._writable_bucket(key)
             value = bucket.values.get(key)
             # The key itself had expired, and `_writable_bucket` has just deleted it.
@@ -679,7 +679,7 @@ class Keyspace:
         expiry = self._expiry
         if self._dirty_keys is not None:
             self._dirty_keys.update(dict.fromkeys(expiry.keys_expiring_by(self.stamp_ms)))
-        expired_key_count = expiry.count_due_keys(self.stamp_ms)
+        expired_key_count = expiry.count_expired_keys(self.stamp_ms)
         self.expired_count += expired_key_count - expiry.unswept_count
         expiry.unswept_count = expired_key_count
 
@@ -732,7 +732,7 @@ class Keyspace:
         saved = self.stamp_ms, self._expiry.unswept_count
         if stamp_ms > self.stamp_ms:
             self.stamp_ms = stamp_ms
-            self._expiry.unswept_count = self._expiry.count_due_keys(stamp_ms)
+            self._expiry.unswept_count = self._expiry.count_expired_keys(stamp_ms)
         try:
             yield
         finally:

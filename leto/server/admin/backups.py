@@ -32,7 +32,7 @@ from leto.server.clients.connection_state import BackupStream
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timers
 from leto.server.log import errors
-from leto.server.log.machine_files import CopyFailed, files_of
+from leto.server.log.machine_files import CopyFailed, as_machine_files
 from leto.server.log.member import LocalMember
 from leto.server.log.pending import PendingAdminReply
 
@@ -155,7 +155,7 @@ class BackupCommands:
             MapReply.of(
                 {
                     **shard_fields,
-                    **({} if files_of(status.machine) is None else {b"storage": b"file"}),
+                    **({} if as_machine_files(status.machine) is None else {b"storage": b"file"}),
                     b"cluster_id": b"%016x" % member.identity.cluster_id,
                     b"node": status.settings.name.encode(),
                     b"index": member.raft_driver.applied_index,

@@ -140,7 +140,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._accounted_bytes = 0  # buffered bytes reported to the owner; 0 below the threshold
         self._has_yielded_turn = False
         self._work = 0  # estimated CPU cost of the requests served since the last yield
-        self.is_step_full = False  # this turn's CPU allowance is spent, so requests must wait
+        self.has_spent_cpu_allowance = (
+            False  # this turn's CPU allowance is spent, so requests must wait
+        )
 
     @property
     def is_receiving_large_request(self) -> bool:
@@ -223,10 +225,12 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def resume(self) -> None:
         """Continue in the turn after `_yield_turn` has let other clients go first.
 
-        This renews the connection's CPU allowance (`is_step_full`), and lets a partly sent reply
-        continue. By now the I/O layer has reported how much output is still buffered.
+        This renews the connection's CPU allowance, and lets a partly sent reply continue. By now
+        the I/O layer has reported how much output is still buffered.
         """
-        self._has_yielded_turn = self.replies.awaits_next_turn = self.is_step_full = False
+        self._has_yielded_turn = self.replies.awaits_next_turn = self.has_spent_cpu_allowance = (
+            False
+        )
         if self.pending or self._has_more_requests:
             self.schedule_flush()
 
@@ -234,11 +238,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Add a request's estimated CPU cost, and yield to other clients once the total is high.
 
         `work` is in abstract units, and `WORK_PER_STEP` is the allowance between two yields.
-        Setting `is_step_full` stops this connection from serving requests until the next turn.
+        Once that is spent, this connection serves no requests until the next turn.
         """
         self._work += work
         if self._work >= WORK_PER_STEP:
-            self._work, self.is_step_full = 0, True
+            self._work, self.has_spent_cpu_allowance = 0, True
             self._yield_turn()
 
     def reply(self, reply: Reply) -> None:
@@ -516,9 +520,13 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def _can_accept_requests(self) -> bool:
         """Return whether the connection is neither suspended, closing nor backlogged.
 
-        It must also have CPU allowance left in this turn; `is_step_full` means that it has none.
+        It must also have CPU allowance left in this turn.
         """
-        if not self.is_serving or self.is_step_full or self.closing is Closing.AFTER_REPLY:
+        if (
+            not self.is_serving
+            or self.has_spent_cpu_allowance
+            or self.closing is Closing.AFTER_REPLY
+        ):
             return False
         return (
             not (self.pending or self.replies.unsent_bytes)

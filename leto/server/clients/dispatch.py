@@ -72,7 +72,7 @@ class CommandDispatcher:
         """Check and dispatch requests in order, until the connection suspends or closes.
 
         Glob patterns count against the connection's CPU allowance for this event loop iteration.
-        Once that is spent (`is_step_full`), the remaining requests are deferred.
+        Once that is spent (`has_spent_cpu_allowance`), the remaining requests are deferred.
         """
         remaining = iter(requests)
         for request in remaining:
@@ -91,6 +91,6 @@ class CommandDispatcher:
                 connection.reply(errors.NO_KEYSPACE)
             if connection.close_after_reply:
                 return
-            if not connection.is_serving or connection.is_step_full:
+            if not connection.is_serving or connection.has_spent_cpu_allowance:
                 connection.defer(list(remaining))
                 return

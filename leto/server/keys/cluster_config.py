@@ -103,7 +103,9 @@ class ClusterConfig:
         if isinstance(changes, ErrorReply):
             connection.reply(changes)
             return
-        if (changes.cluster_wide or passwords) and self._shared_changes.applies_to(connection):
+        if (changes.cluster_wide or passwords) and self._shared_changes.must_reach_all_shards(
+            connection
+        ):
             self._change_all_shards(connection, changes, passwords)
         else:
             self._change_this_shard(connection, changes, passwords)

@@ -22,7 +22,7 @@ from leto.raft.types import NodeId
 from leto.server.admin.status import ServerStatus
 from leto.server.host.host import Host
 from leto.server.host.timers import Timer
-from leto.server.keys.read_reports import UnreportedReads, keys_read_by
+from leto.server.keys.read_reports import UnreportedReads, count_key_reads
 from leto.server.keys.usage_tracker import UsageTracker
 from leto.server.keys.victims import VictimChooser
 from leto.server.log.log import ReplicatedLog
@@ -92,7 +92,7 @@ class Eviction:
 
     def record_reads(self, completed: Sequence[PendingReply]) -> None:
         """Count the reads among the completed requests, and schedule their report to the peers."""
-        reads = keys_read_by(completed)
+        reads = count_key_reads(completed)
         if reads:
             self._tracker.record_reads(reads)
             self._unreported_reads.add(reads)

@@ -55,7 +55,7 @@ class KeyValueClientTable(ClientTable):
         self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
         """Offer replies with errors to the shard proxy; return whether it resolves `pending`."""
-        return self._proxy.take_over(connection, pending, replies)
+        return self._proxy.try_handle_errors(connection, pending, replies)
 
     def unsubscribe(self, connection: ClientConnection) -> None:
         """Cancel the client's MONITOR, tracking, proxy connections and subscriptions."""

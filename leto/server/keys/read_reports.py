@@ -34,7 +34,7 @@ _BYTES_PER_REPORTED_KEY: Final = 32  # beside its name; limits a report to 4,096
 _READ_COUNT_MAX: Final = (1 << 32) - 1
 
 
-def keys_read_by(completed: Sequence[PendingReply]) -> tuple[tuple[int, bytes, int], ...]:
+def count_key_reads(completed: Sequence[PendingReply]) -> tuple[tuple[int, bytes, int], ...]:
     """Return (database index, key, number of reads) for the keys that these requests have read.
 
     The keys that a script declares count as read. For a very long request, only the first keys

@@ -147,7 +147,7 @@ class Router(CommandDispatcher):
 
         A request that cannot join a run first submits the current one, to keep the order. If a
         request suspends the connection, or the connection has spent its CPU allowance for this
-        event loop iteration (`is_step_full`), the remaining ones are deferred.
+        event loop iteration (`has_spent_cpu_allowance`), the remaining ones are deferred.
 
         The checks yield a command, an error, or a `Detour`. `barrier_request` is the request that
         has waited for a read barrier to refresh the ACL, so a denial of it is final.
@@ -156,7 +156,7 @@ class Router(CommandDispatcher):
         # A request that is proxied to the leader suspends the later ones.
         may_form_runs = not self._admission.is_disk_full_follower
         for original in remaining:
-            if connection.is_step_full:
+            if connection.has_spent_cpu_allowance:
                 connection.defer([original, *remaining])
                 break
             connection.has_passed_barrier = connection.barrier_request is original

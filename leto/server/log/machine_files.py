@@ -86,7 +86,7 @@ class MachineFiles(ABC):
         """Delete the files that `set_aside` has kept, if there are any."""
 
 
-def files_of(machine: object) -> MachineFiles | None:
+def as_machine_files(machine: object) -> MachineFiles | None:
     """Return a state machine as `MachineFiles`, or None if its state is in memory."""
     return machine if isinstance(machine, MachineFiles) else None
 

@@ -34,7 +34,7 @@ from leto.server.log.entries import encode_entry
 from leto.server.log.forwarder import Forwarder
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.log_clock import CLOCK_CHECK_INTERVAL_US
-from leto.server.log.machine_files import files_of
+from leto.server.log.machine_files import as_machine_files
 from leto.server.log.members.address_changes import AddressChanges
 from leto.server.log.members.cluster_mismatch import ClusterMismatch
 from leto.server.log.members.discovery import PeerDiscovery
@@ -133,7 +133,7 @@ class LocalMember(LinkListener):
             links,
             log.admission,
             self._events.append,
-            files_of(log.machine),
+            as_machine_files(log.machine),
         )
         self.storage = Storage(
             host.disk_queue,

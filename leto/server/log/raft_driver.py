@@ -55,7 +55,7 @@ from leto.raft.node import Node
 from leto.raft.types import Index, NodeId, RequestId, Term
 from leto.server.host.turn import Turn
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.machine_files import MachineFiles, files_of
+from leto.server.log.machine_files import MachineFiles, as_machine_files
 from leto.server.log.storage import Storage
 from leto.server.settings import Limits
 
@@ -95,7 +95,7 @@ class RaftDriver:
         self._log_clock = log.log_clock
         self._send = send
         self._on_applied = on_applied
-        machine_files = files_of(log.machine)
+        machine_files = as_machine_files(log.machine)
         if machine_files is not None:
             # The machine has already applied this term, and may get no further entry of it.
             log.batches.on_term_applied(machine_files.applied.term)

@@ -42,7 +42,7 @@ from leto.server.host.disk_space import DiskSpace
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log.machine import LoggedMachine
-from leto.server.log.machine_files import MachineFiles, files_of
+from leto.server.log.machine_files import MachineFiles, as_machine_files
 from leto.server.settings import Limits
 from leto.wal import (
     Corrupt,
@@ -161,7 +161,7 @@ class Storage:
         if not self._disk_space.has_space and (disk_operations := self.log.steps_before_snapshot()):
             self._disk_queue.submit(disk_operations, _ignore_result)
         self.snapshot_started_at = self._turn.now
-        machine_files = files_of(self._machine)
+        machine_files = as_machine_files(self._machine)
         if machine_files is not None:
             take_on_disk = (
                 self._copy_machine_files if action.needs_content else self._take_checkpoint
@@ -186,7 +186,7 @@ class Storage:
         The next snapshot is no larger than the data in memory, nor than the last snapshot plus the
         log that has been written since.
         """
-        if files_of(self._machine) is not None:
+        if as_machine_files(self._machine) is not None:
             return 0  # the next one is a checkpoint
         last_bytes, data_bytes = self.log.snapshots.size_bytes, self._machine.memory_bytes
         if self._snapshot is not None:
@@ -315,7 +315,7 @@ class Storage:
     def restore_snapshot(self, action: RestoreSnapshot) -> None:
         """Start restoring the state machine in steps. `SnapshotRestored` is emitted at the end."""
         self.is_restoring = True
-        snapshot, machine_files = action.snapshot, files_of(self._machine)
+        snapshot, machine_files = action.snapshot, as_machine_files(self._machine)
         if machine_files is None:
             self._resume_restore(self._restore(snapshot))
             return

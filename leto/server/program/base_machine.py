@@ -41,11 +41,11 @@ class ProgramMachine(ABC):
         self.stamp_ms = 0
         self.result_checksum = ResultChecksum()
 
-    def save_first_state(self) -> None:
-        """Keep a copy of the state before any entry is applied, for `return_to_first_state`."""
+    def save_initial_state(self) -> None:
+        """Keep a copy of the state before any entry is applied, for `restore_initial_state`."""
         self._initial_snapshot = b"".join(self.snapshot(_INITIAL_STATE_CHUNK_BYTES))
 
-    def return_to_first_state(self) -> None:
+    def restore_initial_state(self) -> None:
         """Restore the saved state, so that a node with an empty log can use this machine."""
         self.begin_restore()
         self.restore_chunk(self._initial_snapshot)

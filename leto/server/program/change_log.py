@@ -65,7 +65,7 @@ class ChangeLog:
             self.restart_after((index - 1, END_OF_ENTRY))
         self.executed = index, 0
 
-    def number_call(self) -> Position:
+    def assign_call_position(self) -> Position:
         """Assign the next position in the current log entry to an executed call, and return it."""
         index, call_number = self.executed
         self.executed = index, call_number + 1

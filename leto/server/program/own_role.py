@@ -16,7 +16,7 @@ _POLL_INTERVAL_US: Final = 50_000
 _RETRY_INTERVAL_US: Final = 1_000_000
 
 
-class OwnRole:
+class RoleRequester:
     """A node's requests for its own role and priority."""
 
     def __init__(
@@ -29,7 +29,7 @@ class OwnRole:
         self._has_failed_once = False
 
     @property
-    def is_worth_waiting_for(self) -> bool:
+    def is_change_pending(self) -> bool:
         """True if startup should wait for the configured role and priority to take effect.
 
         That is so while a change is outstanding, a leader is known, and no request has failed.

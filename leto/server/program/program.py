@@ -33,7 +33,7 @@ from leto.server.program.consistency_check import (
     is_check_supported,
 )
 from leto.server.program.failures import NotDone, Refused, error_from_outcome, error_from_reply
-from leto.server.program.own_role import OwnRole
+from leto.server.program.own_role import RoleRequester
 from leto.server.program.watchers import Watchers
 
 ResultCallback: TypeAlias = Callable[[bytes | NotDone], None]
@@ -59,7 +59,7 @@ class Program:
         self._checksum = checksum  # None for a key-value node
         self.queued_work = deque[Callable[[LocalMember], None]]()  # to run in the next turn
         self.watchers = Watchers()
-        self._own_role = OwnRole(frontend.status, frontend.leader_commands, host.timers)
+        self._own_role = RoleRequester(frontend.status, frontend.leader_commands, host.timers)
         self.schedule(self._own_role.start)
         self._checksum_exchange: ChecksumExchange | None = None
         if checksum is not None:
@@ -76,7 +76,7 @@ class Program:
         local_member = self._status.member
         if local_member is None or local_member.storage.is_restoring:
             return False
-        if self._own_role.is_worth_waiting_for:
+        if self._own_role.is_change_pending:
             return False
         status, own_id = local_member.raft_driver.status, local_member.identity.node_id
         own_member = status.committed_configuration.member(own_id)

@@ -200,7 +200,7 @@ class SessionMachine(ProgramMachine, ABC):
     def _execute_and_record(self, body: bytes) -> bytes:
         """Execute an encoded call, and add it to the change log as soon as it is committed."""
         response = self._execute_call(body)
-        record = CallRecord(self.change_log.number_call(), self.stamp_ms, body, response)
+        record = CallRecord(self.change_log.assign_call_position(), self.stamp_ms, body, response)
         self.call_when_committed(partial(self.change_log.append, record))
         return response
 

@@ -143,7 +143,7 @@ class ShardCall:
             return
         remaining = self._requests[len(self._replies) :]
         first_request = remaining[0]
-        if outage := self._routes.outage_of(first_request.slot):
+        if outage := self._routes.outage_reason_of(first_request.slot):
             self._complete([_encode_unreachable_error(unsent.slot, outage) for unsent in remaining])
             return
         route = self._routes.find(first_request.slot)

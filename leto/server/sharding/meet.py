@@ -35,7 +35,7 @@ from leto.server.sharding.meet_plan import (
     MeetRejected,
     MeetSide,
     Survey,
-    check_no_slots_change,
+    check_other_slots_unchanged,
     choose_slots,
     plan_replacement,
     plan_serving_alone,
@@ -235,7 +235,7 @@ class MeetCommands:
         else:
             joined_map = ShardMap((*ours.shard_map.rows, *theirs.shard_map.rows), 0)
             for side in (ours, theirs):
-                check_no_slots_change(side.shard_map, joined_map, range(0))
+                check_other_slots_unchanged(side.shard_map, joined_map, range(0))
             self._propose_rows(request, joined_map.rows)
 
     def _survey_nodes(
@@ -316,7 +316,9 @@ class MeetCommands:
         if reply != OK or self._machine.shard_map is None:
             request.on_reply(reply)
         else:
-            self._shared_state.run(self._shared_state.catch_up(), lambda _: request.on_reply(OK))
+            self._shared_state.run(
+                self._shared_state.spread_newest_version(), lambda _: request.on_reply(OK)
+            )
 
 
 def _summarize_reports(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:
@@ -348,6 +350,6 @@ def _join_maps(
     """
     new_rows = plan_replacement(newcomer, slots, survey, request.confirmed_slots)
     joined_map = ShardMap((*survey.shard_map.rows, *newcomer_map.rows, *new_rows), 0)
-    check_no_slots_change(survey.shard_map, joined_map, slots)
-    check_no_slots_change(newcomer_map, joined_map, range(0))
+    check_other_slots_unchanged(survey.shard_map, joined_map, slots)
+    check_other_slots_unchanged(newcomer_map, joined_map, range(0))
     return joined_map.rows

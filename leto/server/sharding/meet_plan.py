@@ -118,7 +118,7 @@ def plan_serving_alone(newcomer: Shard, slots: range) -> list[Shard]:
     return [newcomer, *missing_rows]
 
 
-def check_no_slots_change(before: ShardMap, after: ShardMap, replaced_slots: range) -> None:
+def check_other_slots_unchanged(before: ShardMap, after: ShardMap, replaced_slots: range) -> None:
     """Raise `MeetRejected` if a shard with nodes, outside `replaced_slots`, gets other slots."""
     for shard in before.shards:
         slots, successor = before.slots_of(shard), after.find_shard(shard.shard_id)

@@ -189,7 +189,7 @@ class _PendingProxiedBlock(PendingProxied):
         self.unblock(NULL_ARRAY)
 
 
-class ProxyRun:
+class ProxyBatch:
     """A batch of one client's consecutive requests that are proxied to one shard together."""
 
     def __init__(self, first: ProxyRequest, slots: range, reads_max: int) -> None:
@@ -238,7 +238,9 @@ class ShardProxy:
         """Return whether this node proxies the client's requests, instead of replying MOVED."""
         return self._log.admission.forwards_writes and client.client_mode not in REDIRECTABLE_MODES
 
-    def obstacle_for(self, client: ClientConnection, requests: Sequence[Request] = ()) -> str:
+    def reason_not_to_proxy(
+        self, client: ClientConnection, requests: Sequence[Request] = ()
+    ) -> str:
         """Return why these requests of a client cannot be proxied, or else an empty string.
 
         A tracking client would miss invalidations. Without a cluster secret, the proxy cannot name
@@ -256,7 +258,7 @@ class ShardProxy:
 
     def should_proxy(self, client: ClientConnection, rejection: Reply) -> bool:
         """Return whether a request that this shard rejects with `rejection` should be proxied."""
-        return is_moved(rejection) and self.serves(client) and not self.obstacle_for(client)
+        return is_moved(rejection) and self.serves(client) and not self.reason_not_to_proxy(client)
 
     def _has_session_owner(self, request: Request) -> bool:
         """Return whether a request is a SESSION command, whose session belongs to its user."""
@@ -292,7 +294,7 @@ class ShardProxy:
         """Proxy a request to its shard, and suspend the client until the reply arrives.
 
         `request` is in the form in which the log would store it. `followers` yields the client's
-        next pipelined requests that must be proxied, which join the same batch (a `ProxyRun`) as
+        next pipelined requests that must be proxied, which join the same batch (a `ProxyBatch`) as
         long as they fit. Return how many of them joined.
         """
         first_request, db_index = self._to_proxy_request(client, request), _database_of(request)
@@ -300,7 +302,7 @@ class ShardProxy:
             self._submit_blocking(client, first_request, db_index)
             return 0
         route = self.routes.find(first_request.slot)
-        batch = ProxyRun(
+        batch = ProxyBatch(
             first_request, route.slots if route else range(0), self.pool_for(client).reads_max
         )
         for next_request in followers or ():
@@ -499,7 +501,7 @@ class ShardProxy:
 
     # --- requests that were under way at a split ---
 
-    def take_over(
+    def try_handle_errors(
         self, client: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
         """Handle the state machine's replies to `pending`, which include an error, if that is

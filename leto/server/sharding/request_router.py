@@ -234,7 +234,7 @@ class ShardRouter:
         if not self._proxy.serves(client):
             self._inbound.halt(client)
             return rejection
-        obstacle = self._proxy.obstacle_for(client, requests)
+        obstacle = self._proxy.reason_not_to_proxy(client, requests)
         return self._cannot_proxy_error(rejection, obstacle) if obstacle else Destination.ONE_SHARD
 
     def _cannot_proxy_error(self, redirect: ErrorReply, obstacle: str) -> ErrorReply:
@@ -253,7 +253,7 @@ class ShardRouter:
         is_enabled = self._machine.settings.get(CROSS_SHARD_COMMANDS) == b"yes"
         if not is_enabled or client.transaction is not None or not self._proxy.serves(client):
             return CROSS_SLOT
-        if obstacle := self._proxy.obstacle_for(client):
+        if obstacle := self._proxy.reason_not_to_proxy(client):
             return self._cannot_proxy_error(CROSS_SLOT, obstacle)
         if len(request) - 1 > _SCATTERED_KEYS_MAX:
             return too_many_arguments(command_name, _SCATTERED_KEYS_MAX)
@@ -282,7 +282,7 @@ class ShardRouter:
                 f"ERR {command_name.upper()} concerns all shards, so it cannot be part of a"
                 " transaction: send it on its own"
             )
-        obstacle = self._proxy.obstacle_for(client)
+        obstacle = self._proxy.reason_not_to_proxy(client)
         return (
             self._cannot_proxy_error(CROSS_SLOT, obstacle)
             if obstacle
@@ -308,7 +308,7 @@ class ShardRouter:
         them.
         """
         shared_changes = self._shared_changes
-        if not _is_shared_change(request) or not shared_changes.applies_to(client):
+        if not _is_shared_change(request) or not shared_changes.must_reach_all_shards(client):
             return None
         if client.transaction is not None:
             would_be_undone = command_name != "script" and shared_changes.would_undo_local_changes
@@ -349,7 +349,7 @@ class ShardRouter:
             expects_all_shards = self._expects_all_shards(client)
             if expects_all_shards or client.client_mode is ClientMode.SHARD:
                 _fail_matching_requests(client, _concerns_all_keys)
-            if self._shared_changes.applies_to(client):
+            if self._shared_changes.must_reach_all_shards(client):
                 _fail_matching_requests(client, _changes_shared_state)
             if expects_all_shards and (
                 client.tracking is not None

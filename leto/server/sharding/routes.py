@@ -56,7 +56,7 @@ class Routes:
             leaders = [] if remote is None else [remote.likely_leader]
         return Route(shard, shard_map.slots_of(shard), leaders[0]) if leaders else None
 
-    def outage_of(self, slot: int) -> str:
+    def outage_reason_of(self, slot: int) -> str:
         """Return why the shard of a slot is known to be down, or else an empty string.
 
         It is down if none of its nodes is known, or if none has answered for a whole timeout.

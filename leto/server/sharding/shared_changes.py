@@ -66,7 +66,7 @@ class SharedChanges:
         self._host = proxy.routes.host
         self._gossip = proxy.routes.gossip
 
-    def applies_to(self, client: ClientConnection) -> bool:
+    def must_reach_all_shards(self, client: ClientConnection) -> bool:
         """Return whether a client's changes must go to all shards.
 
         Another node's changes do not, because it sends them to each shard itself. Nor do those at a
@@ -122,8 +122,8 @@ class SharedChanges:
         `OWNER_SLOT` executes the command, and its new state is then copied to the others. If the
         shards do not synchronize their state yet, each executes the command itself.
         """
-        survey = yield from self._sync.catch_up()
-        if not survey.is_sharing:
+        survey = yield from self._sync.spread_newest_version()
+        if not survey.can_synchronize:
             return (yield from self._execute_at_each_shard(command))
         if failures := survey.blocking_failures:
             shards = self._describe_failed_shards(failures)
@@ -202,7 +202,7 @@ class SharedChanges:
         replies = yield Broadcast(command, [own_slot])
         if not isinstance(replies[own_slot], ErrorReply):
             other_slots = [slot for slot in self._sync.first_slots if slot != own_slot]
-            yield Broadcast(command, other_slots, is_brief=True)
+            yield Broadcast(command, other_slots, has_short_timeout=True)
         return replies[own_slot]
 
     def _describe_failed_shards(self, failures: Mapping[int, Reply]) -> str:

@@ -64,7 +64,9 @@ class Broadcast:
     command: Request
     first_slots: Iterable[int]
     is_idempotent: bool = True  # it may be sent again after a connection has failed
-    is_brief: bool = False  # it waits for a third of the plan's time, not for all that is left
+    has_short_timeout: bool = (
+        False  # it waits for a third of the plan's time, not for all that is left
+    )
 
 
 Plan: TypeAlias = Generator[Broadcast, dict[int, Reply], ResultT]
@@ -97,7 +99,7 @@ class Survey:
         return newest is None or all(map(newest.has_same_contents, self.copies.values()))
 
     @property
-    def is_sharing(self) -> bool:
+    def can_synchronize(self) -> bool:
         """True if the shards share their state, or can start to do so now."""
         has_version = self.newest is not None and self.newest.version.number > 0
         return self.has_own_version or has_version or (not self.failures and self.are_all_equal)
@@ -121,10 +123,12 @@ def _parse_copy(reply: Reply) -> SharedState | None:
 
 
 def _adopt_broadcast(
-    state: SharedState, first_slots: Iterable[int], *, is_brief: bool = False
+    state: SharedState, first_slots: Iterable[int], *, has_short_timeout: bool = False
 ) -> Broadcast:
     """Build the broadcast that makes these shards adopt `state`, if it is newer than theirs."""
-    return Broadcast((*_RAFT_SHARED, ADOPT, state.encode()), first_slots, is_brief=is_brief)
+    return Broadcast(
+        (*_RAFT_SHARED, ADOPT, state.encode()), first_slots, has_short_timeout=has_short_timeout
+    )
 
 
 class SharedStateSync:
@@ -168,7 +172,7 @@ class SharedStateSync:
                 on_result(stop.value)
                 return
             first_slots, deadline = list(broadcast.first_slots), plan_deadline
-            if broadcast.is_brief:
+            if broadcast.has_short_timeout:
                 deadline = min(deadline, self._turn.now + self._routes.retry_timeout_us // 3)
 
             def on_replies(replies: list[bytes]) -> None:
@@ -186,13 +190,13 @@ class SharedStateSync:
 
         advance(partial(next, plan))
 
-    def catch_up(self) -> Plan[Survey]:
+    def spread_newest_version(self) -> Plan[Survey]:
         """Fetch the copies of all shards, and give the newest version to those that lack it."""
         shard_map = self._gossip.shard_map
         assert shard_map is not None, "only a node that serves a shard starts a plan"
         has_own_version = self._machine.stored_shared_state.version.number > 0
         survey = Survey({}, {}, shard_map.owner_of(OWNER_SLOT).shard_id, has_own_version)
-        replies = yield Broadcast((*_RAFT_SHARED, _GET), self.first_slots, is_brief=True)
+        replies = yield Broadcast((*_RAFT_SHARED, _GET), self.first_slots, has_short_timeout=True)
         for slot, reply in replies.items():
             copy = _parse_copy(reply)
             if copy is None:
@@ -207,7 +211,7 @@ class SharedStateSync:
             for slot, copy in survey.copies.items()
             if copy.version.number < newest.version.number
         ]
-        replies = yield _adopt_broadcast(newest, outdated_slots, is_brief=True)
+        replies = yield _adopt_broadcast(newest, outdated_slots, has_short_timeout=True)
         for slot, reply in replies.items():
             if reply == OK:
                 survey.copies[slot] = newest
@@ -280,9 +284,9 @@ class SharedStateSync:
         has not assigned that version, publish the owner's state, unless a required shard is
         unreachable.
         """
-        survey = yield from self.catch_up()
+        survey = yield from self.spread_newest_version()
         is_settled = survey.is_owner_confirmed and survey.are_all_equal
-        if survey.is_sharing and not is_settled and not survey.blocking_failures:
+        if survey.can_synchronize and not is_settled and not survey.blocking_failures:
             yield from self.publish()
 
     def _on_repaired(self, _result: None) -> None:

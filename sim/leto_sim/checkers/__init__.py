@@ -96,7 +96,9 @@ class Checkers:
         are allowed to be stale. `config` gives the Raft timeouts that some checks depend on.
         """
         self.on_change: Callable[[], None] | None = None  # checks the user's invariants
-        self.on_forced: Callable[[Configuration], None] | None = None  # called on a forced recovery
+        self.on_configuration_forced: Callable[[Configuration], None] | None = (
+            None  # called on a forced recovery
+        )
         self.now: Callable[[], Micros] = int  # virtual time; set by `attach_clock`
         self._nodes: dict[NodeId, ObservedNode] = {}  # each node's latest incarnation
         self._durable_states: dict[NodeId, DurableState] = {}
@@ -265,8 +267,10 @@ class Checkers:
             node, recovery, old_configuration, self._durable_states
         ):
             return
-        if self.on_forced is not None:  # call it first: a node may still write while it is stopped
-            self.on_forced(configuration)
+        if (
+            self.on_configuration_forced is not None
+        ):  # call it first: a node may still write while it is stopped
+            self.on_configuration_forced(configuration)
         self.coverage.record(CoveragePoint.QUORUM_GIVEN_UP)
         for checker in (
             self.committed_log,

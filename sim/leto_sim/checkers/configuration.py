@@ -41,7 +41,9 @@ class ConfigurationChecker:
     def __init__(self, committed_log: "CommittedLog") -> None:
         self._committed_log = committed_log
         self.latest: Configuration | None = None  # the newest one in any log
-        self.issued: dict[EntryId, Configuration] = {}  # all that any node has ever appended
+        self.appended_configurations: dict[
+            EntryId, Configuration
+        ] = {}  # all that any node has ever appended
         self._latest_id: EntryId = BEFORE_LOG
         self._split_indexes: tuple[Index, ...] = ()  # where this shard split off with new members
         # For each node, the configurations in its log with their indexes, oldest first.
@@ -63,7 +65,7 @@ class ConfigurationChecker:
 
     def all_committed(self) -> Iterator[Configuration]:
         """Yield every configuration whose log entry has been committed."""
-        return (self.issued[entry] for entry in self._committed_ids())
+        return (self.appended_configurations[entry] for entry in self._committed_ids())
 
     def last_committed(self, until: Index | None = None) -> Configuration | None:
         """Return the last committed configuration, up to index `until`. O(configurations)."""
@@ -72,7 +74,7 @@ class ConfigurationChecker:
             for entry_id in self._committed_ids()
             if until is None or entry_id.index <= until
         ]
-        return self.issued[max(entry_ids)] if entry_ids else None
+        return self.appended_configurations[max(entry_ids)] if entry_ids else None
 
     def committed_and_pending(self, logs: Collection[LogImage]) -> Sequence[Configuration]:
         """Return the last committed configuration, and the later ones that any of `logs` holds."""
@@ -80,37 +82,41 @@ class ConfigurationChecker:
         if last_committed_id is None:
             return ()
         later_ids = [
-            entry_id for entry_id in self.issued if entry_id.index > last_committed_id.index
+            entry_id
+            for entry_id in self.appended_configurations
+            if entry_id.index > last_committed_id.index
         ]
         pending_ids = [
             entry_id
             for entry_id in later_ids
             if any(log.id_at(entry_id.index) == entry_id for log in logs)
         ]
-        return [self.issued[entry_id] for entry_id in (last_committed_id, *pending_ids)]
+        return [
+            self.appended_configurations[entry_id] for entry_id in (last_committed_id, *pending_ids)
+        ]
 
     def _committed_ids(self) -> Iterator[EntryId]:
         """Yield the ids of the configuration entries that are in the committed log."""
         return (
             entry_id
-            for entry_id in self.issued
+            for entry_id in self.appended_configurations
             if self._committed_log.id_at(entry_id.index) == entry_id
         )
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
         """Forget the configurations of the terms that a forced recovery discards."""
-        self.issued = {
+        self.appended_configurations = {
             entry_id: configuration
-            for entry_id, configuration in self.issued.items()
+            for entry_id, configuration in self.appended_configurations.items()
             if not recovery.discards_term(entry_id.term)
         }
         self._latest_id = BEFORE_LOG
 
     def inherit(self, parent: Self, until: Index) -> None:
         """Copy the parent shard's configurations up to `until`, the index of the split."""
-        self.issued = {
+        self.appended_configurations = {
             entry_id: configuration
-            for entry_id, configuration in parent.issued.items()
+            for entry_id, configuration in parent.appended_configurations.items()
             if entry_id.index <= until
         }
         self._split_indexes = (*parent._split_indexes, until)
@@ -126,7 +132,9 @@ class ConfigurationChecker:
         if snapshot is not None:
             self._reset_to_snapshot(node, snapshot)
             if self.latest is None:
-                self.latest = self.issued[snapshot.last_included] = snapshot.configuration
+                self.latest = self.appended_configurations[snapshot.last_included] = (
+                    snapshot.configuration
+                )
         self._record_entries(node, node.durable_state.log.entries)
         self.check_active_configuration(node)
 
@@ -185,7 +193,7 @@ class ConfigurationChecker:
                     node, entry.id, after=history[-1][0] if history else 0
                 )
             history.append((index, configuration))
-            self.issued[entry.id] = configuration
+            self.appended_configurations[entry.id] = configuration
             if entry.id > self._latest_id:
                 self._latest_id, self.latest = entry.id, configuration
 

@@ -196,7 +196,7 @@ class LeaseChecker:
         if valid_until is None or not self._trusts_clocks:
             return
         leader, term = self._voters[node.node_id], node.status.current_term
-        expires_at = leader.clock.world_time_of(valid_until) if leader.clock.rate else self._now()
+        expires_at = leader.clock.virtual_time_of(valid_until) if leader.clock.rate else self._now()
 
         def has_promised(node_id: NodeId) -> bool:
             return node_id == node.node_id or self._has_promised(node_id, term, expires_at)
@@ -223,7 +223,7 @@ class LeaseChecker:
             forgotten_us = self._lost_on_restart_us(durable_state, promise.lease_us)
             # The worst case: the node restarts in the meantime.
             until = promise.until + promise.restart_extension_us - forgotten_us
-            if promise.term == term and voter.clock.world_time_of(until) >= expires:
+            if promise.term == term and voter.clock.virtual_time_of(until) >= expires:
                 return True
         return False
 
@@ -239,7 +239,7 @@ class LeaseChecker:
         snapshot_index = 0 if snapshot is None else snapshot.last_included.index
         logged_leases_us = [
             configuration.lease_us
-            for entry, configuration in self._configurations.issued.items()
+            for entry, configuration in self._configurations.appended_configurations.items()
             if entry.index > snapshot_index and durable_state.log.id_at(entry.index) == entry
         ]
         return max(lease_us - max(snapshot_lease_us, *logged_leases_us, 0), 0)

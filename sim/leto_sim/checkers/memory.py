@@ -116,7 +116,7 @@ def _declared_attributes(cls: type) -> list[str]:
 
 
 def find_excess(
-    name: str, sizes: Iterable[ContainerSize], bounds: Bounds, default_bound: int = 0
+    node_name: str, sizes: Iterable[ContainerSize], bounds: Bounds, default_bound: int = 0
 ) -> Iterator[Excess]:
     """Yield (node name, path, size) for each container that is larger than allowed.
 
@@ -125,13 +125,15 @@ def find_excess(
     """
     for path, field, size in sizes:
         if size > bounds.get(field, default_bound):
-            yield name, path, size
+            yield node_name, path, size
 
 
-def check_bounds(name: str, sizes: Iterable[ContainerSize], bounds: Bounds) -> None:
+def check_bounds(node_name: str, sizes: Iterable[ContainerSize], bounds: Bounds) -> None:
     """Raise `PropertyViolated` if one of a node's containers exceeds its bound."""
-    for _, path, size in find_excess(name, sizes, bounds, DEFAULT_SIZE_MAX):
-        raise PropertyViolated(BOUNDED_MEMORY, f"{name} holds {size} in {path}", node=name)
+    for _, path, size in find_excess(node_name, sizes, bounds, DEFAULT_SIZE_MAX):
+        raise PropertyViolated(
+            BOUNDED_MEMORY, f"{node_name} holds {size} in {path}", node=node_name
+        )
 
 
 class IdleMemoryCheck:

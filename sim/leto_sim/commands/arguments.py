@@ -107,15 +107,17 @@ def add_executor_flag(parser: ArgumentParser) -> None:
     )
 
 
-def load_executor(name: str) -> Executor:
+def load_executor(import_path: str) -> Executor:
     """Create an executor by calling `module:function`, which may be in the working directory."""
     sys.path.append(str(Path.cwd()))
     try:
-        executor: object = resolve_name(name)()
+        executor: object = resolve_name(import_path)()
     except (ImportError, AttributeError, ValueError, TypeError, OSError) as error:
-        raise CommandLineError(f"--executor {name}: {type(error).__name__}: {error}") from error
+        raise CommandLineError(
+            f"--executor {import_path}: {type(error).__name__}: {error}"
+        ) from error
     if not isinstance(executor, Executor):
-        raise CommandLineError(f"--executor {name}: makes no Executor, but {executor!r}")
+        raise CommandLineError(f"--executor {import_path}: makes no Executor, but {executor!r}")
     return executor
 
 
@@ -199,14 +201,14 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
     return saved, level
 
 
-def format_command_line(name: str, scenario: int | str, options: Namespace) -> str:
+def format_command_line(subcommand: str, scenario: int | str, options: Namespace) -> str:
     """Return the command line that runs the subcommand `name` on the same seed or scenario file."""
     if not _is_seed(str(scenario)):
-        return f"leto-sim {name} {shlex.quote(str(scenario))}"
+        return f"leto-sim {subcommand} {shlex.quote(str(scenario))}"
     level, events = options.level or DEFAULT_LEVEL, options.events or DEFAULT_EVENTS
     nodes_flag = "" if options.nodes is None else f" --nodes {options.nodes}"
     split_flag = " --split" if options.split else ""
-    return f"leto-sim {name} {scenario} --level {level}{nodes_flag} --events {events}{split_flag}"
+    return f"leto-sim {subcommand} {scenario} --level {level}{nodes_flag} --events {events}{split_flag}"
 
 
 def format_debug_commands(arguments: Namespace) -> Mapping[str, str]:

@@ -235,7 +235,7 @@ class Disk:
             if is_directory:
                 entries = self._list_directory(inode)
                 if power_loss is not None:
-                    entries = power_loss.surviving_names(str(path), inode, entries)
+                    entries = power_loss.surviving_entries(str(path), inode, entries)
                 pending += [(path / name, entry) for name, entry in entries.items()]
             elif inode not in seen:
                 content = inode.read()

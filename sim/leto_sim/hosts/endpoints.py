@@ -48,14 +48,14 @@ class SocketTable(Sockets):
     def network(self) -> Network:
         return self.process.kernel.network
 
-    def resolve(self, name: str, port: int) -> Sequence[Address]:
+    def resolve(self, host_name: str, port: int) -> Sequence[Address]:
         """Return the addresses of a host name; fail the run if the simulation has no such host."""
-        if name in LOCAL_NAMES:
-            return [(LOCAL_NAMES[name], port)]
-        if name in {self.host, self.process.name}:
+        if host_name in LOCAL_NAMES:
+            return [(LOCAL_NAMES[host_name], port)]
+        if host_name in {self.host, self.process.name}:
             return [(self.host, port)]
-        return self.network.resolve(name, port) or self.process.reject(
-            f"a connection to {name}:{port}; run that service on a simulated host"
+        return self.network.resolve(host_name, port) or self.process.reject(
+            f"a connection to {host_name}:{port}; run that service on a simulated host"
         )
 
     def close_all(self) -> None:

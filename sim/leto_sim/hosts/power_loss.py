@@ -63,7 +63,7 @@ class PowerLoss:
             self._record(path, _describe_damage(current, content), file, f"the file{opened}")
         return content
 
-    def surviving_names(
+    def surviving_entries(
         self, path: str, directory: "Inode", current: Mapping[str, "Inode"]
     ) -> Mapping[str, "Inode"]:
         """Return a directory's entries after the power loss, and record any loss in `losses`."""

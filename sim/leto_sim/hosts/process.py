@@ -18,7 +18,7 @@ from leto.raft.types import Micros
 from leto_sim.hosts.current import current_thread, outside
 from leto_sim.hosts.endpoints import SocketTable
 from leto_sim.hosts.errors import OutsideTheWorld
-from leto_sim.hosts.isolation.marshalling import copy_across, rebind_error_class
+from leto_sim.hosts.isolation.marshalling import copy_for_current_modules, rebind_error_class
 from leto_sim.hosts.threads import SimulatedThread
 from leto_sim.server_level.process import FIRST_UNIX_MS
 from leto_sim.world.randomness import stream
@@ -154,7 +154,10 @@ class Process:
             self.sockets.close_all()
             self.kernel.dispatcher.activate_process(None)
             if self.modules is not None:
-                result, error = copy_across(result), error and _convert_error_for_test(error)
+                result, error = (
+                    copy_for_current_modules(result),
+                    error and _convert_error_for_test(error),
+                )
             self._on_exit(result, error)
 
     def kill(self, *, loses_power: bool = False) -> None:
@@ -222,7 +225,7 @@ class Process:
         if seconds <= 0:
             return self.kernel.scheduler.now
         duration_us = ceil(min(seconds, threading.TIMEOUT_MAX) * SECOND)
-        return self._clock.world_time_of(self.now_us + duration_us)
+        return self._clock.virtual_time_of(self.now_us + duration_us)
 
     def draw_jitter_us(self) -> Micros:
         """Return a random delay for the wake-up of a thread, which varies the order of threads."""

@@ -117,7 +117,7 @@ class Operator(ABC, Generic[MachineT]):
         self._longest_logs_first = False  # ignore that order, and destroy the longest logs first
         self._rounds_left = 0
         self._is_round_scheduled = False
-        world.checker_set.on_forced = self._on_configuration_forced
+        world.checker_set.on_configuration_forced = self._on_configuration_forced
 
     # --- Implemented by each level ---
 

@@ -140,7 +140,7 @@ class DatagramNetwork(Links[NodeId]):
         delay_us = conditions.delay_least_us + exponential_us(conditions.delay_tail_us, roll[0])
         if roll[1] < conditions.straggling * DRAW_RANGE:
             delay_us += roll[2] % (conditions.straggling_us + 1)
-        delay_us = self.delayed_us(link, delay_us)
+        delay_us = self.latency_with_faults_us(link, delay_us)
         if not conditions.capacity:
             self._scheduler.after(delay_us, self._deliver, *link, message)
             return

@@ -266,7 +266,7 @@ class Process:
             self._timer_deadline is not None and deadline >= self._timer_deadline
         ):
             return
-        fires_at = self.clock.world_time_of(deadline)
+        fires_at = self.clock.virtual_time_of(deadline)
         if fires_at >= NEVER:
             return  # the node's clock is stopped
         self._timer_deadline = deadline

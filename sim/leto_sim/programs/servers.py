@@ -108,14 +108,14 @@ class Servers(ClusterView):
         except PropertyViolated as violation:
             raise SimulationFailed(self._run.result(violation)) from violation
 
-    def addresses_of(self, name: str, port: int) -> Sequence[Address]:
+    def addresses_of(self, host_name: str, port: int) -> Sequence[Address]:
         """Resolve a host name to client addresses. Cluster names give all nodes, leader first."""
         machines, leader = self._cluster.machines, self._cluster.leader
-        if name in _CLUSTER_HOSTNAMES:
+        if host_name in _CLUSTER_HOSTNAMES:
             leader_name = "" if leader is None else leader.name
             machines = sorted(machines, key=lambda machine: machine.name != leader_name)
         else:  # a client may combine a resolved address with the port of its URL, so any port works
-            machines = [machine for machine in machines if name == machine.host and port]
+            machines = [machine for machine in machines if host_name == machine.host and port]
         addresses = (machine.client_address.rpartition(":") for machine in machines)
         return [(host, int(client_port)) for host, _, client_port in addresses]
 

@@ -43,7 +43,7 @@ class InvariantChecker:
         # For each invariant, the first event at which it is checked again.
         self._next_check_event = dict.fromkeys(invariants, 0)
 
-    def check_due(self) -> None:
+    def check_elapsed(self) -> None:
         """Check the invariants whose interval has elapsed."""
         event_count = self._cluster.events
         for invariant, next_check in self._next_check_event.items():

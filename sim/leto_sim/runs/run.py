@@ -94,7 +94,7 @@ class Run(ABC):
         self._custom_faults = CustomFaultRunner(system.faults, world, nemesis)
         self._invariants = InvariantChecker(system.invariants, nemesis)
         if system.invariants:
-            world.checker_set.on_change = self._invariants.check_due
+            world.checker_set.on_change = self._invariants.check_elapsed
         self._check_memory_periodically(0)
 
     def run(self) -> RunResult:

@@ -21,7 +21,7 @@ from leto_sim.checkers import Checkers
 from leto_sim.reports.trace import DOWN, Journal, StateLabels, format_state_label
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.server_level.damage import InjectedDamage, InjectedDeletion, replacement_files
+from leto_sim.server_level.damage import InjectedDamage, InjectedDeletion, unfinished_repair_files
 from leto_sim.server_level.disk import DiskQueue, FreeSpace, SimulatedDirectory
 from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.server_level.network import StreamNetwork
@@ -79,7 +79,7 @@ class ServerMachine:
         """True if the server is rewriting its files, or its node is being replaced."""
         incarnation = self.incarnation
         is_rewriting = bool(incarnation and incarnation.server.status.repair_state.is_rewriting)
-        return is_rewriting or bool(replacement_files(self.directory))
+        return is_rewriting or bool(unfinished_repair_files(self.directory))
 
     @property
     def needs_repair(self) -> bool:
@@ -359,7 +359,7 @@ class ServerCluster:
             return
         self.network.restore_power(machine.host)
         for deletion in machine.deletions:
-            deletion.take_effect(machine.directory)
+            deletion.remove_file_before_start(machine.directory)
         machine.incarnation_count += 1
         runs_old_release = (
             self._older_level

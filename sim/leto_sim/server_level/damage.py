@@ -58,7 +58,7 @@ class InjectedDeletion:
         """
         return self.is_missing or bool(directory.names_of(self.file))
 
-    def take_effect(self, directory: SimulatedDirectory) -> None:
+    def remove_file_before_start(self, directory: SimulatedDirectory) -> None:
         """Remove the file before a server starts, unless the previous server has deleted it."""
         if directory.names_of(self.file):
             directory.remove_durably(self.file)
@@ -129,7 +129,7 @@ def inject_deletion(machine: DamageableMachine, rng: Random) -> InjectedDeletion
     return machine.deletions[-1]
 
 
-def replacement_files(directory: SimulatedDirectory) -> list[str]:
+def unfinished_repair_files(directory: SimulatedDirectory) -> list[str]:
     """Return the sorted names of the durable files that show an unfinished repair.
 
     They exist only while a node with damaged data is being replaced by one with a new id.
@@ -161,7 +161,7 @@ def _damageable_files(machine: DamageableMachine) -> list[tuple[str, int]]:
     # Exclude the frames after the last sync marker: damage there looks like a torn write.
     candidates: list[tuple[str, int]] = []
     synced_position, files = machine.disk.reader.furthest_synced, machine.directory.durable_files
-    if not machine.has_started and (names := replacement_files(machine.directory)):
+    if not machine.has_started and (names := unfinished_repair_files(machine.directory)):
         # The log may be a new one, which the checkers have not read yet.
         return [(name, files[name].synced_size) for name in names if files[name].synced_size]
     for name in sorted(files):

@@ -114,7 +114,7 @@ class SimulatedDirectory:
 
     def __init__(self) -> None:
         self.durable_changes = 0  # the number of directory changes that have become durable
-        self.most_synced: dict[str, int] = {}  # the largest synced size that each name has had
+        self.max_synced_sizes: dict[str, int] = {}  # the largest synced size that each name has had
         self._names: dict[str, SimulatedFile] = {}
         self.durable_files: dict[str, SimulatedFile] = {}  # the entries that survive a power cut
         # Directory changes since the last sync: a name and its new file, or None for a deletion.
@@ -153,7 +153,9 @@ class SimulatedDirectory:
             case disk_ops.SyncFile(file=name):
                 file = self._file(name)
                 file.sync()
-                self.most_synced[name] = max(file.synced_size, self.most_synced.get(name, 0))
+                self.max_synced_sizes[name] = max(
+                    file.synced_size, self.max_synced_sizes.get(name, 0)
+                )
             case disk_ops.SyncDirectory():
                 for change in self._unsynced:
                     self._make_durable(change)

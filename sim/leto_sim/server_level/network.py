@@ -300,7 +300,7 @@ class StreamNetwork(Links[str]):
     def draw_delay_us(self, link: Link) -> Micros:
         """Draw the latency of the link's next packet, including any slowdown or retransmission."""
         delay_us, retransmission_us = self._rng_for(link).draw_delays(self.conditions)
-        return self.delayed_us(link, delay_us) + retransmission_us
+        return self.latency_with_faults_us(link, delay_us) + retransmission_us
 
     def _resend(self, matches: Callable[[Link], bool]) -> None:
         """Schedule the delivery of the waiting chunks on each link that `matches` selects."""

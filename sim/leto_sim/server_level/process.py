@@ -66,7 +66,7 @@ class HostClock:
         self.drift_ppm = drift_ppm
         self.zero += reading - self.now(time_us)
 
-    def world_time_of(self, now: Micros) -> Micros:
+    def virtual_time_of(self, now: Micros) -> Micros:
         """Return the first simulated time at which the monotonic clock reads `now`."""
         return max(0, -((self.zero - now) * MILLION // (MILLION + self.drift_ppm)))
 
@@ -246,7 +246,9 @@ class Process:
             self._timer_deadline is not None and deadline >= self._timer_deadline
         ):
             return  # a timer that fires too early re-arms itself
-        fires_at = max(self.clock.world_time_of(deadline), self._scheduler.now + TIMER_LATENESS_US)
+        fires_at = max(
+            self.clock.virtual_time_of(deadline), self._scheduler.now + TIMER_LATENESS_US
+        )
         if self._timer_at is None or fires_at < self._timer_at:
             self._timer_at, self._timer_deadline = fires_at, deadline
             self._scheduler.at(fires_at, self._on_timer, fires_at)

@@ -54,7 +54,7 @@ class Links(Generic[EndT]):
             faults.clear()
         self.on_cut([])
 
-    def delayed_us(self, link: tuple[EndT, EndT], delay_us: Micros) -> Micros:
+    def latency_with_faults_us(self, link: tuple[EndT, EndT], delay_us: Micros) -> Micros:
         """Return a message's latency on a link: `delay_us`, adjusted for slowdown and clog."""
         clogged_us = self._clogged.get(link, 0) - self._scheduler.now
         return delay_us * self._slow.get(link, 1) + max(0, clogged_us)

@@ -92,7 +92,7 @@ class Clock:
         """Return the clock's reading at the virtual time `time_us`."""
         return self.offset_us + (time_us - self.since) * self.rate // TRUE_RATE
 
-    def world_time_of(self, reading: Micros) -> Micros:
+    def virtual_time_of(self, reading: Micros) -> Micros:
         """Return the first virtual time at which the clock reads at least `reading`."""
         if self.rate == 0:
             return self.since if reading <= self.offset_us else NEVER

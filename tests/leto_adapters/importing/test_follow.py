@@ -2,7 +2,7 @@ import pytest
 
 from leto_adapters.importing.psync import _LengthDelimiter, _MarkerDelimiter
 from leto_adapters.importing.spool import FullResyncNeeded, Spool
-from leto_adapters.importing.writes import WriteStream
+from leto_adapters.importing.writes import WriteTranslator
 
 MARK = b"0123456789" * 4
 
@@ -67,7 +67,7 @@ def test_what_is_spooled_comes_out_in_order_and_leaves_nothing():
     ],
 )
 def test_replicated_commands_are_translated_into_writes(sent, done):
-    writes = WriteStream()
+    writes = WriteTranslator()
 
     assert writes.translate(tuple(sent.encode().split()), 5_000) == [
         tuple(write.encode().split()) for write in done.split(";") if write

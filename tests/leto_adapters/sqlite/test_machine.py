@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 from leto_adapters.replicated.sqlite import limits
-from leto_adapters.replicated.sqlite.calls import SqlCodec, plain_parameters
+from leto_adapters.replicated.sqlite.calls import SqlCodec, to_sqlite_parameters
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.replicated.sqlite.sql_text import check_statement, split_script
 
@@ -30,7 +30,7 @@ class Database:
         for sql, _ in pairs:
             check_statement(sql, enforces_foreign_keys=self.machine.enforces_foreign_keys)
         codec = SqlCodec(row_factory)
-        plain = [(sql, plain_parameters(values)) for sql, values in pairs]
+        plain = [(sql, to_sqlite_parameters(values)) for sql, values in pairs]
         response = self.machine.apply(codec.build_call("transaction", (plain,), {}).body, NOW_MS)
         return codec.decode_result("transaction", response)[-1]
 

@@ -41,7 +41,7 @@ def test_a_clock_never_goes_back_not_even_when_its_rate_changes(clock, time_us, 
 def test_a_clock_knows_the_first_moment_at_which_it_shows_a_time(clock, elapsed_us):
     shown = clock.offset_us + elapsed_us
 
-    when = clock.world_time_of(shown)
+    when = clock.virtual_time_of(shown)
 
     assert clock.reading_at(when - 1) < shown <= clock.reading_at(when)
 

@@ -55,7 +55,7 @@ class SqlCodec:
     def build_call(
         self, method_name: str, arguments: tuple[Any, ...], _keywords: Mapping[str, object]
     ) -> Call:
-        """Encode a call whose parameters have been through `plain_parameters`."""
+        """Encode a call whose parameters have been through `to_sqlite_parameters`."""
         return Call(method_name, self.version, encode_call(method_name, list(arguments), {}))
 
     def decode_result(self, method_name: str, response: bytes) -> Result | list[Result]:
@@ -118,7 +118,7 @@ def encode_error(error: Exception) -> bytes:
     )
 
 
-def plain_parameters(parameters: object) -> list[object] | dict[str, object]:
+def to_sqlite_parameters(parameters: object) -> list[object] | dict[str, object]:
     """Convert the parameters of a statement to SQLite's own types, with `sqlite3`'s adapters.
 
     Raises:

@@ -17,7 +17,7 @@ from leto_adapters.replicated.sqlite.calls import (
     Result,
     RowFactory,
     SqlCodec,
-    plain_parameters,
+    to_sqlite_parameters,
 )
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.replicated.sqlite.sql_text import check_statement, split_script
@@ -75,7 +75,7 @@ class Sqlite(DiskObject):
             sqlite3.Error: The statement has failed, and has changed nothing.
             NotDone: See `ReplicatedNode.propose`.
         """
-        arguments = self._validate_statement(sql), plain_parameters(parameters)
+        arguments = self._validate_statement(sql), to_sqlite_parameters(parameters)
         return cast("Result", await self._submit("execute", arguments, once))
 
     async def executemany(
@@ -84,7 +84,7 @@ class Sqlite(DiskObject):
         """Execute a statement for each element of `parameters`, all or nothing; see `execute`."""
         arguments = (
             self._validate_statement(sql),
-            [plain_parameters(values) for values in parameters],
+            [to_sqlite_parameters(values) for values in parameters],
         )
         return cast("Result", await self._submit("executemany", arguments, once))
 
@@ -110,7 +110,7 @@ class Sqlite(DiskObject):
             (statement, ()) if isinstance(statement, str) else statement for statement in statements
         )
         checked = [
-            (self._validate_statement(sql), plain_parameters(values)) for sql, values in pairs
+            (self._validate_statement(sql), to_sqlite_parameters(values)) for sql, values in pairs
         ]
         return cast("list[Result]", await self._submit("transaction", (checked,), once))
 

@@ -34,7 +34,7 @@ _REASON_BY_STATEMENT: Final = {
 }
 
 
-def not_replicable(reason: str) -> sqlite3.NotSupportedError:
+def not_replicable_error(reason: str) -> sqlite3.NotSupportedError:
     """Return the error for a statement that would make replicas differ."""
     return sqlite3.NotSupportedError(f"cannot be replicated: {reason}")
 
@@ -44,16 +44,16 @@ def check_statement(sql: str, *, enforces_foreign_keys: bool) -> None:
     """Raise `sqlite3.NotSupportedError` if the text shows that a statement cannot be replicated."""
     sql.encode()  # raises for a lone surrogate, as `sqlite3` does
     if RESERVED_PREFIX in sql.lower():
-        raise not_replicable(f"names that contain {RESERVED_PREFIX} are reserved")
+        raise not_replicable_error(f"names that contain {RESERVED_PREFIX} are reserved")
     keywords = _keywords_of(sql)
     if local_statement := _LOCAL_STATEMENT.match(keywords):
-        raise not_replicable(_REASON_BY_STATEMENT[local_statement[1]])
+        raise not_replicable_error(_REASON_BY_STATEMENT[local_statement[1]])
     if _ROLLBACK_CLAUSE.search(keywords):
-        raise not_replicable(
+        raise not_replicable_error(
             "ROLLBACK as a conflict resolution would also undo other callers' statements: use ABORT"
         )
     if enforces_foreign_keys and _DEFERRED_CLAUSE.search(keywords):
-        raise not_replicable(
+        raise not_replicable_error(
             "a deferred foreign key would fail the commit that all callers share: remove INITIALLY"
             " DEFERRED, or do without foreign_keys=True"
         )

@@ -27,7 +27,7 @@ from leto_adapters.replicated.sqlite.sql_text import (
     RESERVED_PREFIX,
     check_statement,
     functions_with_stored_results,
-    not_replicable,
+    not_replicable_error,
 )
 
 SCHEMA_PRAGMAS: Final = frozenset(
@@ -250,7 +250,7 @@ class Writer:
     def _with_rejection_reason(self, error: Exception) -> Exception:
         """Replace SQLite's vague error if a function or the authorizer has rejected the command."""
         rejection = self._functions.rejection or self._rejection
-        return error if rejection is None else not_replicable(rejection)
+        return error if rejection is None else not_replicable_error(rejection)
 
     def _execute(
         self,
@@ -279,7 +279,7 @@ class Writer:
             self._load_schema()
         self._check_rowids()
         if misused := self._functions.called_with_now & self._functions_with_stored_results:
-            raise not_replicable(
+            raise not_replicable_error(
                 f"{min(misused)}() is used in an index or a generated column, so it does not accept"
                 " 'now': pass CURRENT_TIMESTAMP to it"
             )
@@ -325,7 +325,7 @@ class Writer:
         that find a table with the largest possible rowid. One temporary table is Leto's own.
         """
         if len(self._run("select 1 from sqlite_temp_master")) > 1:
-            raise not_replicable("a temporary table, view or trigger is lost at each restart")
+            raise not_replicable_error("a temporary table, view or trigger is lost at each restart")
         definitions = self._definitions()
         self._functions_with_stored_results = {
             function
@@ -355,7 +355,9 @@ class Writer:
     def _check_rowids(self) -> None:
         """Raise `sqlite3.NotSupportedError` if any table has used up its rowids."""
         if any(self._run(check) for check in self._rowid_checks):
-            raise not_replicable(f"after the rowid {_ROWID_MAX}, SQLite chooses rowids at random")
+            raise not_replicable_error(
+                f"after the rowid {_ROWID_MAX}, SQLite chooses rowids at random"
+            )
 
 
 def _statements_of(command: bytes) -> list[tuple[str, Any, bool]]:

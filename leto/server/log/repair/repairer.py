@@ -144,7 +144,7 @@ class Repairer:
         host, identity = self._host, self._identity
         if self._is_restarting:
             return
-        obstacle = self._state.explain_no_replacement(host.settings)
+        obstacle = self._state.find_replacement_obstacle(host.settings)
         if obstacle is not None:
             message = f"the data directory is damaged: {reason}. {REJOIN_REMEDY} ({obstacle})"
             host.stop(EXIT_BAD_DATA, message)

@@ -117,7 +117,7 @@ class Startup:
         message = f"the data directory is damaged: {damage}"
         if damage.remedy == UPGRADE_REMEDY or not settings.repairs:
             return message
-        obstacle = self._state.explain_no_replacement(settings)
+        obstacle = self._state.find_replacement_obstacle(settings)
         if obstacle is not None:
             return f"{message} ({obstacle})"
         segment_head = yield from self._read_newest_head()
@@ -143,7 +143,7 @@ class Startup:
         if record is None:
             damage = Corrupt(REPLACING_FILE, 0, "its checksum does not match")
             return f"the data directory is damaged: {damage}"
-        obstacle = self._state.explain_no_replacement(settings)
+        obstacle = self._state.find_replacement_obstacle(settings)
         if obstacle is not None:
             return f"the data directory is damaged: {record.reason} ({obstacle})"
         self._state.last = record

@@ -107,7 +107,7 @@ class RepairState:
         )
         return self.last
 
-    def explain_no_replacement(self, settings: Settings) -> str | None:
+    def find_replacement_obstacle(self, settings: Settings) -> str | None:
         """Return why a node with these settings cannot be replaced, or None if it can.
 
         A node that is damaged again before it has caught up probably has a failing disk. Another

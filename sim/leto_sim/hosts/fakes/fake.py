@@ -86,12 +86,12 @@ def fakes_of(
             yield Fake(getattr(module, function_name), simulated, needs_disk=needs_disk)
 
 
-def fake_method(cls: type, name: str, simulated: Function) -> MethodPatch:
+def fake_method(cls: type, method_name: str, simulated: Function) -> MethodPatch:
     """Return a patch for a method: in a simulated program it calls `simulated` instead.
 
     `simulated` gets the calling process, the real method, and the method's own arguments.
     """
-    real_method = getattr(cls, name)
+    real_method = getattr(cls, method_name)
 
     def method(*arguments: Any, **options: Any) -> Any:
         process = current_process()
@@ -101,8 +101,8 @@ def fake_method(cls: type, name: str, simulated: Function) -> MethodPatch:
 
     return (
         cls,
-        name,
-        staticmethod(method) if name == "__new__" else update_wrapper(method, real_method),
+        method_name,
+        staticmethod(method) if method_name == "__new__" else update_wrapper(method, real_method),
     )
 
 

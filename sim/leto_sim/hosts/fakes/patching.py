@@ -138,17 +138,17 @@ def _type_dict(cls: type) -> dict[str, Any]:
 
 
 @contextmanager
-def patch_method(cls: type, name: str, method: object) -> Generator[None]:
+def patch_method(cls: type, method_name: str, method: object) -> Generator[None]:
     """Replace a method of a type for the duration of the block, even of a C type."""
-    original_method = vars(cls).get(name)  # None if it is inherited
+    original_method = vars(cls).get(method_name)  # None if it is inherited
     try:
-        _set_method(cls, name, method)
+        _set_method(cls, method_name, method)
         yield
     finally:
         if original_method is None:
-            delattr(cls, name)
+            delattr(cls, method_name)
         else:
-            _set_method(cls, name, original_method)
+            _set_method(cls, method_name, original_method)
 
 
 def _set_method(cls: type, name: str, method: object) -> None:

@@ -38,22 +38,22 @@ _user_module_cache: Final[dict[str, bool]] = {}
 _adopted_packages: Final[set[str]] = set()
 
 
-def is_user_module(name: str) -> bool:
+def is_user_module(module_name: str) -> bool:
     """Return whether a loaded module is the user's code, and not an installed package.
 
     A package in `_adopted_packages` is installed, but is treated as the user's code.
     """
-    is_user = _user_module_cache.get(name)
+    is_user = _user_module_cache.get(module_name)
     if is_user is None:
-        module = sys.modules.get(name)
+        module = sys.modules.get(module_name)
         if module is None:
             return False
         file = getattr(module, "__file__", None)
         paths = [file] if file else [*getattr(module, "__path__", ())]
-        package = name.partition(".")[0]
-        is_user = _user_module_cache[name] = (
+        package = module_name.partition(".")[0]
+        is_user = _user_module_cache[module_name] = (
             package not in _LETO_PACKAGES
-            and name != "__main__"
+            and module_name != "__main__"
             and bool(paths)
             and (package in _adopted_packages or not any(map(_is_installed, paths)))
             # C extensions may not be re-importable.
@@ -121,7 +121,7 @@ def unpack_each(values: Packed) -> Sequence[Any]:
     return [cell.cell_contents for cell in cells]
 
 
-def copy_across(value: ValueT) -> ValueT:
+def copy_for_current_modules(value: ValueT) -> ValueT:
     """Return a copy that refers to the currently loaded modules, or `value` if that fails."""
     if type(value) in SCALAR_TYPES:
         return value

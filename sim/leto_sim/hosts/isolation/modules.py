@@ -25,7 +25,7 @@ from leto_sim.hosts.isolation.marshalling import (
     SCALAR_TYPES,
     Packed,
     adopt,
-    copy_across,
+    copy_for_current_modules,
     is_user_module,
     unpack_each,
     unpacked_cells,
@@ -291,7 +291,7 @@ def _patched_variables(test_owner: Owner) -> Iterator[tuple[str, object]]:
         elif issubclass(type(value), _CODE_TYPES) or (
             name.isupper() and type(value) in SCALAR_TYPES
         ):
-            yield name, copy_across(value)
+            yield name, copy_for_current_modules(value)
 
 
 def _paired_namespaces(

@@ -12,13 +12,15 @@ from leto_sim.levels import any_level_named
 from leto_sim.world.result import RunResult
 
 
-def run_level_seed(name: str, seed: int, nodes: int, events: int, **overrides: bool) -> RunResult:
+def run_level_seed(
+    level_name: str, seed: int, nodes: int, events: int, **overrides: bool
+) -> RunResult:
     """Run one seed at the named simulation level, with some fields of its scenario overridden.
 
     With `nodes` 0, the seed chooses the cluster size. The override `splits` is not a field: it
     selects a scenario that splits a shard.
     """
-    level = any_level_named(name)
+    level = any_level_named(level_name)
     splits = overrides.pop("splits", False)
     scenario = level.scenario_for_seed(seed, nodes=nodes or None, events_max=events, splits=splits)
     return level.create_run(attrs.evolve(scenario, **overrides)).run()

@@ -18,7 +18,7 @@ from leto.raft.types import BEFORE_LOG, Index, NodeId
 from leto_sim.node_level.process import Process
 
 
-class OldCopy:
+class OutdatedFollower:
     """A Raft node with a follower's id and a part of its leader's log. Its disk takes no time."""
 
     def __init__(
@@ -74,7 +74,7 @@ class OldCopy:
         return responses
 
 
-def start_old_copy(leader: Process, rng: Random) -> tuple[NodeId, OldCopy] | None:
+def start_outdated_follower(leader: Process, rng: Random) -> tuple[NodeId, OutdatedFollower] | None:
     """Start a node from an outdated copy of a random follower's log, which lacks some entries.
 
     Return the follower's id and that node, or None if no follower has an entry to lose.
@@ -88,4 +88,4 @@ def start_old_copy(leader: Process, rng: Random) -> tuple[NodeId, OldCopy] | Non
         return None
     follower = rng.choice(followers)
     last_index = rng.randrange(last_index_min, follower.match_index)
-    return follower.node_id, OldCopy(leader, follower.node_id, last_index, rng)
+    return follower.node_id, OutdatedFollower(leader, follower.node_id, last_index, rng)

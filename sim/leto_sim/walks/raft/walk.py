@@ -28,7 +28,7 @@ from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.raft.ending import WalkedCluster
 from leto_sim.walks.raft.membership import request_changes
-from leto_sim.walks.raft.old_copy import start_old_copy
+from leto_sim.walks.raft.old_copy import start_outdated_follower
 from leto_sim.walks.scenario import Step, WalkScenario
 from leto_sim.walks.walk import Walk, action
 from leto_sim.workloads.profile import ClientProfile
@@ -336,7 +336,9 @@ class RaftWalk(Walk):
         last event, that event, and the resulting actions.
         """
         leader = self._cluster.leader
-        started = leader and not leader.processor.is_deferring and start_old_copy(leader, rng)
+        started = (
+            leader and not leader.processor.is_deferring and start_outdated_follower(leader, rng)
+        )
         if leader is None or not started:
             return
         follower_id, old_copy = started
