@@ -6,6 +6,7 @@ those meet often (swarm testing). A few general rules judge every step.
 - `scenario`: a walk's input, which can be saved, replayed and shrunk.
 - `walk`: the base class of all walks, and its adapter for `leto-sim`.
 - `limits`: how a walk shrinks the thresholds that are constants of Leto's modules.
+- `eviction`: the settings for eviction, and the rules for evicted keys.
 - `server`: the walk over whole servers.
 - `disaster`: the walk in which whole shards are lost and restored.
 - `raft`, `wal`, `kv`, `sessions`: the walks over the Raft core, the write-ahead log, the key-value

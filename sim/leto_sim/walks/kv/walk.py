@@ -22,6 +22,7 @@ from leto_sim.server_level.applications.transcript_replay import (
     WATCH_DETECTS_CHANGES,
 )
 from leto_sim.server_level.redis_client import strings_in
+from leto_sim.walks.eviction import draw_eviction_settings
 from leto_sim.walks.kv import calls
 from leto_sim.walks.kv.calls import Call, ClientSession
 from leto_sim.walks.kv.commands import ClientCommand, CommandSource
@@ -40,7 +41,6 @@ from leto_sim.walks.kv.restrictions import GUEST, FreeSpace, Guest, ScriptAdmiss
 from leto_sim.walks.kv.stored_code import StoredCode
 from leto_sim.walks.limits import usual_constants
 from leto_sim.walks.scenario import WalkScenario
-from leto_sim.walks.server.eviction import draw_eviction_settings
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated

@@ -11,7 +11,6 @@ They use the simulated network, the disks and the checkers of `leto_sim.server_l
 - `operations`: the commands that clients send, and the ways to wrap them.
 - `reference`: the model that predicts each reply.
 - `client`, `clients`: the rules for one client's replies, and for all clients in the end.
-- `eviction`: the settings for eviction, and the rules for evicted keys.
 - `queue`: the rules for blocking pops.
 
 `one_store` checks that several shards behave like one store.

@@ -27,7 +27,7 @@ from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.reply_checker import ONLY_REQUESTED_APPLIED, REFUSED_NEVER_APPLIED
 from leto_sim.server_level.server_log import timestamp_of
-from leto_sim.walks.server.eviction import apply_and_check_eviction, is_eviction
+from leto_sim.walks.eviction import apply_and_check_eviction, is_eviction
 from leto_sim.walks.server.operations import TOKEN, Operation, Workload, Wrapping
 from leto_sim.world.result import PropertyViolated
 

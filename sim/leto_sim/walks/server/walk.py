@@ -11,6 +11,7 @@ from typing import Final
 from leto.server.clients.client_modes import ClientMode
 from leto_sim import faults
 from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
+from leto_sim.walks.eviction import draw_eviction_command
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.server.client import Client
 from leto_sim.walks.server.clients import Clients
@@ -22,7 +23,6 @@ from leto_sim.walks.server.cluster import (
     WalkedShards,
 )
 from leto_sim.walks.server.connection import Call, words
-from leto_sim.walks.server.eviction import draw_eviction_command
 from leto_sim.walks.server.faults import ClusterWalk, draw_duration_us
 from leto_sim.walks.server.limits import (
     PROGRAM_LIMITS,
