@@ -33,7 +33,8 @@ def report_of(result):
 def test_the_tutorial_finds_the_missing_sync_and_repeats_the_run(run, pytester):
     pytester.makepyfile(two_phase_commit=SERVICE, test_transfers=block(TUTORIAL, "the test"))
 
-    found = run("--leto-seeds", "5..20")  # the first seeds only take time
+    # The first seeds only take time. A slow machine must not cut the shrinking short.
+    found = run("--leto-seeds", "5..20", "--leto-shrink", "600")
     (command,) = [line for line in report_of(found) if line.startswith("again")]
     again = run(*shlex.split(command)[2:])
 

@@ -255,7 +255,7 @@ class Fake:
     signal_at_start = signal.SIGTERM
     stop = Stop(0, "")
 
-    def __init__(self, settings, _rng, **_uses):
+    def __init__(self, settings, _rng, _observer, **_uses):
         self.settings = settings
 
     def handle(self, fact, _now, _unix_ms):

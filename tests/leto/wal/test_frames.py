@@ -12,7 +12,7 @@ from leto.raft.entries import Command, Entry, HardState
 from leto.raft.types import EntryId, NodeId
 from leto.wal.frames import (
     _CHECKSUMMED_HEADER,
-    _MAGIC,
+    FRAME_MAGIC,
     HEADER_BYTES,
     SegmentReader,
     _checksum_seed,
@@ -98,7 +98,7 @@ def test_whole_frame_that_this_version_cannot_read_is_foreign():
 def with_kind(frame, kind):
     """The same frame with another kind of record, and checksums that are right."""
     body = bytes([kind]) + frame[HEADER_BYTES + 1 :]
-    covered = _CHECKSUMMED_HEADER.pack(_MAGIC, len(body), 1, 0, 0, crc32(body))
+    covered = _CHECKSUMMED_HEADER.pack(FRAME_MAGIC, len(body), 1, 0, 0, crc32(body))
     return covered + U32.pack(crc32(covered, _checksum_seed(7))) + body
 
 

@@ -94,8 +94,11 @@ def test_rules_hold_inside_a_session(world, cluster):
     perform = f"SESSION PERFORM {bank.execute('SESSION REGISTER')}"
 
     assert bank.execute(f"{perform} 1 1 INCR other").message.startswith("NOPERM")
-    assert "can't access" in bank.execute(f"{perform} 2 1 EVAL {CALL} 0 INCR other").message
-    assert "can't access" in from_script(bank, f"{perform} 3 1 INCR other").message
+    assert (
+        "No permissions to access"
+        in bank.execute(f"{perform} 2 1 EVAL {CALL} 0 INCR other").message
+    )
+    assert "No permissions to access" in from_script(bank, f"{perform} 3 1 INCR other").message
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
