@@ -17,6 +17,7 @@ identifies the command level. Frames follow, each with a kind, a size and its co
 Invariants:
     1. A snapshot holds the state at the time of the request, although it is written incrementally.
     2. A restore updates the program's object atomically, after the whole snapshot has arrived.
+    3. A restored node has the same command level as a node that has applied the log.
 """
 
 from collections.abc import Iterator
@@ -49,11 +50,14 @@ VERSION: Final = b"VERSION"
 NOT_INITIALIZED: Final = b""
 """The reply to a call that precedes the first VERSION request. The call was not executed."""
 
-# Maps each format byte to its command level.
+# Maps each format byte to the log's command level, and the level at which the fields are encoded.
+# They differ before the first request: the log is at the oldest level, but the object is not yet
+# converted to it, because that level cannot encode every initial value.
 SNAPSHOT_FORMATS: Final = {
-    b"\x02": LEGACY_LEVEL,
-    b"\x03": TAGGED_VALUES_LEVEL,
-    b"\x04": CURRENT_LEVEL,
+    b"\x02": (LEGACY_LEVEL, LEGACY_LEVEL),
+    b"\x03": (TAGGED_VALUES_LEVEL, TAGGED_VALUES_LEVEL),
+    b"\x04": (CURRENT_LEVEL, CURRENT_LEVEL),
+    b"\x05": (LEGACY_LEVEL, CURRENT_LEVEL),
 }
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
@@ -179,8 +183,8 @@ class ReplicatedMachine(SessionMachine):
         )
         [format_byte] = [
             format_byte
-            for format_byte, level in SNAPSHOT_FORMATS.items()
-            if level == self._context.level
+            for format_byte, levels in SNAPSHOT_FORMATS.items()
+            if levels == (self.command_level, self._context.level)
         ]
         return _frames_to_chunks(format_byte, frames, chunk_bytes)
 
@@ -197,12 +201,12 @@ class ReplicatedMachine(SessionMachine):
         `_partial_frame` collects its chunks until `_missing_bytes` more have arrived.
         """
         if self._reader is None:
-            level = SNAPSHOT_FORMATS.get(chunk[:1])
-            if level is None:
+            levels = SNAPSHOT_FORMATS.get(chunk[:1])
+            if levels is None:
                 raise SnapshotUnreadable("it is of another kind of program, or of a newer Leto")
             chunk = chunk[1:]
-            self.command_level = level
-            convert_to_level(self.machine, level)
+            self.command_level, encoding_level = levels
+            convert_to_level(self.machine, encoding_level)
             self._reader = StateReader(self.machine)
             self._idempotency_keys.clear()
             self._sessions_reader = SessionsReader(self._sessions)

@@ -1,10 +1,12 @@
 """Application logs and snapshots from an earlier release, and clusters that mix releases."""
 
 import enum
+from decimal import Decimal
 
 import pytest
 
 from leto.control_commands import LEVEL, control_command
+from leto.levels import PROGRAMS_LEVEL
 from leto.replicated import Machine, ReadOnly, command
 from leto.replicated.calls import decode_response
 from leto.server.program.replicated_machine import ReplicatedMachine
@@ -151,3 +153,27 @@ def test_a_new_cluster_has_the_newest_from_the_beginning(gate):
     assert "Colour" == call(gate, "paint", Colour.BLUE)
     with pytest.raises(ReadOnly):
         call(gate, "order", b"")
+
+
+def test_a_snapshot_from_before_the_first_request_does_not_raise_the_level(gate):
+    restored_gate = restored(b"".join(gate.snapshot(50)))
+
+    assert gate.command_level == restored_gate.command_level
+    assert list(gate.snapshot(50)) == list(restored_gate.snapshot(50))
+    assert replay(gate) == replay(restored_gate)
+
+
+class Account(Machine):
+    balance: Decimal = Decimal("0.10")  # the oldest level cannot encode this
+
+
+def test_a_snapshot_from_before_the_first_request_keeps_the_initial_values():
+    account, restored_account = ReplicatedMachine(Account()), ReplicatedMachine(Account())
+    restored_account.begin_restore()
+    restored_account.restore_chunk(b"".join(account.snapshot(50)))
+    restored_account.finish_restore()
+
+    restored_account.begin(control_command(LEVEL, b"%d" % PROGRAMS_LEVEL), 1_000)
+    restored_account.begin(restored_account.initial_request(), 1_000)
+
+    assert Decimal("0.10") == restored_account.machine.balance
