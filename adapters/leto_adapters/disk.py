@@ -1,9 +1,9 @@
-"""A node's disk thread, which runs jobs (lists of file operations, called steps) in order.
+"""A node's disk thread, which runs jobs (lists of file operations) in order.
 
-This implements clause 4 of the contract in `leto.server.world`: jobs and their steps run in order,
-each job gets one outcome, and no job runs after a failure. File formats are not known here. The
-thread also measures free space, notices if another program deletes an open file, and retries a step
-that lacks disk space or file descriptors.
+This implements clause 4 of the contract in `leto.server.world`: jobs and their operations run in
+order, each job gets one outcome, and no job runs after a failure. File formats are not known here.
+The thread also measures free space, notices if another program deletes an open file, and retries an
+operation that lacks disk space or file descriptors.
 
 One thread is enough, because the jobs are ordered anyway. A thread is needed because fdatasync has
 no non-blocking form.
@@ -39,9 +39,9 @@ from leto.server.world import (
 )
 from leto.wal import (
     Delete,
+    DiskOperation,
     ReadAt,
     Rename,
-    Step,
     SyncDirectory,
     SyncFile,
     Truncate,
@@ -54,12 +54,12 @@ Outcome: TypeAlias = DiskJobDone | DiskJobFailed | DiskSpaceMeasured | FilesDele
 
 NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 NO_DESCRIPTOR_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
-RETRY_S = 0.1  # the delay before retrying a step that lacked space or descriptors
+RETRY_S = 0.1  # the delay before retrying an operation that lacked space or descriptors
 LARGE_FILE_BYTES: Final = 128 << 20  # from this size, a deleted file is freed in the background
 
-MEASURE_BUSY_S = 0.25  # how often to measure free space while there are jobs
-MEASURE_IDLE_S = 1.0
-MEASURE_BYTES = 4 << 20  # also measure after this many bytes: a fast disk fills quickly
+SPACE_CHECK_INTERVAL_BUSY_S = 0.25  # how often to measure free space while there are jobs
+SPACE_CHECK_INTERVAL_IDLE_S = 1.0
+SPACE_CHECK_INTERVAL_BYTES = 4 << 20  # also after writing this much: a fast disk fills quickly
 
 # After each system call, the disk thread must reacquire the GIL from a possibly busy event loop.
 # Median (99th percentile) of a 2 kB pwrite and fdatasync on two cores: 0.28 ms (1.6) with an idle
@@ -79,7 +79,7 @@ _UNSUPPORTED_ERRNOS: Final = frozenset(
 
 
 class Files:
-    """A blocking executor of disk steps in one directory, which keeps used files open.
+    """A blocking executor of disk operations in one directory, which keeps used files open.
 
     Args:
         directory: The directory's file descriptor. The caller closes it.
@@ -95,17 +95,17 @@ class Files:
         self.written_bytes = 0  # the total since this object was created
         self.sync_latency = LatencyHistogram()  # of each system call that makes data durable
 
-    def perform(self, step: Step, following: Step | None = None) -> bytes | None:
-        """Perform one file operation (a step), blocking until it is complete.
+    def perform(self, step: DiskOperation, following: DiskOperation | None = None) -> bytes | None:
+        """Perform one file operation, blocking until it is complete.
 
         Args:
             step: The file operation to perform.
-            following: The next one, if known. If it syncs the file that `step` writes, both may be
+            following: The next one, if known. If it syncs the file just written, both may be
                 done in one system call, and performing the sync afterwards costs nothing. That call
                 syncs only the new data, so the rest of the file must already be synced.
 
         Returns:
-            The data for a `ReadAt` step, otherwise None.
+            The data for a `ReadAt`, otherwise None.
 
         Raises:
             OSError: The file operation failed.
@@ -289,14 +289,14 @@ class FreeSpaceMonitor:
         now = time.monotonic()
         if now < self._next_measurement_at_s and written_bytes < self._next_measurement_at_bytes:
             return None
-        self._next_measurement_at_s = now + MEASURE_BUSY_S
-        self._next_measurement_at_bytes = written_bytes + MEASURE_BYTES
+        self._next_measurement_at_s = now + SPACE_CHECK_INTERVAL_BUSY_S
+        self._next_measurement_at_bytes = written_bytes + SPACE_CHECK_INTERVAL_BYTES
         stats = os.fstatvfs(self._directory)
         return DiskSpaceMeasured(stats.f_bavail * stats.f_frsize)
 
 
 class _Closing(Exception):
-    """The signal that the disk was closed while a step was waiting to be retried."""
+    """The signal that the disk was closed while an operation was waiting to be retried."""
 
 
 class Disk:
@@ -369,7 +369,7 @@ class Disk:
                 directory_exists = not self._files.is_directory_deleted
                 self._post_outcome(free_space if directory_exists else DiskSpaceMeasured(0))
             try:
-                job = self._jobs.get(timeout=MEASURE_IDLE_S)
+                job = self._jobs.get(timeout=SPACE_CHECK_INTERVAL_IDLE_S)
             except Empty:
                 pass
             else:
@@ -395,42 +395,47 @@ class Disk:
         """
         results: list[bytes] = []
         last_index = len(job.steps) - 1
-        for index, step in enumerate(job.steps):
-            next_step = job.steps[index + 1] if index < last_index else None
+        for index, operation in enumerate(job.steps):
+            next_operation = job.steps[index + 1] if index < last_index else None
             try:
-                result = self._perform_with_retry(step, next_step)
+                result = self._perform_with_retry(operation, next_operation)
             except _Closing:
                 return None
             except OSError as error:
-                return DiskJobFailed(job.job, f"{_describe_step(step)}: {error.strerror}")
+                return DiskJobFailed(job.job, f"{_describe_operation(operation)}: {error.strerror}")
             except Exception as error:  # noqa: BLE001 - a bug; `pop_outcome` re-raises it
                 return error
             if result is not None:
                 results.append(result)
         return DiskJobDone(job.job, tuple(results))
 
-    def _perform_with_retry(self, step: Step, next_step: Step | None) -> bytes | None:
+    def _perform_with_retry(
+        self, operation: DiskOperation, next_operation: DiskOperation | None
+    ) -> bytes | None:
         """Perform a file operation, retrying while the process lacks descriptors or disk space.
 
         A full disk or a deleted directory is reported to the server as 0 free bytes. A failed sync
         is never retried, because the kernel may have dropped the unwritten pages. Raise `_Closing`
-        if the disk is closed meanwhile. `next_step` allows a write and the sync after it to be
+        if the disk is closed meanwhile. `next_operation` allows a write and the sync after it to be
         combined.
         """
         has_warned = False
         while True:
             try:
-                return self._files.perform(step, next_step)
+                return self._files.perform(operation, next_operation)
             except OSError as error:
                 if (
                     error.errno in NO_DESCRIPTOR_ERRNOS
-                ):  # opening the file failed, so the step had no effect
+                ):  # opening the file failed, so the operation had no effect
                     if not has_warned:
-                        fields = (("file", _describe_step(step)), ("reason", str(error.strerror)))
+                        fields = (
+                            ("file", _describe_operation(operation)),
+                            ("reason", str(error.strerror)),
+                        )
                         logs.write(LogLine(LogLevel.ERROR, "cannot open a file; retrying", fields))
                         has_warned = True
                 elif error.errno in NO_SPACE_ERRNOS and not isinstance(
-                    step, SyncFile | SyncDirectory
+                    operation, SyncFile | SyncDirectory
                 ):
                     self._post_outcome(DiskSpaceMeasured(0))
                 else:
@@ -460,10 +465,10 @@ def sync_descriptor(descriptor: int, *, data_only: bool = False) -> None:
         os.fsync(descriptor)
 
 
-def _describe_step(step: Step) -> str:
-    """Return the step's type and file name, for an error message."""
-    file = "" if isinstance(step, SyncDirectory) else f" {step.file}"
-    return type(step).__name__ + file
+def _describe_operation(operation: DiskOperation) -> str:
+    """Return the operation's type and file name, for an error message."""
+    file = "" if isinstance(operation, SyncDirectory) else f" {operation.file}"
+    return type(operation).__name__ + file
 
 
 def close_deleted_file(descriptor: int) -> None:

@@ -101,7 +101,7 @@ class ScriptEffects:
     def __init__(self, machine: KeyValueMachine, stamp_ms: int, bytes_max: int) -> None:
         self._machine = machine
         self._stamp_ms = stamp_ms
-        self._bytes_max = self._bytes_left = bytes_max
+        self._bytes_max = self._entry_bytes_left = bytes_max
         self.is_partial = False  # the last call of `rewrite_requests` has postponed requests
         self._may_postpone = False  # applies to the current request
         self._steps = 0  # work since the last yield
@@ -143,7 +143,7 @@ class ScriptEffects:
         rewritten: list[Request] = []
         for request in requests:
             self._guard.reset_reply_budget()
-            self._may_postpone = may_postpone and self._bytes_left < self._bytes_max
+            self._may_postpone = may_postpone and self._entry_bytes_left < self._bytes_max
             resolved = yield from self._rewrite_request(request, growth_error)
             if self.is_partial:
                 break
@@ -270,7 +270,7 @@ class ScriptEffects:
         if not self._fork.are_watched_keys_unchanged(watched):
             # WATCH will also fail when this is applied.
             return control_command(command_name, watched, b"", *rest)
-        applied_count, bytes_left = len(self._applied_requests), self._bytes_left
+        applied_count, bytes_left = len(self._applied_requests), self._entry_bytes_left
         self._transaction_start = applied_count
         self._take_abort_reason()  # clear a reason left by a script before the transaction
         rewritten: list[Request] = []
@@ -285,7 +285,7 @@ class ScriptEffects:
             return control_command(command_name, watched, encode_requests(rewritten), *rest)
         del self._applied_requests[applied_count:]
         self._deferred_requests = []
-        self._bytes_left = bytes_left
+        self._entry_bytes_left = bytes_left
         error = ErrorReply(f"EXECABORT Transaction discarded because of: {reason.message}")
         outcome = _outcome_command(error)
         yield from self._roll_back()
@@ -317,9 +317,11 @@ class ScriptEffects:
             self._fork.script_record,
             _session_args(request, self._fork.command_level),
         )
-        record.open(self._bytes_left, may_pause=not session_args)
+        record.open(self._entry_bytes_left, may_pause=not session_args)
         record.is_jit = is_jit
-        admission = record.admission = None if growth_error is None else Admission(growth_error)
+        admission = record.out_of_space_policy = (
+            None if growth_error is None else Admission(growth_error)
+        )
         self._fork.pop_script_read_flag()  # clear the flag that earlier outcomes have set
         self._guard.begin_trial(self._fork, is_script=True)
         reply_or_steps = self._fork.begin(request, self._stamp_ms)
@@ -348,13 +350,13 @@ class ScriptEffects:
             reply, writes, session_args = rejection, cache_writes, ()
         outcome = _outcome_command(reply, writes, session_args, has_read=has_read)
         size_bytes = request_size_bytes(outcome)
-        if size_bytes > self._bytes_left and not record.exceeded_reason:
+        if size_bytes > self._entry_bytes_left and not record.exceeded_reason:
             record.set_exceeded(ENTRY_FULL_REASON)  # the reply counts towards the limit too
         if record.exceeded_reason:
             outcome = self._exceeded_outcome(record.exceeded_reason, session_args)
             must_undo = True
         else:
-            self._bytes_left -= size_bytes
+            self._entry_bytes_left -= size_bytes
         if must_undo:
             yield from self._roll_back()
             yield from self._apply_to_fork(outcome)

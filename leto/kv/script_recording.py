@@ -59,7 +59,7 @@ class ScriptRecorder:
         are not recorded separately.
         """
         record = self._record
-        if not record.is_open or self._is_in_session:  # the caller is a session, not a script
+        if not record.is_recording or self._is_in_session:  # the caller is a session, not a script
             return execute(db_index, request)
         if record.exceeded_reason:
             return errors.script_limit_exceeded(record.exceeded_reason)

@@ -11,7 +11,8 @@ import attrs
 
 Type: TypeAlias = Any
 Convert: TypeAlias = Callable[[Any], Any]
-Structure: TypeAlias = Callable[[Any, Type], Any]
+DecodeHook: TypeAlias = Callable[[Any, Type], Any]
+"""A cattrs structure hook, which converts plain data to a value of the given type."""
 
 
 INT_BITS_MAX: Final = 8_192  # Python cannot convert integers of over 4,300 digits to text

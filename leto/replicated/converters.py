@@ -28,7 +28,7 @@ from cattrs import Converter
 from cattrs.preconf.json import make_converter
 
 from leto.levels import PROGRAMS_LEVEL, TAGGED_VALUES_LEVEL
-from leto.replicated.codec import SCALARS, Convert, Structure, Type, origin_of
+from leto.replicated.codec import SCALARS, Convert, DecodeHook, Type, origin_of
 
 LEGACY_LEVEL: Final = 3
 CURRENT_LEVEL: Final = PROGRAMS_LEVEL
@@ -67,32 +67,34 @@ def _key_and_value_types(annotation: Type) -> tuple[Type, Type]:
     return key_type, value_types[0] if value_types else int  # `Counter[K]` has int values
 
 
-def _write_mapping(annotation: Type, converter: Converter) -> Convert:
+def _make_mapping_encoder(annotation: Type, converter: Converter) -> Convert:
     """Return a cattrs hook that encodes a mapping as a list of [key, value] pairs."""
-    write_key, write_value = map(converter.get_unstructure_hook, _key_and_value_types(annotation))
-    return lambda mapping: [[write_key(key), write_value(item)] for key, item in mapping.items()]
+    encode_key, encode_value = map(converter.get_unstructure_hook, _key_and_value_types(annotation))
+    return lambda mapping: [[encode_key(key), encode_value(item)] for key, item in mapping.items()]
 
 
-def _read_mapping(annotation: Type, converter: Converter) -> Structure:
+def _make_mapping_decoder(annotation: Type, converter: Converter) -> DecodeHook:
     """Return a cattrs hook that decodes [key, value] pairs into the annotated mapping type."""
     key_type, value_type = _key_and_value_types(annotation)
-    read_key, read_value = map(converter.get_structure_hook, (key_type, value_type))
+    decode_key, decode_value = map(converter.get_structure_hook, (key_type, value_type))
     origin = origin_of(annotation)
 
-    def read(plain: Any, _: Type) -> Any:  # noqa: ANN401 - plain data to a mapping
+    def decode(plain: Any, _: Type) -> Any:  # noqa: ANN401 - plain data to a mapping
         pairs = plain.items() if isinstance(plain, dict) else plain  # older data is a JSON object
-        mapping = {read_key(key, key_type): read_value(value, value_type) for key, value in pairs}
+        mapping = {
+            decode_key(key, key_type): decode_value(value, value_type) for key, value in pairs
+        }
         if origin is defaultdict:
             return defaultdict(origin_of(value_type), mapping)
         return origin(mapping) if _is_dict_subclass(annotation) else mapping
 
-    return read
+    return decode
 
 
 # --- dates and times -------------------------------------------------------------------------
 
 
-def _write_datetime(value: datetime | time) -> str:
+def _encode_datetime(value: datetime | time) -> str:
     """Encode in ISO 8601, with bracketed suffixes for the time zone name (RFC 9557) and fold."""
     text = value.isoformat()
     if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
@@ -100,8 +102,8 @@ def _write_datetime(value: datetime | time) -> str:
     return f"{text}[fold=1]" if value.fold else text
 
 
-def _read_datetime(text: str, cls: Type) -> Any:  # noqa: ANN401 - a datetime, or a time
-    """Decode the output of `_write_datetime` into an instance of `cls`."""
+def _decode_datetime(text: str, cls: Type) -> Any:  # noqa: ANN401 - a datetime, or a time
+    """Decode the output of `_encode_datetime` into an instance of `cls`."""
     text, *suffixes = text.replace("]", "").split("[")
     value = cls.fromisoformat(text)
     for suffix in suffixes:
@@ -114,7 +116,7 @@ def _read_datetime(text: str, cls: Type) -> Any:  # noqa: ANN401 - a datetime, o
 # --- the converter ---------------------------------------------------------------------------
 
 
-def _read_bytes(plain: Any, _: Type) -> bytes:  # noqa: ANN401 - bytes or text
+def _decode_bytes(plain: Any, _: Type) -> bytes:  # noqa: ANN401 - bytes or text
     """Decode bytes, which the legacy level encodes as base85 text."""
     return plain if type(plain) is bytes else b85decode(plain)
 
@@ -126,12 +128,12 @@ def create_converter(level: int) -> Converter:
     `tagged` later adds the hooks for unions and classes to the other converters.
     """
     converter = make_converter()
-    converter.register_unstructure_hook_factory(_is_mapping, _write_mapping)
-    converter.register_structure_hook_factory(_is_mapping, _read_mapping)
+    converter.register_unstructure_hook_factory(_is_mapping, _make_mapping_encoder)
+    converter.register_structure_hook_factory(_is_mapping, _make_mapping_decoder)
     for cls in (int, float, str, bool, NoneType):
         _register_scalar(converter, cls)
-    converter.register_structure_hook(bytes, _read_bytes)
-    converter.register_structure_hook(datetime, _read_datetime)
+    converter.register_structure_hook(bytes, _decode_bytes)
+    converter.register_structure_hook(datetime, _decode_datetime)
     if level < TAGGED_VALUES_LEVEL:
         return converter
     for text_type in _TYPES_ENCODED_AS_TEXT:
@@ -142,11 +144,11 @@ def create_converter(level: int) -> Converter:
     )
     converter.register_structure_hook(timedelta, lambda plain, _: timedelta(*plain))
     for time_type in (datetime, time):
-        converter.register_unstructure_hook(time_type, _write_datetime)
-        converter.register_structure_hook(time_type, _read_datetime)
+        converter.register_unstructure_hook(time_type, _encode_datetime)
+        converter.register_structure_hook(time_type, _decode_datetime)
     converter.register_unstructure_hook(bytes, lambda value: value)
-    converter.register_unstructure_hook_factory(_is_dict_subclass, _write_mapping)
-    converter.register_structure_hook_factory(_is_dict_subclass, _read_mapping)
+    converter.register_unstructure_hook_factory(_is_dict_subclass, _make_mapping_encoder)
+    converter.register_structure_hook_factory(_is_dict_subclass, _make_mapping_decoder)
     return converter
 
 

@@ -24,8 +24,8 @@ from leto.replicated.codec import (
     SCALARS,
     Codec,
     Convert,
+    DecodeHook,
     NotPlain,
-    Structure,
     Type,
     format_type,
     origin_of,
@@ -46,8 +46,8 @@ def register_tagged(
     """
     hooks = _TagHooks(converter, legacy_converter, codec_of, level)
     for predicate, write, read in (
-        (_has_fields, hooks.write_class, hooks.read_class),
-        (is_union, hooks.write_union, hooks.read_union),
+        (_has_fields, hooks.make_class_encoder, hooks.make_class_decoder),
+        (is_union, hooks.make_union_encoder, hooks.make_union_decoder),
     ):
         converter.register_unstructure_hook_factory(predicate, write)
         converter.register_structure_hook_factory(predicate, read)
@@ -102,7 +102,7 @@ class _TagHooks:
             return {self.read_any(key): self.read_any(item) for key, item in content}
         return self._codec_of(find_class(*tag.split(":"))).decode(content)
 
-    def write_class(self, annotation: Type) -> Convert:
+    def make_class_encoder(self, annotation: Type) -> Convert:
         """Return a hook that encodes a class's fields, and tags instances of its subclasses."""
         origin = origin_of(annotation)
         write = (
@@ -120,7 +120,7 @@ class _TagHooks:
 
         return write_instance
 
-    def read_class(self, annotation: Type) -> Structure:
+    def make_class_decoder(self, annotation: Type) -> DecodeHook:
         """Return a hook that decodes an instance of a class, or a tagged instance of a subclass."""
         origin = origin_of(annotation)
         read = (
@@ -135,7 +135,7 @@ class _TagHooks:
 
         return read_instance
 
-    def write_union(self, annotation: Type) -> Convert:
+    def make_union_encoder(self, annotation: Type) -> Convert:
         """Return a hook that tags a value with the index of the first union member that fits."""
         member_types = get_args(annotation)
 
@@ -153,7 +153,7 @@ class _TagHooks:
 
         return write_member
 
-    def read_union(self, annotation: Type) -> Structure:
+    def make_union_decoder(self, annotation: Type) -> DecodeHook:
         """Return a hook that decodes a union's value, with or without a tag.
 
         A JSON scalar stands for itself, and `{"index": content}` names the union's member by

@@ -26,7 +26,7 @@ from typing import Final, NewType, TypeAlias
 import attrs
 
 from leto.raft.types import Micros
-from leto.wal import Step
+from leto.wal import DiskOperation
 
 ConnectionId = NewType("ConnectionId", int)
 """The id that the world assigns to each accepted or dialled connection, counting from 1."""
@@ -294,7 +294,7 @@ class DiskJob:
     """An order to perform disk operations in sequence, after all earlier jobs."""
 
     job: int
-    steps: tuple[Step, ...]
+    steps: tuple[DiskOperation, ...]
 
 
 class LogLevel(Enum):

@@ -3,8 +3,8 @@
 The package does no I/O. It returns *steps*, disk operations that the driver performs in order.
 
 At startup, perform `Recovery.step` and `feed` it the result until there is an `outcome`. Then call
-`open_log` or `create_log`, and perform the steps of the result. After that, perform
-`WriteAheadLog.steps_for(write)` for each `Write`, and call `synced(end)` when the steps are done.
+`open_log` or `create_log`, and perform the `steps` of the result. After that, perform
+`WriteAheadLog.operations_for(write)` for each `Write`, and call `synced(end)` when they are done.
 
 The modules, in reading order:
     - `records`: the record types and their encoding.
@@ -23,6 +23,7 @@ The modules, in reading order:
 from leto.wal.corruption import Corrupt
 from leto.wal.disk_ops import (
     Delete,
+    DiskOperation,
     ReadAt,
     Rename,
     Step,
@@ -68,6 +69,7 @@ __all__ = [
     "ClusterJoined",
     "Corrupt",
     "Delete",
+    "DiskOperation",
     "Frame",
     "Identity",
     "Opened",

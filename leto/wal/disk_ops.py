@@ -1,4 +1,4 @@
-"""The disk operations (`Step`) that `leto.wal` returns for its driver to perform.
+"""The disk operations (`DiskOperation`) that `leto.wal` returns for its driver to perform.
 
 They belong to the I/O interface, whose guarantees `leto.server.world` documents. They are defined
 here because the WAL is a lower layer than the server.
@@ -67,5 +67,8 @@ class ReadAt:
     is_check: bool = False
 
 
-Step: TypeAlias = WriteAt | SyncFile | SyncDirectory | Rename | Truncate | Delete | ReadAt
+DiskOperation: TypeAlias = WriteAt | SyncFile | SyncDirectory | Rename | Truncate | Delete | ReadAt
 """One file operation that a driver performs for the write-ahead log."""
+
+Step: TypeAlias = DiskOperation
+"""The earlier name of `DiskOperation`."""

@@ -34,9 +34,9 @@ from leto.ropes import Body, join_short
 from leto.wal.chain import Segment
 from leto.wal.disk_ops import (
     Delete,
+    DiskOperation,
     ReadAt,
     Rename,
-    Step,
     SyncDirectory,
     SyncFile,
     Truncate,
@@ -77,7 +77,7 @@ class Opened:
 
     log: "WriteAheadLog"
     restored: Restored
-    steps: tuple[Step, ...]
+    steps: tuple[DiskOperation, ...]
 
 
 class WriteAheadLog:
@@ -175,18 +175,18 @@ class WriteAheadLog:
     def abandoned_until_index(self) -> Index | None:
         """The index up to which compaction must go to delete all abandoned segments, or None.
 
-        Segments are abandoned when damage is found in them; see `steps_to_abandon_segments`.
+        Segments are abandoned when damage is found in them; see `operations_to_abandon_segments`.
         """
         return max([segment.highest_index for segment in self._abandoned_segments()], default=None)
 
-    def steps_for(self, write: Write) -> tuple[Step, ...]:
+    def operations_for(self, write: Write) -> tuple[DiskOperation, ...]:
         """Append a write to the log, and return the disk operations that make it durable.
 
         Read `end` after this call, and pass it to `synced` when the operations are complete.
         """
-        steps: tuple[Step, ...] = ()
+        steps: tuple[DiskOperation, ...] = ()
         if write.chunk is not None:
-            steps += self.snapshots.steps_for_chunk(write.chunk)
+            steps += self.snapshots.operations_for_chunk(write.chunk)
         if write.snapshot is not None:
             steps += self.snapshots.finish(write.snapshot)
         if write.chunk is None or _needs_log_record(write):
@@ -194,13 +194,15 @@ class WriteAheadLog:
             self._track_write(write)
         return steps
 
-    def steps_for_cluster(self, cluster_id: ClusterId) -> tuple[Step, ...]:
+    def operations_for_cluster(self, cluster_id: ClusterId) -> tuple[DiskOperation, ...]:
         """Return the steps that durably record which cluster the node has joined."""
         steps = self._append(ClusterJoined(cluster_id))
         self._head = attrs.evolve(self._head, cluster_id=cluster_id)
         return steps
 
-    def steps_for_compaction(self, compact: Compact, *, has_space: bool = True) -> tuple[Step, ...]:
+    def operations_for_compaction(
+        self, compact: Compact, *, has_space: bool = True
+    ) -> tuple[DiskOperation, ...]:
         """Return the disk operations, if any, that delete compacted segments and older snapshots.
 
         If the disk `has_space`, one full segment is recycled instead: its file is renamed to become
@@ -221,7 +223,7 @@ class WriteAheadLog:
         if not has_space and self._next_segment_bytes:  # free the space of a recycled file
             self._next_segment_bytes = 0
             steps += (Truncate(next_file, 0),)
-        recycle_steps: tuple[Step, ...] = ()
+        recycle_steps: tuple[DiskOperation, ...] = ()
         while self._is_superseded(self._segments[0], compact.before_log.index):
             segment = self._segments.popleft()
             if has_space and segment.recyclable_bytes > self._next_segment_bytes:
@@ -240,7 +242,7 @@ class WriteAheadLog:
         """Return the disk read for a `ReadEntries` action. `extract_entries` parses its result."""
         return self._entry_positions.step_for(request, self._end)
 
-    def steps_before_snapshot(self) -> tuple[Step, ...]:
+    def operations_before_snapshot(self) -> tuple[DiskOperation, ...]:
         """Return the disk operations that start a new segment, so a snapshot can free this one.
 
         This is for a full disk, where one entry after the snapshot would otherwise keep a whole
@@ -252,7 +254,7 @@ class WriteAheadLog:
         self._segments[-1].recyclable_bytes = self._end.offset
         return self._roll_segment()
 
-    def steps_to_abandon_segments(self) -> tuple[Step, ...]:
+    def operations_to_abandon_segments(self) -> tuple[DiskOperation, ...]:
         """Return the steps that continue the log in a new file, after damage to the existing ones.
 
         The new segment's head repeats all state except the entries. The old segments are deleted
@@ -273,7 +275,7 @@ class WriteAheadLog:
             *self._roll_segment(),
         )
 
-    def steps_to_confirm_end(self) -> tuple[Step, ...]:
+    def operations_to_confirm_end(self) -> tuple[DiskOperation, ...]:
         """Return the steps that append an empty frame. The log should be synced (`is_synced`).
 
         The frame's sync mark proves that all earlier frames were durable. Damage to them is then
@@ -281,7 +283,9 @@ class WriteAheadLog:
         """
         return self._append(Write(seq=0))
 
-    def steps_to_preallocate(self, chunk_bytes: int, *, is_idle: bool) -> tuple[Step, ...]:
+    def operations_to_preallocate(
+        self, chunk_bytes: int, *, is_idle: bool
+    ) -> tuple[DiskOperation, ...]:
         """Return the steps that extend the segment with zeros, if it is nearly used up.
 
         These steps delay later writes, so they are started earlier if the disk `is_idle`. They are
@@ -298,7 +302,7 @@ class WriteAheadLog:
         file = segment_name(self._end.segment)
         return WriteAt(file, preallocated_end, bytes(chunk_bytes)), SyncFile(file)
 
-    def steps_to_stop(self) -> tuple[Step, ...]:
+    def operations_to_stop(self) -> tuple[DiskOperation, ...]:
         """Return the steps for a clean shutdown. Nothing may be written after them.
 
         They begin a new segment, whose head records the end of the log. Damage to the last frames
@@ -333,7 +337,7 @@ class WriteAheadLog:
             and segment.highest_index <= compacted_index
         )
 
-    def _append(self, record: Record) -> tuple[Step, ...]:
+    def _append(self, record: Record) -> tuple[DiskOperation, ...]:
         """Return the disk operations that append and sync a record; start a new segment if full.
 
         Setting `recyclable_bytes` lets the full segment's file be reused for a later segment.
@@ -359,12 +363,12 @@ class WriteAheadLog:
         self._file_bytes = max(self._file_bytes, offset)
         return writes
 
-    def _roll_segment(self, *records: Record) -> tuple[Step, ...]:
+    def _roll_segment(self, *records: Record) -> tuple[DiskOperation, ...]:
         """Return the disk operations that sync this segment and start the next with `records`."""
         old_segment = self._end.segment
         return (SyncFile(segment_name(old_segment)), *self.begin_segment(old_segment + 1, *records))
 
-    def begin_segment(self, segment: int, *records: Record) -> tuple[Step, ...]:
+    def begin_segment(self, segment: int, *records: Record) -> tuple[DiskOperation, ...]:
         """Switch to a new segment; return the steps that write its header record and `records`.
 
         They also create the next segment's empty file. The previous segment must be synced before
@@ -518,14 +522,14 @@ def _start_incarnation(head: SegmentHead, recovered: Recovered, segment_bytes: i
     )
 
 
-def _sync_recovered(recovered: Recovered) -> tuple[Step, ...]:
+def _sync_recovered(recovered: Recovered) -> tuple[DiskOperation, ...]:
     """Return the steps that sync the recovered data, which may be only in the page cache."""
     if recovered.end.segment == 0:
         return (SyncDirectory(),)
     return SyncFile(segment_name(recovered.end.segment)), SyncDirectory()
 
 
-def _trim_partial_snapshot(recovered: Recovered) -> tuple[Step, ...]:
+def _trim_partial_snapshot(recovered: Recovered) -> tuple[DiskOperation, ...]:
     """Return the steps that cut the possibly torn tail off a partly received snapshot."""
     if recovered.part is None:
         return ()
@@ -533,7 +537,7 @@ def _trim_partial_snapshot(recovered: Recovered) -> tuple[Step, ...]:
     return Truncate(file, recovered.part.size_bytes), SyncFile(file)
 
 
-def _delete_leftovers(recovered: Recovered) -> tuple[Step, ...]:
+def _delete_leftovers(recovered: Recovered) -> tuple[DiskOperation, ...]:
     """Return the steps that truncate the last old segment to its end and delete orphaned files."""
     steps = () if recovered.end.segment == 0 else (_truncate_at(recovered.end),)
     if not recovered.leftovers:

@@ -17,8 +17,8 @@ The good frames of a segment end at the first bad one. What follows decides what
 
 Damage to the last synced frames cannot be distinguished from a torn tail until a later frame has
 been written. That affects at most two frames, the most that a node has in flight. An idle node can
-append an empty frame (`WriteAheadLog.steps_to_confirm_end`). A clean shutdown begins a new segment,
-whose head covers all frames.
+append an empty frame (`WriteAheadLog.operations_to_confirm_end`). A clean shutdown begins a new
+segment, whose head covers all frames.
 
 The loss of a whole segment is detected with the file of the next one. That file is created once the
 segment's head is durable, and before anything in the segment is acknowledged. So a bad head, or an

@@ -28,9 +28,9 @@ from leto.raft.types import EntryId
 from leto.wal.corruption import Corrupt
 from leto.wal.disk_ops import (
     Delete,
+    DiskOperation,
     ReadAt,
     Rename,
-    Step,
     SyncDirectory,
     SyncFile,
     Truncate,
@@ -107,7 +107,7 @@ class SnapshotWriter:
         self.checksum = 0
         self.file = _file_name(last_included, _PARTIAL_SUFFIX)
 
-    def append(self, data: bytes) -> tuple[Step, ...]:
+    def append(self, data: bytes) -> tuple[DiskOperation, ...]:
         """Add a chunk to the size and checksum, and return the steps that write and sync it."""
         write = WriteAt(self.file, self.size_bytes, data)
         self.size_bytes += len(data)
@@ -177,7 +177,7 @@ class SnapshotFiles:
         self._writer = SnapshotWriter(last_included)
         return self._writer
 
-    def steps_for_chunk(self, chunk: SnapshotChunk) -> tuple[Step, ...]:
+    def operations_for_chunk(self, chunk: SnapshotChunk) -> tuple[DiskOperation, ...]:
         """Return the steps that store a chunk of a snapshot that is being received."""
         file = received_name(chunk.last_included)
         write_steps = (WriteAt(file, chunk.offset, chunk.data), SyncFile(file))
@@ -197,7 +197,7 @@ class SnapshotFiles:
             return (last_included,)
         return (previous, last_included)
 
-    def finish(self, snapshot: SnapshotMark) -> tuple[Step, ...]:
+    def finish(self, snapshot: SnapshotMark) -> tuple[DiskOperation, ...]:
         """Record a snapshot as finished; return the steps that give its file the final name.
 
         They must come before the WAL record with the snapshot's metadata. There are none if the
@@ -230,7 +230,7 @@ class SnapshotFiles:
         self._receiving = None
         return received_name(snapshot.last_included)
 
-    def delete_older_than(self, last_included: EntryId) -> tuple[Step, ...]:
+    def delete_older_than(self, last_included: EntryId) -> tuple[DiskOperation, ...]:
         """Return the steps that delete the snapshots that the one at `last_included` supersedes.
 
         That includes temporary files, local or received, that are not newer: they will never be

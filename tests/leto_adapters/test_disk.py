@@ -14,8 +14,8 @@ from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, 
 from leto_adapters.directory import sync_directory
 from leto_adapters.disk import (
     LARGE_FILE_BYTES,
-    MEASURE_BUSY_S,
-    MEASURE_BYTES,
+    SPACE_CHECK_INTERVAL_BUSY_S,
+    SPACE_CHECK_INTERVAL_BYTES,
     Disk,
     Files,
     FreeSpaceMonitor,
@@ -289,16 +289,16 @@ def test_the_room_is_measured_again_after_some_time_and_after_some_bytes(directo
     gauge = FreeSpaceMonitor(directory)
     assert gauge.measure_if_due(0) is not None
 
-    assert gauge.measure_if_due(MEASURE_BYTES - 1) is None
-    seconds[0] += MEASURE_BUSY_S
-    assert gauge.measure_if_due(MEASURE_BYTES - 1) is not None
-    assert gauge.measure_if_due(2 * MEASURE_BYTES - 2) is None
-    assert gauge.measure_if_due(2 * MEASURE_BYTES - 1) is not None
+    assert gauge.measure_if_due(SPACE_CHECK_INTERVAL_BYTES - 1) is None
+    seconds[0] += SPACE_CHECK_INTERVAL_BUSY_S
+    assert gauge.measure_if_due(SPACE_CHECK_INTERVAL_BYTES - 1) is not None
+    assert gauge.measure_if_due(2 * SPACE_CHECK_INTERVAL_BYTES - 2) is None
+    assert gauge.measure_if_due(2 * SPACE_CHECK_INTERVAL_BYTES - 1) is not None
 
 
 def test_an_idle_disk_is_measured_too(directory, monkeypatch):
-    monkeypatch.setattr("leto_adapters.disk.MEASURE_IDLE_S", 0.01)
-    monkeypatch.setattr("leto_adapters.disk.MEASURE_BUSY_S", 0.01)
+    monkeypatch.setattr("leto_adapters.disk.SPACE_CHECK_INTERVAL_IDLE_S", 0.01)
+    monkeypatch.setattr("leto_adapters.disk.SPACE_CHECK_INTERVAL_BUSY_S", 0.01)
     told = Semaphore(0)
     disk = Disk(directory, wake=told.release)
 

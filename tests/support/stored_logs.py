@@ -54,7 +54,7 @@ def log_files(node_id, writes, *, cluster_id=7, snapshot=None):
     for write in writes:
         log.synced(log.end)
         is_roll = write is NEW_SEGMENT
-        steps += log.begin_segment(log.end.segment + 1) if is_roll else log.steps_for(write)
+        steps += log.begin_segment(log.end.segment + 1) if is_roll else log.operations_for(write)
     files = {} if snapshot is None else {snapshot_name(snapshot[0]): snapshot[1]}
     for step in steps:
         if isinstance(step, WriteAt):

@@ -27,10 +27,10 @@ from leto.server.log.boot import bootstrap_log
 from leto.server.log.entries import encode_entry, find_requests
 from leto.server.settings import Settings
 from leto.wal import (
+    DiskOperation,
     Recovered,
     Rename,
     SnapshotReader,
-    Step,
     SyncDirectory,
     SyncFile,
     WriteAt,
@@ -220,7 +220,9 @@ def _write_new_node(
         files.perform(SyncDirectory())
 
 
-def _snapshot_copy_operations(snapshot: SnapshotMark, source_directory: Path) -> Iterator[Step]:
+def _snapshot_copy_operations(
+    snapshot: SnapshotMark, source_directory: Path
+) -> Iterator[DiskOperation]:
     """Yield the file operations that copy a snapshot from `source_directory`."""
     if not has_file(snapshot):
         return
@@ -234,7 +236,7 @@ def _snapshot_copy_operations(snapshot: SnapshotMark, source_directory: Path) ->
 
 def _log_file_operations(
     merged_log: MergedLog, settings: Settings, *, is_shard: bool
-) -> Iterator[Step]:
+) -> Iterator[DiskOperation]:
     """Yield the file operations that bootstrap a cluster whose log has the merged entries."""
     snapshot = attrs.evolve(merged_log.snapshot, before_log=merged_log.snapshot.last_included)
     new_log = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
@@ -248,11 +250,11 @@ def _log_file_operations(
         entries.append(Entry(EntryId(last_id.term, last_id.index + 1), command))
     hard_state = HardState(current_term=last_id.term)
     for write_number, batch in enumerate(_split_into_batches(entries), 1):
-        yield from new_log.log.steps_for(
+        yield from new_log.log.operations_for(
             Write(seq=write_number, hard_state=hard_state, entries=batch)
         )
         new_log.log.synced(new_log.log.end)
-    yield from new_log.log.steps_to_stop()
+    yield from new_log.log.operations_to_stop()
 
 
 def _split_into_batches(entries: Sequence[Entry]) -> Iterator[tuple[Entry, ...]]:

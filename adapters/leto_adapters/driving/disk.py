@@ -20,11 +20,11 @@ from leto.raft.events import EntriesRead, SnapshotChunkRead, SnapshotTaken, Writ
 from leto.raft.types import EntryId, NodeId
 from leto.wal import (
     Corrupt,
+    DiskOperation,
     Owner,
     Recovered,
     Recovery,
     SnapshotReader,
-    Step,
     create_log,
     extract_entries,
     open_log,
@@ -106,7 +106,7 @@ def _create_node(
             raise FileExistsError(f"{path} already belongs to a node")
         owner = Owner(member.node_id, member.name)
         new_log = create_log(recovered, owner, cluster_id=cluster_id, founding=first_snapshot)
-        _perform_steps(files, new_log.steps)
+        _perform_operations(files, new_log.steps)
 
 
 class Disk:
@@ -134,7 +134,7 @@ class Disk:
             self.close()
             raise FileNotFoundError(f"{path} has no log: call bootstrap or create_empty_node first")
         opened = open_log(recovered)
-        _perform_steps(self._files, opened.steps)
+        _perform_operations(self._files, opened.steps)
         self._log = opened.log
         self._log.synced(self._log.end)
         self._has_failed = False
@@ -165,32 +165,34 @@ class Disk:
     def _perform(self, action: Order) -> Done | None:
         """Perform one storage action of the Raft node, and return its completion event or None.
 
-        The log does no I/O itself: it translates each action into file operations (steps), which
+        The log does no I/O itself: it translates each action into file operations, which
         are performed here. `Content` holds a serialized state machine: as an action it is saved as
         a snapshot, and as a result it is a snapshot that was loaded.
         """
         match action:
             case Write(seq=seq):
-                _perform_steps(self._files, self._log.steps_for(action))
+                _perform_operations(self._files, self._log.operations_for(action))
                 self._log.synced(self._log.end)
                 return Written(seq)
             case Content(last_included=last_included, data=data):
                 writer = self._log.snapshots.take(last_included)
-                _perform_steps(self._files, writer.append(data))
+                _perform_operations(self._files, writer.append(data))
                 return writer.taken
             case RestoreSnapshot(snapshot=snapshot):
                 return Content(snapshot.last_included, self._read_snapshot(snapshot))
             case ReadSnapshotChunk(transfer=transfer, offset=offset):
-                data = _perform_steps(self._files, (read_chunk(action),))
+                data = _perform_operations(self._files, (read_chunk(action),))
                 return SnapshotChunkRead(transfer=transfer, offset=offset, data=data)
             case ReadEntries(read=read_id):
                 read_op = self._log.step_for_entries(action)
-                entries = extract_entries(_perform_steps(self._files, (read_op,)), read_op, action)
+                entries = extract_entries(
+                    _perform_operations(self._files, (read_op,)), read_op, action
+                )
                 if isinstance(entries, Corrupt):
                     raise OSError(str(entries))
                 return EntriesRead(read_id, entries)
             case Compact():
-                _perform_steps(self._files, self._log.steps_for_compaction(action))
+                _perform_operations(self._files, self._log.operations_for_compaction(action))
                 return None
             case _:
                 assert_never(action)
@@ -198,12 +200,12 @@ class Disk:
     def _read_snapshot(self, snapshot: SnapshotMark) -> bytes:
         """Read a complete snapshot file, and raise `OSError` if its checksum is wrong.
 
-        `snapshot` is the snapshot's metadata. The reader's `step` is the next file read that it
-        needs, and `feed` verifies the bytes.
+        `snapshot` is the snapshot's metadata. The reader's `step` is the next file read that
+        it needs, and `feed` verifies the bytes.
         """
         reader, chunks = SnapshotReader(snapshot), list[bytes]()
         while (read_op := reader.step) is not None:
-            chunks.append(_perform_steps(self._files, (read_op,)))
+            chunks.append(_perform_operations(self._files, (read_op,)))
             corruption = reader.feed(chunks[-1])
             if corruption is not None:
                 raise OSError(str(corruption))
@@ -213,21 +215,21 @@ class Disk:
 def _recover_log(directory: DataDirectory, files: Files) -> Recovered:
     """Read the log from the directory's files, and raise `OSError` if it is corrupt.
 
-    `Recovery` does no I/O: its `step` is the next file read that it needs, and `feed` gives it the
-    bytes.
+    `Recovery` does no I/O: its `step` is the next file read that it needs, and `feed` gives it
+    the bytes.
     """
     listing = ((file.name, file.size_bytes) for file in directory.files())
     recovery = Recovery(listing, chunk_bytes=Config().snapshot_chunk_bytes)
     while (read_op := recovery.step) is not None:
-        recovery.feed(_perform_steps(files, (read_op,)))
+        recovery.feed(_perform_operations(files, (read_op,)))
     if recovery.outcome is None or isinstance(recovery.outcome, Corrupt):
         raise OSError(str(recovery.outcome))
     return recovery.outcome
 
 
-def _perform_steps(files: Files, steps: Iterable[Step]) -> bytes:
+def _perform_operations(files: Files, operations: Iterable[DiskOperation]) -> bytes:
     """Perform file operations in order, and return the concatenated data that they read."""
-    return b"".join([files.perform(step) or b"" for step in steps])
+    return b"".join([files.perform(operation) or b"" for operation in operations])
 
 
 # Names from earlier releases.

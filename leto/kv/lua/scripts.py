@@ -254,8 +254,8 @@ def executor_for_script_flags(
         CommandError: The script may not start, because memory or a disk is full.
     """
     record = databases.script_record
-    if record is not None and record.admission is not None:
-        record.admission.check_flags(flags)
+    if record is not None and record.out_of_space_policy is not None:
+        record.out_of_space_policy.check_flags(flags)
     return execute.for_script(flags) if isinstance(execute, DenyGrowth) else execute
 
 
@@ -428,7 +428,7 @@ class ScriptContext:
         each write, and remembers whether the script has already written.
         """
         record = self._databases.script_record
-        admission = None if record is None else record.admission
+        admission = None if record is None else record.out_of_space_policy
         if admission is None or command.group == "pubsub" or not self.allows(request):
             return None  # publishing and commands that ACL rules deny do not count as writes
         return None if admission.admit_write(may_grow=may_grow(request)) else admission.error

@@ -65,26 +65,27 @@ class ScriptRecord:
     def __init__(self) -> None:
         self.steps = 0  # the work done by Lua and its commands; set by the script runner
         self.exceeded_reason = ""  # the limit that the script exceeded; it must then be rolled back
-        self.is_open = False  # true while a script runs
+        self.is_recording = False  # true while a script runs
         self.may_pause = False  # whether other clients may be served before the script ends
         self.is_jit = False  # the script runs in LuaJIT; written by `leto.kv.script_effects`
-        # Set by `leto.kv.script_effects` if memory or a disk is full.
-        self.admission: Admission | None = None
+        # Decides which writes to reject. Set by `leto.kv.script_effects` if memory or a disk is
+        # full.
+        self.out_of_space_policy: Admission | None = None
         self._requests: list[Request] = []
         # Keys of consecutive deletions, merged into one DEL.
         self._pending_deletes: list[bytes] = []
         self._pending_deletes_db_index = 0
-        self._bytes_left = 0
+        self._entry_bytes_left = 0  # the space for further writes in the log entry
 
     def open(self, bytes_max: int, *, may_pause: bool = False) -> None:
         """Start recording a script whose writes may have up to `bytes_max` bytes in total."""
         self.may_pause = may_pause
-        self.steps, self.exceeded_reason, self.is_open = 0, "", True
-        self._requests, self._bytes_left = [], bytes_max
+        self.steps, self.exceeded_reason, self.is_recording = 0, "", True
+        self._requests, self._entry_bytes_left = [], bytes_max
 
     def check_space_for(self, size_bytes: int) -> bool:
         """Return whether a write fits in the log entry. If not, mark the limit as exceeded."""
-        if size_bytes > self._bytes_left:
+        if size_bytes > self._entry_bytes_left:
             self.set_exceeded(ENTRY_FULL_REASON)
         return not self.exceeded_reason
 
@@ -105,8 +106,8 @@ class ScriptRecord:
             if self._pending_deletes:
                 self._flush_pending_deletes()
             self._requests.append(in_database(db_index, request))
-        self._bytes_left -= size_bytes
-        if self._bytes_left < 0:
+        self._entry_bytes_left -= size_bytes
+        if self._entry_bytes_left < 0:
             self.set_exceeded(ENTRY_FULL_REASON)
 
     def _flush_pending_deletes(self) -> None:
@@ -123,7 +124,7 @@ class ScriptRecord:
 
     def close(self) -> list[Request]:
         """Stop recording, and return the script's writes."""
-        self.is_open = False
+        self.is_recording = False
         self._flush_pending_deletes()
         return self._requests
 

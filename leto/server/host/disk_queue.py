@@ -13,14 +13,14 @@ from typing import TypeAlias, TypeVar
 from leto.raft.errors import EventOutOfOrder
 from leto.server.host.turn import Turn
 from leto.server.world import DiskJob
-from leto.wal import Step
+from leto.wal import DiskOperation
 
 JobCallback: TypeAlias = Callable[[tuple[bytes, ...]], None]
 """A callback that receives the results of a job's read steps."""
 
 Result = TypeVar("Result")
 
-DiskJobs: TypeAlias = Generator[Sequence[Step], tuple[bytes, ...], Result]
+DiskJobs: TypeAlias = Generator[Sequence[DiskOperation], tuple[bytes, ...], Result]
 """A generator that yields the steps of one job at a time, and is sent each job's read results."""
 
 
@@ -43,7 +43,7 @@ class DiskQueue:
         """The number of submitted jobs that are no longer outstanding."""
         return self._last_job_id - len(self._outstanding)
 
-    def submit(self, steps: Sequence[Step], on_done: JobCallback) -> None:
+    def submit(self, steps: Sequence[DiskOperation], on_done: JobCallback) -> None:
         """Submit the steps as one job, and call `on_done` when all of them have finished."""
         if self.has_failed:
             return

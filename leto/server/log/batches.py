@@ -203,7 +203,7 @@ class WriteBatcher:
         self._last_batch_id = 0  # the id of the last sealed batch
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
-        self._linger = BatchLinger(WRITES)
+        self._expected_clients = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to wait for more
 
     @property
@@ -240,7 +240,7 @@ class WriteBatcher:
                 batch.append(read, b"")
             unbatched_reads.clear()
         pending.may_grow = may_grow
-        self._linger.on_request(pending.connection, self._turn.now)
+        self._expected_clients.on_request(pending.connection, self._turn.now)
         batch.append(pending, body)
 
     def submit(
@@ -281,7 +281,7 @@ class WriteBatcher:
 
     def stop_expecting(self, client: Requester) -> None:
         """Stop delaying the open batch for this client's next write, because it is blocked."""
-        self._linger.stop_expecting(client)
+        self._expected_clients.stop_expecting(client)
 
     def linger_deadline(self, now: Micros) -> Micros | None:
         """Return the time until which the open batch should wait for more writes.
@@ -297,7 +297,9 @@ class WriteBatcher:
             else 0
         )
         if (
-            self._linger.should_linger(len(self.open_batch.pending_replies), in_flight_clients)
+            self._expected_clients.should_linger(
+                len(self.open_batch.pending_replies), in_flight_clients
+            )
             and not self.is_full
         ):
             if self._lingering_since is None:
@@ -350,8 +352,8 @@ class WriteBatcher:
         If the log has only its first `partial_count` writes, return those and requeue the others.
 
         The requeued writes are checked against the ACL rules again if those have changed since the
-        batch was sent. `_linger` learns which clients are getting replies, and may soon write
-        again.
+        batch was sent. `_expected_clients` learns which clients are getting replies, and may soon
+        write again.
         """
         batch = self._in_flight.pop(batch_id, None)
         if batch is not None and partial_count is not None:
@@ -360,7 +362,7 @@ class WriteBatcher:
             check: WriteCheck = _accept_all if is_acl_current else check_current_permissions
             self._rebuild_open_batch(check, remainder, self.open_batch)
         if batch is not None:
-            self._linger.on_replies_sent(
+            self._expected_clients.on_replies_sent(
                 [pending.connection for pending in batch.pending_replies], self._turn.now
             )
         return batch

@@ -70,7 +70,7 @@ class ReadBatcher:
         self._in_flight: list[PendingRead] = []  # reads that wait for the current barrier
         self._retry_timer = Timer(timers, lambda: None)  # only triggers a turn, which retries
         self._waiting_for_log_time: list[PendingRead] = []
-        self._linger = BatchLinger(READS)
+        self._expected_clients = BatchLinger(READS)
         self._requested_in_turn = 0  # the turn in which the current barrier was requested
         # True if the last barrier took a network round trip. A single-node cluster needs none.
         self._needs_round_trip = False
@@ -80,7 +80,7 @@ class ReadBatcher:
     def add(self, pending: PendingRead) -> None:
         """Queue reads for the next read barrier."""
         self.queued.append(pending)
-        self._linger.on_request(pending.connection, self._turn.now)
+        self._expected_clients.on_request(pending.connection, self._turn.now)
 
     @property
     def are_stale_reads_expected(self) -> bool:
@@ -135,7 +135,7 @@ class ReadBatcher:
         if (
             self._needs_round_trip
             and self._lingered_turns < LINGER_TURNS_MAX
-            and self._linger.should_linger(len(self.queued))
+            and self._expected_clients.should_linger(len(self.queued))
         ):
             self._lingered_turns += 1
             self._linger_timer.set_in(0)
@@ -242,7 +242,9 @@ class ReadBatcher:
         reads, self._in_flight = self._in_flight, []
         if isinstance(outcome, Readable):
             self._needs_round_trip = self._turn.number != self._requested_in_turn
-            self._linger.on_replies_sent([pending.connection for pending in reads], self._turn.now)
+            self._expected_clients.on_replies_sent(
+                [pending.connection for pending in reads], self._turn.now
+            )
             for pending in reads:
                 pending.is_ready = True
                 pending.lease_valid_until = outcome.valid_until

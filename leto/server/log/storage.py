@@ -119,7 +119,7 @@ class Storage:
         The write is durable when its file operations have finished. `log.end` is the log offset up
         to which they sync the log.
         """
-        disk_operations = self.log.steps_for(write)
+        disk_operations = self.log.operations_for(write)
         self.writes_in_flight += 1
         self._disk_queue.submit(disk_operations, partial(self._on_written, write.seq, self.log.end))
 
@@ -133,7 +133,7 @@ class Storage:
         self._emit_event(Written(seq))
         if self._disk_space.has_space:
             is_idle = self.writes_in_flight == 0
-            preallocation_steps = self.log.steps_to_preallocate(
+            preallocation_steps = self.log.operations_to_preallocate(
                 self._limits.log_ahead_bytes, is_idle=is_idle
             )
             if preallocation_steps:
@@ -141,7 +141,7 @@ class Storage:
 
     def compact(self, action: Compact) -> None:
         """Delete the log and snapshot files that the compaction has made obsolete."""
-        disk_operations = self.log.steps_for_compaction(
+        disk_operations = self.log.operations_for_compaction(
             action, has_space=self._disk_space.has_space
         )
         if disk_operations:
@@ -149,7 +149,7 @@ class Storage:
 
     def stop(self) -> None:
         """Write the clean-shutdown marker, so that the next startup can detect any damage."""
-        self._disk_queue.submit(self.log.steps_to_stop(), _ignore_result)
+        self._disk_queue.submit(self.log.operations_to_stop(), _ignore_result)
 
     # --- writing and sending snapshots -------------------------------------------
 
@@ -158,7 +158,9 @@ class Storage:
 
         On a full disk, the log first starts a new segment, so that the current one can be freed.
         """
-        if not self._disk_space.has_space and (disk_operations := self.log.steps_before_snapshot()):
+        if not self._disk_space.has_space and (
+            disk_operations := self.log.operations_before_snapshot()
+        ):
             self._disk_queue.submit(disk_operations, _ignore_result)
         self.snapshot_started_at = self._turn.now
         machine_files = as_machine_files(self._machine)

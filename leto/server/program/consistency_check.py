@@ -48,7 +48,7 @@ COMPARE: Final = b"COMPARE"
 DIFFER: Final = b"DIFFER"
 
 CHECK_INTERVAL_US: Final = 50_000
-_CHECKS_TO_VERIFY: Final = 2
+_CHECKS_TO_COMPARE_RESULT: Final = 2
 _VOTE_TIMEOUT_US: Final = 1_000_000  # how long a node waits for other votes after its own
 _REMEMBERED_CHECKS_MAX: Final = 1_000  # about a minute of checks, which may still get votes
 
@@ -74,13 +74,13 @@ class ResultChecksum:
     """This node's running checksum of command results, and the state of its comparisons."""
 
     def __init__(self) -> None:
-        self.count = 0  # the number of commands in the current checksum
+        self.current_result_count = 0  # the number of commands in the current checksum
         self._current_checksum = 0
         self._is_complete = True  # false from a snapshot restore until the next check
         self._last_check_name = b""  # the name of the last applied check
         self._previous_checksum: int | None = None  # the checksum that this check ended
-        self._last_count = 0  # the number of commands in that checksum
-        self._checks_until_verified = 0  # checks left until the last error has been compared
+        self._previous_result_count = 0  # the number of commands in that checksum
+        self._checks_until_error_compared = 0  # 0 unless a command has raised recently
         self._verified_callbacks: list[Callable[[], None]] = []
         # Called when there are new results to compare.
         self.on_check_needed: Callable[[], None] = _do_nothing
@@ -100,13 +100,13 @@ class ResultChecksum:
     @property
     def needs_check(self) -> bool:
         """True if some command results have not been compared yet."""
-        return self.count > 0 or self._last_count > 0
+        return self.current_result_count > 0 or self._previous_result_count > 0
 
     def add(self, result: bytes) -> None:
         """Add a command's result to the running checksum."""
-        self.count += 1
+        self.current_result_count += 1
         self._current_checksum = crc32(result, self._current_checksum)
-        if self.count == 1:
+        if self.current_result_count == 1:
             self.on_check_needed()
 
     def add_error(self, error: Exception) -> None:
@@ -116,11 +116,11 @@ class ResultChecksum:
         takes two checks: one ends this checksum, and the next one publishes it.
         """
         self.add(type(error).__name__.encode())
-        self._checks_until_verified = _CHECKS_TO_VERIFY
+        self._checks_until_error_compared = _CHECKS_TO_COMPARE_RESULT
 
     def call_when_verified(self, callback: Callable[[], None]) -> None:
         """Call `callback` once all errors have been compared and no mismatch is unresolved."""
-        if self._checks_until_verified or self.has_unresolved_mismatch:
+        if self._checks_until_error_compared or self.has_unresolved_mismatch:
             self._verified_callbacks.append(callback)
         else:
             callback()
@@ -131,10 +131,10 @@ class ResultChecksum:
         The running checksum is marked incomplete, so that it is never compared. Reads that were
         waiting for a comparison are released.
         """
-        self.count = self._last_count = self._current_checksum = 0
+        self.current_result_count = self._previous_result_count = self._current_checksum = 0
         self._last_check_name = b""
         self._is_complete, self._previous_checksum = False, None
-        self._checks_until_verified = 0
+        self._checks_until_error_compared = 0
         self.has_unresolved_mismatch = False
         self._checksums_by_check.clear()
         self._run_callbacks_if_verified()
@@ -201,8 +201,12 @@ class ResultChecksum:
                 self.has_unresolved_mismatch = True
         self._previous_checksum = self._current_checksum if self._is_complete else None
         self._last_check_name, self._is_complete = name, True
-        self._last_count, self.count, self._current_checksum = self.count, 0, 0
-        self._checks_until_verified = max(0, self._checks_until_verified - 1)
+        self._previous_result_count, self.current_result_count, self._current_checksum = (
+            self.current_result_count,
+            0,
+            0,
+        )
+        self._checks_until_error_compared = max(0, self._checks_until_error_compared - 1)
         self._run_callbacks_if_verified()
 
     def _count_vote(self, check_name: bytes, voter: bytes, voter_sum: bytes, quorum: bytes) -> None:
@@ -227,7 +231,7 @@ class ResultChecksum:
         """Run the callbacks of `call_when_verified`, unless a check or a vote is still
         outstanding.
         """
-        if self._checks_until_verified or self.has_unresolved_mismatch:
+        if self._checks_until_error_compared or self.has_unresolved_mismatch:
             return
         callbacks, self._verified_callbacks = self._verified_callbacks, []
         for callback in callbacks:

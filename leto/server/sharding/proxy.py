@@ -252,7 +252,9 @@ class ShardProxy:
             return ""
         if client.guard is not None:
             return "the requests of a restricted user can be passed on only if the nodes have a -secret"
-        if client.identity.name != DEFAULT_USER and any(map(self._has_session_owner, requests)):
+        if client.identity.name != DEFAULT_USER and any(
+            map(self._is_user_owned_session_command, requests)
+        ):
             return "the sessions of a named user can be passed on only if the nodes have a -secret"
         return ""
 
@@ -260,7 +262,7 @@ class ShardProxy:
         """Return whether a request that this shard rejects with `rejection` should be proxied."""
         return is_moved(rejection) and self.serves(client) and not self.reason_not_to_proxy(client)
 
-    def _has_session_owner(self, request: Request) -> bool:
+    def _is_user_owned_session_command(self, request: Request) -> bool:
         """Return whether a request is a SESSION command, whose session belongs to its user."""
         is_session = unwrap_envelope(request)[0].upper() == b"SESSION"
         return is_session and self._machine.command_level >= SESSION_OWNERS_LEVEL
@@ -408,11 +410,11 @@ class ShardProxy:
                 [(b"MULTI",), *queued, (b"EXEC",)],
                 is_read=False,
                 watch_tokens=[token for _, _, token in decode_requests(inner_request[1])],
-                needs_user=is_named and any(map(self._has_session_owner, queued)),
+                needs_user=is_named and any(map(self._is_user_owned_session_command, queued)),
             )
         command = command_for(inner_request)
         is_read = isinstance(command, Command) and command.kind_of(inner_request) is not Kind.WRITE
-        needs_user = is_named and self._has_session_owner(inner_request)
+        needs_user = is_named and self._is_user_owned_session_command(inner_request)
         return ProxyRequest(slot, [inner_request], is_read, needs_user=needs_user)
 
     def _expand_evalsha(self, client: ClientConnection, command: Request) -> Request:

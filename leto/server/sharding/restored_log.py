@@ -18,7 +18,7 @@ from leto.server.log.boot import bootstrap_log
 from leto.server.log.entries import encode_entry
 from leto.server.settings import Settings
 from leto.wal import Recovered, snapshot_name
-from leto.wal.disk_ops import Step
+from leto.wal.disk_ops import DiskOperation
 
 
 @attrs.frozen(kw_only=True)
@@ -46,7 +46,7 @@ class RestoredLog:
         """The name of the file into which the caller must first write the snapshot."""
         return snapshot_name(EntryId(term=1, index=self.index))
 
-    def create(self, settings: Settings, rng: Rng, unix_ms: int) -> list[Step]:
+    def create(self, settings: Settings, rng: Rng, unix_ms: int) -> list[DiskOperation]:
         """Return the file operations that create the log of a new single-node cluster."""
         last_included = EntryId(term=1, index=self.index)
         snapshot = SnapshotMark(
@@ -64,7 +64,7 @@ class RestoredLog:
         first_entry = Entry(EntryId(last_included.term, self.index + 1), command)
         return [
             *bootstrapped.steps,
-            *bootstrapped.log.steps_for(Write(seq=1, entries=(first_entry,))),
+            *bootstrapped.log.operations_for(Write(seq=1, entries=(first_entry,))),
         ]
 
     def _first_requests(self, shard_id: int, unix_ms: int) -> list[Request]:

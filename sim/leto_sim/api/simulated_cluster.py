@@ -106,13 +106,14 @@ class Attempt(Generic[AnswerT]):
         return self.result() if self.is_answered else default
 
 
-def _with_checked_view_methods(cls: ClassT) -> ClassT:
-    """Make the methods that a class inherits from `ClusterView` raise `SimulationFailed`.
+def _report_violations_from_inherited_methods(cls: ClassT) -> ClassT:
+    """Wrap the public methods that `cls` inherits from `ClusterView`, to report violations.
 
-    They do not advance time, but a node may react to them at once, and violate a property.
+    Methods such as `crash` do not advance time, but a node may react to them at once and violate a
+    safety property. The wrapper then raises `SimulationFailed`, as it would during a run.
     """
 
-    def checked(method: Callable[..., object]) -> Callable[..., object]:
+    def wrap(method: Callable[..., object]) -> Callable[..., object]:
         @wraps(method)
         def call(self: "SimulatedCluster", *args: object, **kwargs: object) -> object:
             return self._call_checked(lambda: method(self, *args, **kwargs))  # pyright: ignore[reportPrivateUsage]
@@ -121,11 +122,11 @@ def _with_checked_view_methods(cls: ClassT) -> ClassT:
 
     for method_name, method in vars(ClusterView).items():
         if isfunction(method) and not method_name.startswith("_"):
-            setattr(cls, method_name, checked(method))
+            setattr(cls, method_name, wrap(method))
     return cls
 
 
-@_with_checked_view_methods
+@_report_violations_from_inherited_methods
 class SimulatedCluster(ClusterView):
     """A running simulated cluster that you control: send requests, inject faults, advance time.
 

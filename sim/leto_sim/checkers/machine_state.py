@@ -14,7 +14,7 @@ from leto_sim.world.durable_log import DurableState, LogImage
 
 @attrs.frozen(kw_only=True, eq=False)
 class MachineState:
-    """The state of one simulated machine, whether it runs a bare Raft node or a whole server."""
+    """The state of one simulated host, whether it runs a bare Raft node or a whole server."""
 
     name: str
     node_id: NodeId | None  # None until the node has an identity on its disk
@@ -24,7 +24,7 @@ class MachineState:
     is_paused: bool
     is_damaged: bool  # the disk has lost or corrupted synced data
     incarnation_count: int = 0  # the number of times that the node has started
-    machine: StateMachine | None = None  # the user's state machine, if one is running
+    state_machine: StateMachine | None = None  # the user's state machine, if one is running
 
     @property
     def status(self) -> Status | None:

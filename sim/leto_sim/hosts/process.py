@@ -68,9 +68,9 @@ class Process:
     ) -> None:
         """Create the process and register it with the kernel. It has no thread until `start`.
 
-        `modules` is its private copy of the user's modules. `turn_us` is the least simulated time
-        between two runs of a thread, `_jitter` draws the random delays of wake-ups, and
-        `is_unwinding` is set during the clean-up after the run.
+        `modules` is its private copy of the user's modules. `run_interval_min_us` is the least
+        simulated time between two runs of a thread, `_jitter` draws the random delays of wake-ups,
+        and `is_unwinding` is set during the clean-up after the run.
         """
         self.kernel: Kernel = kernel
         self.name: str = name
@@ -83,7 +83,7 @@ class Process:
         self.loops: list[asyncio.BaseEventLoop] = []
         self.exit_handlers: list[partial[object]] = []  # from `atexit.register`
         self.open_files: dict[int, int] = {}  # the inode of each descriptor from `os.open`
-        self.turn_us: Micros = TURN_US
+        self.run_interval_min_us: Micros = TURN_US
         self.is_paused = self.has_ended = self.is_killed = self.is_unwinding = False
         self.has_seen_disk_error = False
         self.wakeup_descriptor = -1  # see `signal.set_wakeup_fd`

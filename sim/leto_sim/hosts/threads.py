@@ -41,7 +41,7 @@ class SimulatedThread:
         self.is_done = self.has_timer = False
         self._scheduler, self._dispatcher = process.kernel.scheduler, process.kernel.dispatcher
         self.last_ran_at: Micros = self._scheduler.now
-        self._resume_count = 0  # lets a wake-up for an earlier wait be ignored
+        self._current_wait_id = 0  # lets a wake-up for an earlier wait be ignored
         self._is_wakeup_scheduled = False
         self._kill_attempts = 0
         with outside():
@@ -54,14 +54,14 @@ class SimulatedThread:
     def wake(self) -> None:
         """Schedule the thread to resume soon, unless that is already scheduled.
 
-        It resumes at least `turn_us` after its last run, so that simulated time passes even if it
-        polls. A random delay is added, so that threads overtake each other.
+        It resumes at least `run_interval_min_us` after its last run, so that simulated time passes
+        even if it polls. A random delay is added, so that threads overtake each other.
         """
         if not self._is_wakeup_scheduled:
             self._is_wakeup_scheduled = True
-            wake_at = max(self._scheduler.now, self.last_ran_at + self.process.turn_us)
+            wake_at = max(self._scheduler.now, self.last_ran_at + self.process.run_interval_min_us)
             self._scheduler.at(
-                wake_at + self.process.draw_jitter_us(), self._resume, self._resume_count
+                wake_at + self.process.draw_jitter_us(), self._resume, self._current_wait_id
             )
 
     def wait(
@@ -115,15 +115,15 @@ class SimulatedThread:
     def _suspend(self, deadline_us: Micros | None) -> None:
         """Suspend the thread until `wake` is called, or until the simulated time `deadline_us`.
 
-        It resumes no sooner than `turn_us` after its last run. During the clean-up after the run
-        (`is_unwinding`), raise `Killed` instead, to unwind the thread.
+        It resumes no sooner than `run_interval_min_us` after its last run. During the clean-up
+        after the run (`is_unwinding`), raise `Killed` instead, to unwind the thread.
         """
         if not self.process.is_unwinding and not self.is_done:
             self.has_timer = deadline_us is not None
             if deadline_us is not None:
-                wake_at = max(deadline_us, self.last_ran_at + self.process.turn_us)
+                wake_at = max(deadline_us, self.last_ran_at + self.process.run_interval_min_us)
                 jitter_us = self.process.draw_jitter_us()
-                self._scheduler.at(wake_at + jitter_us, self._resume, self._resume_count)
+                self._scheduler.at(wake_at + jitter_us, self._resume, self._current_wait_id)
             self._dispatcher.switch_from(self)
         if self.process.is_unwinding or self.is_done:
             self._kill_attempts += 1
@@ -133,17 +133,17 @@ class SimulatedThread:
                 self.resume_lock.acquire()
             raise Killed
 
-    def _resume(self, resume_count: int) -> None:
+    def _resume(self, wait_id: int) -> None:
         """Handle a scheduled wake-up: let the thread run next, unless its process is paused.
 
         The wake-up is stale, and is ignored, if the thread has been resumed since it was scheduled.
         """
-        if resume_count != self._resume_count or self.is_done or self.process.has_ended:
+        if wait_id != self._current_wait_id or self.is_done or self.process.has_ended:
             return
         if self.process.is_paused:
             self._is_wakeup_scheduled = False  # `Process.resume` wakes it again
             return
-        self._resume_count += 1
+        self._current_wait_id += 1
         self._is_wakeup_scheduled, self.last_ran_at = False, self._scheduler.now
         self._dispatcher.choose(self)
 

@@ -104,7 +104,7 @@ class NodeView:
         returns the instance itself.
         """
         _ = self._status  # raises `NodeDown` if the node is not running
-        machine = self._get_state().machine
+        machine = self._get_state().state_machine
         assert machine is not None, (
             "this cluster runs the built-in key-value store, not your machine"
         )
@@ -149,7 +149,7 @@ class FaultInjector(Protocol):
     def node(self, name: str) -> NodeView: ...
     def endpoints_of(self, links: Iterable[Link]) -> Sequence[tuple[object, object]]: ...
     def crash(self, name: str, *, with_power: bool = True) -> None: ...
-    def run_clock(self, name: str, rate: int) -> None: ...
+    def set_clock_rate(self, name: str, rate: int) -> None: ...
     def take_snapshot(self, name: str) -> None: ...
     def fail_disk(self, name: str) -> None: ...
     def fail_reads(self, name: str, starts: int) -> None: ...
@@ -239,9 +239,13 @@ class ClusterView:
         if process := self._nemesis.process(name):
             process.slow_down(event_us)
 
-    def run_clock(self, name: str, rate: int) -> None:
+    def set_clock_rate(self, name: str, rate: int) -> None:
         """Set the speed of a node's monotonic clock; a `rate` of 1,000,000 is true time."""
-        self._nemesis.run_clock(name, rate)
+        self._nemesis.set_clock_rate(name, rate)
+
+    def run_clock(self, name: str, rate: int) -> None:
+        """Set the speed of a node's clock. This is the earlier name of `set_clock_rate`."""
+        self._nemesis.set_clock_rate(name, rate)
 
     def take_snapshot(self, name: str) -> None:
         """Request a snapshot from a node."""
@@ -400,7 +404,7 @@ class ClusterView:
             at_once: Whether to replace it in one joint change instead of two changes (node level
                 only).
         """
-        self._nemesis.operator.lose_disk(self._nemesis.machine(name), at_once=at_once)
+        self._nemesis.operator.lose_disk(self._nemesis.machine(name), in_one_change=at_once)
 
     def transfer_leadership(self, to: str | None = None) -> None:
         """Request a leadership transfer. Do nothing if there is no leader.

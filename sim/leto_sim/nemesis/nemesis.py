@@ -181,13 +181,16 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.Pause(_, for_us):
                 self.pause(name)
                 self._schedule_on_node(for_us, self.resume, name)
-            case f.SlowDown(_, event_us, for_us):
-                self.slow_down(name, event_us)
-                self._schedule_on_node(for_us, partial(self.slow_down, event_us=0), name)
+            case f.SlowDown(_, time_per_event_us, for_us):
+                self.slow_down(name, time_per_event_us)
+                restore_speed = partial(self.slow_down, event_us=0)
+                self._schedule_on_node(for_us, restore_speed, name)
             case f.DriftClock(_, rate, for_us):
-                if self._try_admit_clock_fault(rate):
-                    self.run_clock(name, rate)  # sets the speed of the node's clock
-                    self._schedule_on_node(for_us, partial(self.run_clock, rate=TRUE_RATE), name)
+                if self._reserve_clock_fault_if_safe(rate):
+                    self.set_clock_rate(name, rate)
+                    self._schedule_on_node(
+                        for_us, partial(self.set_clock_rate, rate=TRUE_RATE), name
+                    )
             case f.TakeSnapshotNow():
                 self.take_snapshot(name)
             case f.StallDisk(_, for_us):
@@ -198,10 +201,10 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case f.FillDisk(_, for_us, including_reserve):
                 self.fill_disk(name, including_reserve=including_reserve)
                 self._schedule_on_node(for_us, partial(self.fill_disk, is_full=False), name)
-            case f.FailReads(_, starts):
-                self.fail_reads(name, starts)  # `starts` is the number of startups that fail
-            case f.LoseDisk(_, at_once):
-                self.lose_disk(name, at_once=at_once)
+            case f.FailReads(_, failing_startup_count):
+                self.fail_reads(name, failing_startup_count)
+            case f.LoseDisk(_, in_one_membership_change):
+                self.lose_disk(name, at_once=in_one_membership_change)
             case f.RemoveNode():
                 self.remove_node(name)
             case f.TransferLeadership(victim):
@@ -228,7 +231,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         The default does nothing, for levels at which the operator restarts nodes.
         """
 
-    def _try_admit_clock_fault(self, rate: int) -> bool:
+    def _reserve_clock_fault_if_safe(self, rate: int) -> bool:
         """Return whether a clock may run at `rate` now without breaking the lease assumptions."""
         raise NotImplementedError
 

@@ -93,7 +93,7 @@ class Survivor:
     name: str
     last_entry: EntryId  # the last entry of its log
     commit_index: Index
-    members: tuple[str, ...]  # the members that it knows; empty if it is not a member itself
+    known_members: tuple[str, ...]  # empty if it is not a member itself
 
 
 class Operator(ABC, Generic[MachineT]):
@@ -161,8 +161,8 @@ class Operator(ABC, Generic[MachineT]):
         """Request the removal of the machine's node from the cluster."""
 
     @abstractmethod
-    def _replace_disk(self, machine: MachineT, *, at_once: bool) -> None:
-        """Wipe the machine's disk and replace its node; with `at_once`, in a single change."""
+    def _replace_disk(self, machine: MachineT, *, in_one_change: bool) -> None:
+        """Wipe the machine's disk and replace its node, in one membership change or in two."""
 
     @abstractmethod
     def _destroy_node(self, node_id: NodeId) -> None:
@@ -193,13 +193,13 @@ class Operator(ABC, Generic[MachineT]):
         if self.is_idle and self.may_lose_disk(machine):
             self._remove(machine)
 
-    def lose_disk(self, machine: MachineT, *, at_once: bool = False) -> None:
+    def lose_disk(self, machine: MachineT, *, in_one_change: bool = False) -> None:
         """Destroy a machine's disk if that is safe, and add an empty node with the same name.
 
-        With `at_once`, use one membership change for both steps if the level supports that.
+        With `in_one_change`, use one membership change for both steps if the level supports that.
         """
         if self.may_lose_disk(machine):
-            self._replace_disk(machine, at_once=at_once)
+            self._replace_disk(machine, in_one_change=in_one_change)
 
     def may_lose_disk(self, machine: MachineT) -> bool:
         """Return whether a quorum of the voters would keep its data without this machine's disk."""
@@ -315,24 +315,30 @@ class Operator(ABC, Generic[MachineT]):
         """Request a forced recovery from the survivor with the longest log.
 
         Sometimes simulate an operator's mistake instead: send the request to up to two random
-        survivors, possibly with a wrong list of lost members. A survivor's `members` is empty if it
-        is not a member itself, and such a node cannot recover the cluster.
+        survivors, possibly with a wrong list of lost members. Only a survivor that is itself a
+        member is eligible; the others report no `known_members`.
         """
-        members = [survivor for survivor in survivors if survivor.members]
-        if not members or self._has_working_quorum():
+        eligible_survivors = [survivor for survivor in survivors if survivor.known_members]
+        if not eligible_survivors or self._has_working_quorum():
             return
         makes_mistake = self._mistake_rng.random() <= _MISTAKE_PROBABILITY
         # Limit the mistakes. A survivor that is contacted by several recovering nodes in turn
         # concludes that a quorum is alive, so endless mistakes would prevent the recovery.
         if not makes_mistake or self._mistake_count >= _MISTAKES_MAX:
-            newest = max(members, key=lambda survivor: survivor.last_entry)
+            newest = max(eligible_survivors, key=lambda survivor: survivor.last_entry)
             self._request_recovery(newest.name, lost_members(newest, survivors))
             return
         self._mistake_count += 1
-        for survivor in self._mistake_rng.sample(members, min(2, len(members))):
+        for survivor in self._mistake_rng.sample(
+            eligible_survivors, min(2, len(eligible_survivors))
+        ):
             # Possibly with one name missing or one too many.
             lost = lost_members(survivor, survivors)
-            candidate_lists = (lost, lost[1:], [*lost, self._mistake_rng.choice(survivor.members)])
+            candidate_lists = (
+                lost,
+                lost[1:],
+                [*lost, self._mistake_rng.choice(survivor.known_members)],
+            )
             self._request_recovery(survivor.name, self._mistake_rng.choice(candidate_lists))
 
     def _on_configuration_forced(self, forced: Configuration) -> None:
@@ -360,7 +366,7 @@ def lost_members(survivor: Survivor, survivors: Sequence[Survivor]) -> list[str]
         for responder in survivors
         if responder is survivor or responder.commit_index <= survivor.last_entry.index
     ]
-    return [name for name in survivor.members if name not in kept_names]
+    return [name for name in survivor.known_members if name not in kept_names]
 
 
 def _lack_quorum(survivors: Collection[MachineState]) -> bool:

@@ -72,8 +72,8 @@ class Cluster:
         """Create and start the scenario's nodes.
 
         `parts` has their state machine and workload, and `traced` enables a readable trace of
-        events. The scenario's `weather` is its network conditions. If it `breaks_clock_bound`,
-        clocks err more than leases allow, so the checkers tolerate stale lease reads.
+        events. If the scenario `breaks_clock_bound`, clocks err more than leases allow, so the
+        checkers tolerate stale lease reads.
         """
         self.scenario = scenario
         self.system = parts
@@ -85,7 +85,9 @@ class Cluster:
             trusts_clocks=not scenario.breaks_clock_bound, config=scenario.config
         )
         self.checker_set.safety.set_reference(parts.new_machine, parts.workload.header_bytes)
-        self.network = DatagramNetwork(self.scheduler, self.seed, scenario.weather, self._deliver)
+        self.network = DatagramNetwork(
+            self.scheduler, self.seed, scenario.network_conditions, self._deliver
+        )
         self.hosts: list[Host] = []
         self.disk_speed = scenario.disk
         self.on_elected: Callable[[Process], None] = lambda _: None
@@ -148,13 +150,13 @@ class Cluster:
     def crash(self, host: Host) -> None:
         """End the host's process as by a power cut.
 
-        If the scenario's `tells_deaths` is set, the peers are notified that the process has died.
+        Depending on the scenario, the peers are notified that the process has died.
         """
         process, host.process = host.process, None
         if process is not None:
             process.end()
             self.log_event(f"{host.name} crashes")
-            if self.scenario.tells_deaths:
+            if self.scenario.notifies_peers_of_crashes:
                 self._notify_peers_of_crash(host)
 
     def wipe(self, host: Host) -> None:
@@ -208,9 +210,9 @@ class Cluster:
     def _notify_peers_of_crash(self, crashed: Host) -> None:
         """Schedule `PeerGone` at each reachable host, as if `crashed` had closed its socket.
 
-        It arrives after the shortest round trip of the scenario's network conditions (`weather`).
+        It arrives after the shortest round trip of the scenario's network conditions.
         """
-        delay_us = 2 * self.scenario.weather.delay_least_us
+        delay_us = 2 * self.scenario.network_conditions.delay_least_us
         for host in self.hosts:
             if (
                 host is not crashed

@@ -47,13 +47,15 @@ class Nemesis(nemesis.Nemesis[Host]):
         """Inject a fault now, or set a trap that injects it at the right moment.
 
         A fault that waits for elections adds one callback per election to `_election_hooks`. A
-        `CoreFault` needs its victim's live process, and is skipped if the victim is down. The
-        scenario's `weather` is its normal network conditions.
+        `CoreFault` needs its victim's live process, and is skipped if the victim is down.
         """
         leader = self.cluster.leader
         match fault:
             case f.DegradeNetwork(loss, duplication, delay_tail_us, for_us):
-                normal_conditions, network = self.cluster.scenario.weather, self.cluster.network
+                normal_conditions, network = (
+                    self.cluster.scenario.network_conditions,
+                    self.cluster.network,
+                )
                 network.conditions = attrs.evolve(
                     normal_conditions,
                     loss=loss,
@@ -120,7 +122,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             case f.TakeSnapshotWhileBusy():
                 self._set_trap(process, "works", partial(self.take_snapshot, name))
             case f.AdvanceClock(_, by_us):
-                if self._try_admit_clock_fault(0):
+                if self._reserve_clock_fault_if_safe(0):
                     process.clock.offset_us += by_us
                     process.on_clock_changed()
             case f.StopClock(victim, for_us):
@@ -248,7 +250,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         scenario = self.cluster.scenario
         return bool(scenario.lease_us) and not scenario.breaks_clock_bound
 
-    def _try_admit_clock_fault(self, rate: int) -> bool:
+    def _reserve_clock_fault_if_safe(self, rate: int) -> bool:
         """Return whether a clock fault is allowed now, and if so start a cooldown.
 
         Leases assume a bound on the error of all clocks together. Runs that rely on leases
@@ -289,7 +291,7 @@ class Nemesis(nemesis.Nemesis[Host]):
         del with_power  # there is no operating system at this level: every crash is a power cut
         self.cluster.crash(self.machine(name))
 
-    def run_clock(self, name: str, rate: int) -> None:
+    def set_clock_rate(self, name: str, rate: int) -> None:
         """Make the named node's clock run at `rate` millionths of true time, if it is running."""
         if process := self.process(name):
             process.clock.set_rate(rate, self.now_us)
@@ -337,7 +339,7 @@ class Nemesis(nemesis.Nemesis[Host]):
             self.fill_disk(name, is_full=False)
             self.slow_down(name, 0)
             self.resume(name)
-            self.run_clock(name, TRUE_RATE)
+            self.set_clock_rate(name, TRUE_RATE)
         # Start it last: an event that it handled on resuming may have been a disk failure.
         self.cluster.start(host)
 

@@ -101,7 +101,7 @@ class NodeOperator(Operator[Host]):
             is_paused=process is not None and process.processor.is_paused,
             is_damaged=machine.is_gone or machine.is_corrupt,
             incarnation_count=machine.incarnation,
-            machine=None if process is None else process.machine,
+            state_machine=None if process is None else process.machine,
         )
 
     def machine_states(self) -> Sequence[MachineState]:
@@ -183,7 +183,7 @@ class NodeOperator(Operator[Host]):
         if process.status.leader is not None:
             self._request_recovery(
                 node_id_text,
-                [member for member in _survivor_of(host).members if member != node_id_text],
+                [member for member in _survivor_of(host).known_members if member != node_id_text],
             )
 
     # --- Membership changes ---
@@ -194,15 +194,17 @@ class NodeOperator(Operator[Host]):
     def _remove(self, machine: Host) -> None:
         self._queue.append((RemoveMember(machine.node_id),))
 
-    def _replace_disk(self, machine: Host, *, at_once: bool) -> None:
+    def _replace_disk(self, machine: Host, *, in_one_change: bool) -> None:
         """Wipe a host, and queue the changes that replace its node with an empty one."""
         self._cluster.wipe(machine)
-        role = MemberRole.VOTER if at_once else MemberRole.JOINING
+        role = MemberRole.VOTER if in_one_change else MemberRole.JOINING
         removal, addition = (
             RemoveMember(machine.node_id),
             self._start_new_member(role, machine.name),
         )
-        replacement: list[Changes] = [(removal, addition)] if at_once else [(removal,), (addition,)]
+        replacement: list[Changes] = (
+            [(removal, addition)] if in_one_change else [(removal,), (addition,)]
+        )
         self._queue += replacement
         self._queued_replacement_count += len(replacement)
 
@@ -211,7 +213,7 @@ class NodeOperator(Operator[Host]):
         if self.has_lost_quorum:
             self._cluster.wipe(host)
         else:
-            self._replace_disk(host, at_once=False)
+            self._replace_disk(host, in_one_change=False)
 
     def _start_new_member(self, role: MemberRole, name: str | None = None) -> AddMember:
         """Start an empty host, and return the change that adds it to the cluster."""

@@ -183,10 +183,10 @@ class Process:
         if not self.has_ended:
             self._arm_timer()
 
-    def slow_down(self, event_us: Micros) -> None:
-        """Make each event and each job of the state machine take `event_us` longer."""
-        self.machine_runner.slowed_by_us = event_us
-        self.processor.slow_down(event_us)
+    def slow_down(self, time_per_event_us: Micros) -> None:
+        """Make each event and each job of the state machine take `time_per_event_us` longer."""
+        self.machine_runner.slowed_by_us = time_per_event_us
+        self.processor.slow_down(time_per_event_us)
         if not (self.processor.is_paused or self.has_ended):
             self._arm_timer()
 

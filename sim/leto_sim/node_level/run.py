@@ -44,11 +44,10 @@ class NodeClient(Client[Process, NodeId]):
     def __init__(self, cluster: Cluster, client_index: int, history: list[HistoryEntry]) -> None:
         """Create a client that records operations in `history`; schedule its first request.
 
-        The scenario's `habits` is the clients' profile. Reads with one of `_stale_policies` may
-        return old data, so their results are not checked.
+        Reads with one of `_stale_policies` may return old data, so their results are not checked.
         """
         name, rng = f"c{client_index + 1}", stream(cluster.seed, "client", client_index)
-        workload, profile = cluster.system.workload, cluster.scenario.habits
+        workload, profile = cluster.system.workload, cluster.scenario.client_profile
         super().__init__(name, cluster.scheduler, workload, profile, rng, history)
         self._cluster = cluster
         self._stale_policies = {ReadPolicy.STALE}
@@ -148,7 +147,9 @@ class NodeLevelRun(WorkloadRun):
         """
         self._quorum_only_probability = float(scenario.heals_core_only)
         self._progress_timeout_us = _ELECTIONS_TO_RECOVER * scenario.config.election_timeout_max_us
-        self._progress_timeout_us += _CLIENT_TIMEOUTS_TO_RECOVER * scenario.habits.patience_us
+        self._progress_timeout_us += (
+            _CLIENT_TIMEOUTS_TO_RECOVER * scenario.client_profile.patience_us
+        )
         self._progress_timeout_us += _SNAPSHOT_TIME_FACTOR * scenario.snapshot_us
         self.cluster = Cluster(scenario, parts, traced=traced)
         operator = NodeOperator(self.cluster)
@@ -156,7 +157,7 @@ class NodeLevelRun(WorkloadRun):
         self.history: list[HistoryEntry] = []
         self._clients = [
             NodeClient(self.cluster, client_index, self.history)
-            for client_index in range(scenario.habits.clients)
+            for client_index in range(scenario.client_profile.clients)
         ]
 
     def propose(self, name: str, command: bytes, on_result: Callable[[Answer], None]) -> None:
@@ -231,8 +232,8 @@ class NodeLevelRun(WorkloadRun):
         """Check that the healed cluster keeps a stable leader and commits in time.
 
         `slack_us` is the extra time that a commit may take. It depends on the state machine's delay
-        (`machine_us`) and on the clients' profile (`habits`). The check ends early after
-        `_HEALTHY_EVENTS_MAX` events.
+        (`machine_us`) and on the clients' profile. The check ends early after `_HEALTHY_EVENTS_MAX`
+        events.
         """
         self.cluster.network.conditions = CALM_NETWORK
         if not self._await_catch_up():  # a new member may have to apply the entire log
@@ -242,7 +243,9 @@ class NodeLevelRun(WorkloadRun):
         # once. More than double it, because these durations are means and some are far longer.
         sync_us = scenario.disk.sync_least_us + scenario.disk.sync_tail_us
         entry_us = scenario.machine_us + 2 * sync_us + 4 * MS
-        slack_us = (2 * scenario.habits.clients * scenario.habits.burst_max + 20) * entry_us
+        slack_us = (
+            2 * scenario.client_profile.clients * scenario.client_profile.burst_max + 20
+        ) * entry_us
         liveness_checker = LivenessChecker(self.cluster.checker_set, scenario.config, slack_us)
         last_event = self.journal.events + _HEALTHY_EVENTS_MAX
         self.run_until(

@@ -83,6 +83,21 @@ class Scenario(AnyScenario):
     plan: tuple[PlannedFault, ...] = ()
     """The faults, with their times."""
 
+    @property
+    def network_conditions(self) -> NetworkConditions:
+        """The delays, losses and duplicates of the network; stored as `weather`."""
+        return self.weather
+
+    @property
+    def notifies_peers_of_crashes(self) -> bool:
+        """True if nodes are notified when a peer's process dies; stored as `tells_deaths`."""
+        return self.tells_deaths
+
+    @property
+    def client_profile(self) -> ClientProfile:
+        """The number of clients, and what they request; stored as `habits`."""
+        return self.habits
+
 
 def draw_scenario(seed: int, *, nodes: int | None = None, events_max: int = 10_000) -> Scenario:
     """Draw the scenario for a seed. Without `nodes`, the cluster size is random too.

@@ -110,7 +110,7 @@ class Program:
             turn_us: The duration of an iteration in microseconds. The default is normal speed.
         """
         if self.process is not None:
-            self.process.turn_us = turn_us
+            self.process.run_interval_min_us = turn_us
 
     def cut_off(self) -> None:
         """Partition the program from all servers, without notifying either side."""

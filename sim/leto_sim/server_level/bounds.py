@@ -162,9 +162,9 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
     """Return the maximum size of each container in a server that has no active clients.
 
     Containers are named `Class.attribute`. `incarnation_count` is the number of server starts in
-    the whole cluster, and the scenario's `divisions` are its shard splits.
+    the whole cluster.
     """
-    process, incarnation = machine.running
+    process, incarnation = machine.process_and_incarnation
     connection_count = len(process.sockets.ends)
     member_count = len(incarnation.status.configuration.members)
     hosts = {cluster_machine.host for cluster_machine in cluster.machines}
@@ -223,7 +223,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "SessionTable._sessions": DEFAULT_SIZE_MAX,  # clients may resume their sessions
         "LiveSession.results": _PENDING_PIPELINES_MAX,
     }
-    if cluster.scenario.divisions:
+    if cluster.scenario.planned_splits:
         # Nodes of other shards connect as clients, also on behalf of their own remaining clients.
         bounds |= dict.fromkeys(_FOR_EACH_CONNECTION, connection_count)
         bounds |= dict.fromkeys(_FOR_EACH_NODE, cluster.incarnation_count)

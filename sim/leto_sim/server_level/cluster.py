@@ -33,7 +33,11 @@ from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog, ReferenceKeyValueMachine
 from leto_sim.server_level.trace import EventRecorder, FrameRecorder
-from leto_sim.server_level.user_machine import ReferenceUserMachine, UserMachine, commands_in
+from leto_sim.server_level.user_machine import (
+    ReferenceUserStateMachine,
+    UserStateMachine,
+    commands_in,
+)
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 
@@ -115,7 +119,7 @@ class ServerMachine:
         )
 
     @property
-    def running(self) -> tuple[Process, ServerIncarnation]:
+    def process_and_incarnation(self) -> tuple[Process, ServerIncarnation]:
         """The process and its observer. The server must be running."""
         assert self.process is not None, "the server must be running"
         assert self.incarnation is not None, "every server process has an observer"
@@ -163,10 +167,9 @@ class ServerCluster:
         """Create the scenario's machines, and start their servers.
 
         They replicate the state machine of `system` or the object that `new_object` creates, and by
-        default the key-value store. In the scenario, `weather` is the network conditions. With
-        `joins_all`, every server's -join setting lists all nodes; otherwise the first has none and
-        the others join it. A nonzero `older_level` makes one node an old release with that command
-        level, which starts at `older_at_us`.
+        default the key-value store. Unless every server's -join setting lists all nodes, the first
+        has none and the others join it. A nonzero `older_level` makes one node an old release with
+        that command level, which starts at `older_at_us`.
         """
         self.scenario = scenario
         self._system = system  # the user's state machine; None for the key-value store
@@ -184,8 +187,8 @@ class ServerCluster:
             new_reference = partial(ReferenceKeyValueMachine, self.reply_checker.scripts)
             self.checker_set.safety.set_reference(new_reference, format_diff=format_snapshot_diff)
         else:
-            self.checker_set.safety.set_reference(partial(ReferenceUserMachine, system))
-        self.network = StreamNetwork(self.scheduler, scenario.seed, scenario.weather)
+            self.checker_set.safety.set_reference(partial(ReferenceUserStateMachine, system))
+        self.network = StreamNetwork(self.scheduler, scenario.seed, scenario.network_conditions)
         self.disk_timing = scenario.disk
         self.on_stop: Callable[[ServerMachine, Stop], None] = lambda _machine, _stop: None
         # Called for every reply to a client.
@@ -209,7 +212,9 @@ class ServerCluster:
         all_addresses = ",".join(_address(ordinal) for ordinal in range(1, scenario.nodes + 1))
         for ordinal in range(1, scenario.nodes + 1):
             self._new_machine(
-                all_addresses if scenario.joins_all else _address(1) * (ordinal > 1) or None
+                all_addresses
+                if scenario.join_lists_all_nodes
+                else _address(1) * (ordinal > 1) or None
             )
         for machine in self.machines:
             if scenario.older_level and machine.name == OLD_VERSION_NODE:
@@ -329,7 +334,9 @@ class ServerCluster:
     def add_machine(self, join: str) -> ServerMachine:
         """Create and start a new machine that joins the cluster at the address `join`."""
         machine = self._new_machine(join)
-        if self.scenario.joins_all:  # all machines share one settings file; add the new address
+        if (
+            self.scenario.join_lists_all_nodes
+        ):  # all machines share one settings file; add the new address
             join = f"{self.machines[0].join},{machine.client_address}"
             for any_machine in self.machines:
                 any_machine.join = join
@@ -368,21 +375,23 @@ class ServerCluster:
         )
         machine.command_level = self._older_level if runs_old_release else COMMAND_LEVEL
         machine.may_stop = machine.failing_startup_count > 0
-        user_machine = None
+        user_state_machine = None
         if self._system is not None:
-            user_machine = UserMachine(machine.name, self._system, self.journal)
-        incarnation = self._new_incarnation(machine, user_machine)
+            user_state_machine = UserStateMachine(machine.name, self._system, self.journal)
+        incarnation = self._new_incarnation(machine, user_state_machine)
         rng_key = (machine.name, machine.incarnation_count)
         rng = stream(self.scenario.seed, "server", *rng_key)
         embedded_machine = (
-            None if user_machine is None else ObjectMachine(user_machine, undoes_errors=False)
+            None
+            if user_state_machine is None
+            else ObjectMachine(user_state_machine, undoes_errors=False)
         )
         incarnation.server = server = Server(
             self._settings(machine),
             rng,
             incarnation.on_apply,
             embedded_machine if self._new_object is None else self._new_object(),
-            show_answer=None if user_machine else incarnation.reply_comparer.record,
+            show_answer=None if user_state_machine else incarnation.reply_comparer.record,
         )
         process = self._new_process(machine.name, machine.host, server, machine.clock, incarnation)
         process.handle_all, process.round_us = server.handle_all, self.scenario.round_us
@@ -454,17 +463,17 @@ class ServerCluster:
         machine.damages.clear()
         machine.deletions.clear()
         machine.disk_space = FreeSpace.ENOUGH
-        if not self.scenario.joins_all:
+        if not self.scenario.join_lists_all_nodes:
             machine.join = join
         self.log_event(f"{machine.name} loses its disk")
 
     def destroy(self, machine: ServerMachine) -> None:
         """Discard a machine's data permanently, and keep the machine from restarting.
 
-        With a shared settings file (`joins_all`), it first starts once more with an empty disk.
+        If its -join setting lists all nodes, it first starts once more with an empty disk.
         """
         self.cut_power(machine)
-        if self.scenario.joins_all:
+        if self.scenario.join_lists_all_nodes:
             self.wipe(machine, "")
             self.start(machine)
         machine.is_gone = True
@@ -528,10 +537,10 @@ class ServerCluster:
         return machine
 
     def _new_incarnation(
-        self, machine: ServerMachine, user_machine: UserMachine | None
+        self, machine: ServerMachine, user_state_machine: UserStateMachine | None
     ) -> ServerIncarnation:
         """Create the observer for a new run of the machine's server."""
-        return ServerIncarnation(self, machine, user_machine)
+        return ServerIncarnation(self, machine, user_state_machine)
 
     def _settings(self, machine: ServerMachine) -> Settings:
         """Return the settings with which the machine's server starts.

@@ -1,5 +1,5 @@
 """A simulated file system with slow operations, and torn writes after power cuts. A server submits
-disk jobs, each a sequence of operations (steps), and gets each result as an event (a `Fact`).
+disk jobs, each a sequence of operations, and gets each result as an event (a `Fact`).
 
 It guarantees only contract 4 of `leto.server.world`: synced data survives a power cut, and so does
 an arbitrary subset of the unsynced sectors and directory changes. Killing a process loses nothing.
@@ -145,9 +145,9 @@ class SimulatedDirectory:
     def read(self, name: str) -> bytes:
         return bytes(self._file(name).content)
 
-    def perform(self, step: disk_ops.Step) -> bytes | None:
+    def perform(self, operation: disk_ops.DiskOperation) -> bytes | None:
         """Perform one disk operation. Return the data for a read, and None otherwise."""
-        match step:
+        match operation:
             case disk_ops.WriteAt(file=name, offset=offset, data=data):
                 self._open_or_create(name).write_at(offset, data)
             case disk_ops.SyncFile(file=name):
@@ -170,15 +170,15 @@ class SimulatedDirectory:
                 if name in self._names:
                     self._set_name(name, None)
             case _:
-                assert_never(step)
+                assert_never(operation)
         return None
 
-    def perform_partly(self, step: disk_ops.Step, rng: Random) -> None:
+    def perform_partly(self, operation: disk_ops.DiskOperation, rng: Random) -> None:
         """Perform an operation that a crash interrupts: only a random prefix of a write happens."""
-        if isinstance(step, disk_ops.WriteAt):
-            data = step.data[: rng.randint(0, len(step.data))]
+        if isinstance(operation, disk_ops.WriteAt):
+            data = operation.data[: rng.randint(0, len(operation.data))]
             if data:
-                self._open_or_create(step.file).write_at(step.offset, data)
+                self._open_or_create(operation.file).write_at(operation.offset, data)
 
     def cut_power(self, rng: Random) -> None:
         """Lose a random subset of the unsynced directory changes and sectors."""
@@ -243,11 +243,11 @@ class DiskTiming:
     sync_least_us: int = 200
     sync_tail_us: int = 600
 
-    def duration_us(self, step: disk_ops.Step, rng: Random) -> Micros:
+    def duration_us(self, operation: disk_ops.DiskOperation, rng: Random) -> Micros:
         """Draw the time that one disk operation takes."""
-        if isinstance(step, disk_ops.SyncFile | disk_ops.SyncDirectory):
+        if isinstance(operation, disk_ops.SyncFile | disk_ops.SyncDirectory):
             return self.sync_least_us + int(rng.expovariate(1 / self.sync_tail_us))
-        return self.step_us + (self.search_us if isinstance(step, disk_ops.ReadAt) else 0)
+        return self.step_us + (self.search_us if isinstance(operation, disk_ops.ReadAt) else 0)
 
 
 @attrs.define(eq=False)
@@ -278,7 +278,9 @@ class DiskQueue:
             if self._finish_times
             else self._scheduler.now
         )
-        ends_at = starts_at + sum(self.timing.duration_us(step, self._rng) for step in job.steps)
+        ends_at = starts_at + sum(
+            self.timing.duration_us(operation, self._rng) for operation in job.steps
+        )
         self._queue.append(job)
         self._finish_times.append(ends_at)
         if self.on_rename_or_delete is not None and any(
@@ -293,22 +295,22 @@ class DiskQueue:
         self._finish_times = deque([end + duration_us for end in self._finish_times])
 
     def fail(self) -> None:
-        """Make the next job to finish fail after a random number of its steps."""
+        """Make the next job to finish fail after a random number of its operations."""
         self._failing = True
 
     def interrupt(self) -> None:
-        """Stop because the process ends: perform a random prefix of the current job's steps."""
+        """Stop because the process ends, after a random prefix of the current job's operations."""
         self._closed = True
         if self._queue:
-            steps = self._queue[0].steps
-            done_count = self._rng.randint(0, len(steps))
+            operations = self._queue[0].steps
+            done_count = self._rng.randint(0, len(operations))
             with suppress(StepFailed):
-                for step in steps[:done_count]:
-                    if self._is_out_of_space(step):
+                for operation in operations[:done_count]:
+                    if self._is_out_of_space(operation):
                         return
-                    self._directory.perform(step)
-                for step in steps[done_count : done_count + 1]:
-                    self._directory.perform_partly(step, self._rng)
+                    self._directory.perform(operation)
+                for operation in operations[done_count : done_count + 1]:
+                    self._directory.perform_partly(operation, self._rng)
 
     def _finish_job(self) -> None:
         """Perform the oldest job and deliver its result, unless the disk is stalled or full."""
@@ -324,18 +326,23 @@ class DiskQueue:
             self._finish_times.popleft()
             self._deliver(self._perform(self._queue.popleft()))
 
-    def _is_out_of_space(self, step: disk_ops.Step) -> bool:
+    def _is_out_of_space(self, operation: disk_ops.DiskOperation) -> bool:
         """Return whether the operation is a write, and the disk is completely full."""
-        return self.free_space is FreeSpace.NONE and isinstance(step, disk_ops.WriteAt)
+        return self.free_space is FreeSpace.NONE and isinstance(operation, disk_ops.WriteAt)
 
     def _perform(self, job: world.DiskJob) -> world.Fact:
         """Perform a job, and return the event for its success or failure.
 
         A failure closes the queue.
         """
-        steps_done = self._rng.randint(0, len(job.steps)) if self._failing else len(job.steps)
+        completed_operation_count = (
+            self._rng.randint(0, len(job.steps)) if self._failing else len(job.steps)
+        )
         try:
-            results = [self._perform_step(step) for step in job.steps[:steps_done]]
+            results = [
+                self._perform_operation(operation)
+                for operation in job.steps[:completed_operation_count]
+            ]
         except StepFailed as failure:
             reason = str(failure)
         else:
@@ -348,8 +355,8 @@ class DiskQueue:
         self._queue.clear()
         return world.DiskJobFailed(job.job, reason)
 
-    def _perform_step(self, step: disk_ops.Step) -> bytes | None:
+    def _perform_operation(self, operation: disk_ops.DiskOperation) -> bytes | None:
         """Perform one disk operation; a read fails while `cannot_read` is set."""
-        if self.cannot_read and isinstance(step, disk_ops.ReadAt):
-            raise StepFailed(f"input/output error while reading {step.file}")
-        return self._directory.perform(step)
+        if self.cannot_read and isinstance(operation, disk_ops.ReadAt):
+            raise StepFailed(f"input/output error while reading {operation.file}")
+        return self._directory.perform(operation)

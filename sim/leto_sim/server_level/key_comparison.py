@@ -95,7 +95,7 @@ def format_snapshot_diff(ours: bytes, theirs: bytes, reference: object = None) -
     try:
         our_machine = restore_machine(ours)
         their_machine = (
-            reference.machine
+            reference.state_machine
             if isinstance(reference, ReferenceKeyValueMachine)
             else restore_machine(theirs)
         )
@@ -132,7 +132,10 @@ def describe_key_changes(key: bytes, db_index: int, entries: Iterable[Entry]) ->
         if isinstance(entry.payload, Command):
             reference.begin_entry(entry.id.index)
             reference.apply(entry.payload.data)
-            previous_dump, current_dump = current_dump, _dump_key(reference.machine, db_index, key)
+            previous_dump, current_dump = (
+                current_dump,
+                _dump_key(reference.state_machine, db_index, key),
+            )
             for request in (
                 client_requests_in(entry.payload.data) if current_dump != previous_dump else ()
             ):

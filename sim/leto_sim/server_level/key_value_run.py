@@ -74,21 +74,25 @@ class KeyValueRun(ServerLevelRun):
     def _start_clients(self) -> None:
         """Start the workload's random (c), session (s) and replica (r) clients, and applications.
 
-        The scenario's `manners` is the clients' behaviour. A nonzero `older_level` means that one
-        node simulates an old release.
+        A nonzero `older_level` means that one node simulates an old release.
         """
         scenario, workload, history = self._scenario, self._scenario.workload, self.key_history
         self.server_operator.on_forced = history.on_forced_recovery
         addresses = self.cluster.addresses
         disconnecting_behaviour = attrs.evolve(
-            scenario.manners, abandon_chance=_COUNTER_ABANDON_PROBABILITY
+            scenario.client_behaviour, abandon_chance=_COUNTER_ABANDON_PROBABILITY
         )
         client_types: tuple[
             tuple[str, int, type[RandomKeyClient | SessionCounterClient], ClientBehaviour], ...
         ] = (
-            ("c", workload.clients, RandomKeyClient, scenario.manners),
+            ("c", workload.clients, RandomKeyClient, scenario.client_behaviour),
             ("s", workload.counters, SessionCounterClient, disconnecting_behaviour),
-            ("r", workload.replica_readers, ReplicaReader, replica_behaviour(scenario.manners)),
+            (
+                "r",
+                workload.replica_readers,
+                ReplicaReader,
+                replica_behaviour(scenario.client_behaviour),
+            ),
         )
         for prefix, count, source_type, behaviour in client_types:
             for index in range(count):
@@ -428,11 +432,7 @@ class KeyValueRun(ServerLevelRun):
     # --- Final checks ---
 
     def _run_final_checks(self) -> None:
-        """Check the healed cluster: agreement, final reads, applications, and idle state.
-
-        `weather` is the network conditions. With `is_alone`, command fuzzers were the only clients.
-        With `joins_all`, every server's -join setting lists all nodes.
-        """
+        """Check the healed cluster: agreement, final reads, applications, and idle state."""
         self._kill_clients()  # they have received all their replies
         self._await_agreement()
         self._check_removed_nodes_stop()
@@ -441,9 +441,8 @@ class KeyValueRun(ServerLevelRun):
         limits, config = self._scenario.limits, self._scenario.config
         has_normal_limits = limits.batch_commands_max > 1 and limits.batch_bytes_max >= MIB
         has_normal_limits &= limits.snapshot_piece_bytes >= KIB
-        round_trips_us = (
-            100 * self._scenario.weather.delay_tail_us
-        )  # entries may be sent one by one
+        # Allow for many round trips, since entries may be sent one by one.
+        round_trips_us = 100 * self._scenario.network_conditions.delay_tail_us
         for incarnation in filter(
             None, [machine.incarnation for machine in self.cluster.machines if has_normal_limits]
         ):
@@ -454,14 +453,14 @@ class KeyValueRun(ServerLevelRun):
             self._applications.run_final_checks(self)
             self._kill_clients()
             # Otherwise a fuzzer's SCRIPT FLUSH may be pending.
-            if not self._scenario.workload.is_alone:
-                self._check_after_ten_years()
+            if not self._scenario.workload.has_only_fuzzers:
+                self._advance_clocks_and_check_expiry()
         self._check_when_idle()
-        if self._scenario.joins_all:  # wiped machines must not form a new cluster
+        if self._scenario.join_lists_all_nodes:  # wiped machines must not form a new cluster
             self.server_operator.lose_quorum(self.cluster.machines)
             self._run_for(_RECONNECT_US)
 
-    def _check_after_ten_years(self) -> None:
+    def _advance_clocks_and_check_expiry(self) -> None:
         """Advance the clocks ten years; check that expired data is gone and scripts remain."""
         self.execute((b"EVAL", b"return 1", b"0"))
         digest = self.execute((b"SCRIPT", b"LOAD", b"return 1"))

@@ -37,12 +37,11 @@ def _default_system(scenario: ServerScenario) -> SystemUnderTest:
 
 
 def _new_run(scenario: ServerScenario, system: SystemUnderTest, *, traced: bool) -> Run:
-    """Create the type of run that suits the replicated state machine and the scenario.
-
-    The scenario's `divisions` are its planned shard splits.
-    """
+    """Create the type of run that suits the replicated state machine and the scenario."""
     if system.machine is keys_and_values:  # only the key-value store can be split
-        return (SplitRun if scenario.divisions else KeyValueRun)(scenario, system, traced=traced)
+        return (SplitRun if scenario.planned_splits else KeyValueRun)(
+            scenario, system, traced=traced
+        )
     run_type = ObjectRun if system.machine is replicated_object else MachineRun
     return run_type(scenario, system, traced=traced)
 

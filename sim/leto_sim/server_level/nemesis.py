@@ -135,7 +135,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
             return None
         return receivers[0] if victim == f.RECEIVER else super().resolve_victim(f.LEADER)
 
-    def _try_admit_clock_fault(self, rate: int) -> bool:
+    def _reserve_clock_fault_if_safe(self, rate: int) -> bool:
         """Return whether a clock may run at `rate`; lease reads tolerate only a small drift."""
         reads_by_lease = self.cluster.scenario.reads is ReadMode.LEASE
         return not reads_by_lease or abs(rate - TRUE_RATE) <= _TOLERATED_DRIFT_PPM
@@ -173,7 +173,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         if self.process(name):
             (self.cluster.cut_power if with_power else self.cluster.kill)(self.machine(name))
 
-    def run_clock(self, name: str, rate: int) -> None:
+    def set_clock_rate(self, name: str, rate: int) -> None:
         """Set the speed of the node's monotonic clock; a `rate` of `TRUE_RATE` is true time."""
         machine = self.machine(name)
         machine.clock.set_drift(rate - TRUE_RATE, self.now_us)
@@ -223,7 +223,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         machine.failing_startup_count = 0
         if machine.disk_queue:
             machine.disk_queue.cannot_read, machine.disk_queue.on_rename_or_delete = False, None
-        self.run_clock(name, TRUE_RATE)
+        self.set_clock_rate(name, TRUE_RATE)
         self.slow_down(name, 0)
         self.resume(name)
         self.fill_disk(name, is_full=False)

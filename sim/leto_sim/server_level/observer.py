@@ -33,7 +33,7 @@ from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DURABLE_IS_RECOVERED, DurableLog, read_record
 from leto_sim.server_level.trace import EventRecorder
-from leto_sim.server_level.user_machine import UserMachine
+from leto_sim.server_level.user_machine import UserStateMachine
 from leto_sim.world.durable_log import DurableState, ImpossibleWrite, LogImage
 from leto_sim.world.time import Scheduler
 
@@ -96,7 +96,7 @@ class ServerIncarnation:
         self,
         cluster: ObservedCluster[MachineT],
         machine: MachineT,
-        user_machine: UserMachine | None = None,
+        user_state_machine: UserStateMachine | None = None,
     ) -> None:
         """Create the observer for a server that is about to start on `machine`.
 
@@ -107,12 +107,14 @@ class ServerIncarnation:
         self.name = machine.name
         cluster.journal.restored_at_event.pop(self.name, None)
         self.memory_log = LogImage()
-        self.user_machine = user_machine  # None unless a user's state machine is replicated
+        self.user_state_machine = (
+            user_state_machine  # None unless a user's state machine is replicated
+        )
         self.reply_comparer = ReplyComparer()  # used without a user's state machine
         self.chunks_received = 0  # of the snapshot that is being received
         self.node_id = _UNKNOWN_NODE_ID  # until it is read from the disk
         self._cluster: ObservedCluster[Any] = cluster
-        self._machine: ObservedMachine = machine
+        self._host_machine: ObservedMachine = machine
         self._now: Micros = 0
         self._disk = machine.disk
         self._checkers = checkers
@@ -160,14 +162,14 @@ class ServerIncarnation:
         Adding to `work_us` keeps the process busy for that long after this turn.
         """
         self._unchecked_entries.extend(entries)
-        if self._machine.process is not None:
-            entry_us = self._cluster.scenario.entry_us + self._machine.entry_us
-            self._machine.process.work_us += len(entries) * entry_us
+        if self._host_machine.process is not None:
+            entry_us = self._cluster.scenario.entry_us + self._host_machine.entry_us
+            self._host_machine.process.work_us += len(entries) * entry_us
 
     def on_fact(self, process: Process, fact: world.Fact) -> None:
         """Observe a fact before the server handles it, and check newly durable writes."""
         self._cluster.event_recorder.on_fact(process, fact)
-        self._now = self._machine.clock.now(self._cluster.scheduler.now)
+        self._now = self._host_machine.clock.now(self._cluster.scheduler.now)
         if type(fact) is world.ClockTicked:
             return
         self.connection_checker.on_fact(fact, self._now)
@@ -185,7 +187,7 @@ class ServerIncarnation:
 
         That requires a scenario with repairs, and a disk on which files were damaged or deleted.
         """
-        machine = self._machine
+        machine = self._host_machine
         return self._cluster.scenario.repairs and bool(machine.damages or machine.deletions)
 
     def _check_durable_writes(self) -> None:
@@ -254,13 +256,13 @@ class ServerIncarnation:
             if self._unchecked_entries:
                 self._check_applied()
             is_restored = self.status.last_applied > max(self._applied_until, self._restored_until)
-            if is_restored and self.user_machine is None:
+            if is_restored and self.user_state_machine is None:
                 self._restored_until = self.status.last_applied
                 self._cluster.journal.on_restored(self.name)
                 self.connection_checker.on_restored()
         self.connection_checker.after_turn(self._now)
-        if self._machine.damages and self.has_started:
-            check_damage_detected(self._machine, self.status)
+        if self._host_machine.damages and self.has_started:
+            check_damage_detected(self._host_machine, self.status)
         self._cluster.event_recorder.after_turn(process)
 
     def on_stop(self, process: Process, stop: world.Stop) -> None:
@@ -268,7 +270,7 @@ class ServerIncarnation:
         if self.has_started and stop.exit_code == 0:  # its last turn may have committed entries
             self._checkers.check_state_change(self)
         self._cluster.event_recorder.on_stop(process, stop)
-        self._cluster.on_server_stopped(self._machine, stop)
+        self._cluster.on_server_stopped(self._host_machine, stop)
 
     def on_ended(self) -> None:
         """Tell the checkers that the node's process has ended, if its Raft node had started."""
@@ -295,7 +297,7 @@ class ServerIncarnation:
         log. The checkers keep the old id's durable state, since to Raft that node has only crashed.
         Deleted files no longer count as missing.
         """
-        machine = self._machine
+        machine = self._host_machine
         if running_id != self._disk.node_id:
             machine.lost_id = self._replaced_node_id = self._disk.node_id
             machine.disk = self._disk = DurableLog(self.name, machine.directory)
@@ -373,8 +375,8 @@ class ServerIncarnation:
         state_machine = self.server.status.machine
         unix_ms = state_machine.stamp_ms + state_machine.correction_ms
         self._cluster.latest_unix_ms = max(self._cluster.latest_unix_ms, unix_ms)
-        if self.user_machine is not None:
-            self.user_machine.compare(self, entries, self._checkers.determinism)
+        if self.user_state_machine is not None:
+            self.user_state_machine.compare(self, entries, self._checkers.determinism)
         else:
             self.reply_comparer.compare(self, entries, self._checkers.determinism)
             if not self._cluster.reply_checker.has_forced_recovery:

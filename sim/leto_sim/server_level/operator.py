@@ -99,9 +99,9 @@ class ServerOperator(Operator[ServerMachine]):
         return None if leader is None or not self.is_idle else leader.status.configuration
 
     def machine_state(self, machine: ServerMachine) -> MachineState:
-        """Return a machine's current state, in the form that both simulation levels share."""
+        """Return a host machine's current state, in the form that both simulation levels share."""
         process, incarnation = machine.process, machine.incarnation
-        user_machine = None if incarnation is None else incarnation.user_machine
+        user_state_machine = None if incarnation is None else incarnation.user_state_machine
         return MachineState(
             name=machine.name,
             node_id=machine.node_id,
@@ -111,7 +111,7 @@ class ServerOperator(Operator[ServerMachine]):
             is_paused=process is not None and process.processor.is_paused,
             is_damaged=machine.is_damaged,
             incarnation_count=machine.incarnation_count,
-            machine=None if user_machine is None else user_machine.machine,
+            state_machine=None if user_state_machine is None else user_state_machine.wrapped,
         )
 
     def machine_states(self) -> Sequence[MachineState]:
@@ -255,9 +255,9 @@ class ServerOperator(Operator[ServerMachine]):
         else:
             self._cluster.retire(machine)
 
-    def _replace_disk(self, machine: ServerMachine, *, at_once: bool) -> None:
+    def _replace_disk(self, machine: ServerMachine, *, in_one_change: bool) -> None:
         """Wipe and restart a machine. Its old member is removed after its join is rejected."""
-        del at_once  # servers can only remove and add in separate steps
+        del in_one_change  # servers can only remove and add in separate steps
         self._removal = _PendingRemoval(machine)
         machine.awaits_old_member_removal = True
         if self._rng.random() < _NEW_ADDRESS_SHARE:
@@ -324,7 +324,7 @@ class ServerOperator(Operator[ServerMachine]):
         if is_leaving and machine.awaits_old_member_removal and "LEAVE" in stop.message:
             self._request_leave(machine, self._start_replacement)
         elif (
-            self._cluster.scenario.joins_all
+            self._cluster.scenario.join_lists_all_nodes
             and machine.lost_id
             and _NAME_TAKEN_MESSAGE in stop.message
         ):
@@ -402,7 +402,9 @@ class ServerOperator(Operator[ServerMachine]):
         """
         super()._destroy_nodes(machines)
         cluster = self._cluster
-        for machine in cluster.machines if machines and cluster.scenario.joins_all else ():
+        for machine in (
+            cluster.machines if machines and cluster.scenario.join_lists_all_nodes else ()
+        ):
             if not machine.is_gone:
                 cluster.kill(machine)
                 down_us = int(self._rng.random() * _DOWNTIME_MAX_US)

@@ -147,9 +147,9 @@ class Process:
             if not self.has_ended:
                 self._network.thaw(self.sockets)
 
-    def slow_down(self, event_us: Micros) -> None:
-        """Make the process take `event_us` of simulated time for each event."""
-        self.processor.slow_down(event_us)
+    def slow_down(self, time_per_event_us: Micros) -> None:
+        """Make the process take `time_per_event_us` of simulated time for each event."""
+        self.processor.slow_down(time_per_event_us)
 
     def on_clock_changed(self) -> None:
         """Reschedule the timer, because the clock has changed its rate."""

@@ -92,7 +92,7 @@ class ProgramClient(Client[ServerMachine, str]):
 
     def _send(self, node: ServerMachine, requests: Sequence[OpenRequest]) -> None:
         """Submit each request to the node's embedded server as a read or a proposal."""
-        process, incarnation = node.running
+        process, incarnation = node.process_and_incarnation
         program, reply_checker = incarnation.server.program, self._pool.cluster.reply_checker
         for request in requests:
             request_id = request.attempt_id = self._pool.begin_request(process)
@@ -119,7 +119,10 @@ class ProgramClient(Client[ServerMachine, str]):
 
         Results from a node that deliberately computes wrong ones count as unknown.
         """
-        if incarnation.user_machine is not None and incarnation.user_machine.returns_wrong_results:
+        if (
+            incarnation.user_state_machine is not None
+            and incarnation.user_state_machine.returns_wrong_results
+        ):
             result = Unknown("the program around this node is another one")
         self._pool.cluster.reply_checker.on_outcome(command, outcome_of_result(result))
         on_result(result)
@@ -139,16 +142,16 @@ class ProgramClient(Client[ServerMachine, str]):
         self._pool.end_request(request_id)
         if request.is_settled or request.attempt_id != request_id:
             return  # the client has already timed out or retried
-        now, user_machine = (
+        now, user_state_machine = (
             self._scheduler.now,
-            machine.incarnation and machine.incarnation.user_machine,
+            machine.incarnation and machine.incarnation.user_state_machine,
         )
         match result:
             case bytes():
                 self._leader = machine.client_address
                 self._settle(request, now, result)
-            case Readable() if user_machine and isinstance(request.request, Query):
-                self._settle(request, now, request.request.answer(user_machine.machine))
+            case Readable() if user_state_machine and isinstance(request.request, Query):
+                self._settle(request, now, request.request.answer(user_state_machine.wrapped))
             case Unknown() if not request.is_read:
                 self._give_up(request)
             case _:

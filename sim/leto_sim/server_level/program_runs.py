@@ -41,10 +41,9 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     def _start_clients(self) -> None:
         """Start the programs, with a client profile derived from the scenario's Redis workload.
 
-        The scenario's `manners` is the behaviour of its Redis clients, and `patience_us` their
-        reply timeout.
+        `patience_us` is the reply timeout of the scenario's Redis clients.
         """
-        workload, behaviour = self._scenario.workload, self._scenario.manners
+        workload, behaviour = self._scenario.workload, self._scenario.client_behaviour
         profile = ClientProfile(
             clients=workload.clients,
             keys=workload.keys,
@@ -84,8 +83,8 @@ class MachineRun(WorkloadRun, ServerLevelRun):
             self.nemesis.resolve_victim(LEADER) or rng.choice(self.node_names)
         )
         incarnation, machine.may_stop = machine.incarnation, True
-        if incarnation is not None and incarnation.user_machine is not None:
-            incarnation.user_machine.returns_wrong_results = True
+        if incarnation is not None and incarnation.user_state_machine is not None:
+            incarnation.user_state_machine.returns_wrong_results = True
             self.run_until(
                 lambda: machine.incarnation is not incarnation,
                 f"{machine.name}, whose results differ, does not stop",
@@ -109,7 +108,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
     def propose(self, name: str, command: bytes, on_result: Callable[[Answer], None]) -> None:
         """Propose a command at the named node, and pass its result or failure to `on_result`."""
         client_pool, reply_checker = self.client_pool, self.cluster.reply_checker
-        process, incarnation = self.nemesis.machine(name).running
+        process, incarnation = self.nemesis.machine(name).process_and_incarnation
         request_id = client_pool.begin_request(process)
         data = self.system.workload.encode(Propose(command), request_id)
         reply_checker.on_request(data)
@@ -126,14 +125,17 @@ class MachineRun(WorkloadRun, ServerLevelRun):
 
     def read(self, name: str, on_result: Callable[[StateMachine | NotApplied], None]) -> None:
         """Read at the named node; pass its state machine, or the failure, to `on_result`."""
-        client_pool, (process, incarnation) = self.client_pool, self.nemesis.machine(name).running
+        client_pool, (process, incarnation) = (
+            self.client_pool,
+            self.nemesis.machine(name).process_and_incarnation,
+        )
         request_id = client_pool.begin_request(process)
 
         def on_done(result: Readable | NotDone) -> None:
             """Pass the node's state machine to `on_result` if the read barrier has passed."""
             client_pool.end_request(request_id)
-            if isinstance(result, Readable) and incarnation.user_machine is not None:
-                on_result(incarnation.user_machine.machine)
+            if isinstance(result, Readable) and incarnation.user_state_machine is not None:
+                on_result(incarnation.user_state_machine.wrapped)
             else:
                 on_result(NotApplied(f"{name} cannot tell: {result}", None))
 

@@ -146,15 +146,35 @@ class ServerScenario(AnyScenario):
     plan: tuple[PlannedServerFault, ...] = ()
 
     @property
+    def network_conditions(self) -> StreamConditions:
+        """The behaviour of the network; stored as `weather`."""
+        return self.weather
+
+    @property
+    def client_behaviour(self) -> ClientBehaviour:
+        """The behaviour of the Redis clients; stored as `manners`."""
+        return self.manners
+
+    @property
+    def join_lists_all_nodes(self) -> bool:
+        """True if every server's -join setting lists all nodes; stored as `joins_all`."""
+        return self.joins_all
+
+    @property
+    def planned_splits(self) -> tuple[PlannedSplit, ...]:
+        """The shard splits to perform, in order; stored as `divisions`."""
+        return self.divisions
+
+    @property
     def has_accurate_time(self) -> bool:
         """True if the cluster's replicated clock is always accurate.
 
         That needs a majority of accurate wall clocks and no clock faults. The node that bootstraps
-        the cluster sets the initial time, so it must be accurate too: the first node, or with
-        `joins_all` any node.
+        the cluster sets the initial time, so it must be accurate too: the first node, or any node
+        if -join lists them all.
         """
         wrong_clock_count = sum(clock.unix_offset_ms != 0 for clock in self.clocks)
-        if wrong_clock_count and (self.joins_all or self.clocks[0].unix_offset_ms):
+        if wrong_clock_count and (self.join_lists_all_nodes or self.clocks[0].unix_offset_ms):
             return False
         has_clock_faults = any(isinstance(item.fault, _CLOCK_FAULTS) for item in self.plan)
         return 2 * wrong_clock_count < self.nodes and not has_clock_faults
@@ -286,7 +306,7 @@ def draw_server_scenario(
         last_clock = scenario.clocks[-1]  # any node that may bootstrap sets the log's initial time
         clocks = (
             *accurate_clocks,
-            HostClock(zero=last_clock.zero) if scenario.joins_all else last_clock,
+            HostClock(zero=last_clock.zero) if scenario.join_lists_all_nodes else last_clock,
         )
         without_clock_faults = [
             item for item in scenario.plan if not isinstance(item.fault, _CLOCK_FAULTS)

@@ -158,12 +158,12 @@ class ReferenceKeyValueMachine:
     """The reference model: a key-value machine that applies the committed log directly."""
 
     def __init__(self, scripts: Mapping[bytes, Request]) -> None:
-        self.machine = KeyValueMachine()
+        self.state_machine = KeyValueMachine()
         self._scripts = scripts  # by the token that their replies contain
 
     def begin_entry(self, index: Index) -> None:
         """Tell the store the index of the log entry whose requests follow."""
-        self.machine.begin_entry(index)
+        self.state_machine.begin_entry(index)
 
     def apply(self, command: bytes) -> bytes:
         """Expire keys up to the entry's timestamp, then apply each request in the entry.
@@ -172,13 +172,13 @@ class ReferenceKeyValueMachine:
         """
         timestamp_ms = timestamp_of(command)
         previous_bytes = -1
-        while previous_bytes != self.machine.memory_bytes:  # until all expired keys are swept
-            previous_bytes = self.machine.memory_bytes
-            run_to_end(self.machine.advance_time(timestamp_ms))
+        while previous_bytes != self.state_machine.memory_bytes:  # until all expired keys are swept
+            previous_bytes = self.state_machine.memory_bytes
+            run_to_end(self.state_machine.advance_time(timestamp_ms))
         for request in requests_in(command):
             if request[2:3] == (OUTCOME,):
                 self._verify_script_effects(request, timestamp_ms)
-            self.machine.apply(request, timestamp_ms)
+            self.state_machine.apply(request, timestamp_ms)
         return b""
 
     def _verify_script_effects(self, logged_effects: Request, timestamp_ms: int) -> None:
@@ -197,7 +197,7 @@ class ReferenceKeyValueMachine:
         if not script or b"OOM" in reply or b"MISCONF" in reply:
             return
         [recomputed_effects] = run_steps(
-            ScriptEffects(self.machine, timestamp_ms, MIB).rewrite_requests([script])
+            ScriptEffects(self.state_machine, timestamp_ms, MIB).rewrite_requests([script])
         )
         if recomputed_effects != logged_effects:
             both_effects = " and ".join(
@@ -209,7 +209,7 @@ class ReferenceKeyValueMachine:
 
     def snapshot(self) -> bytes:
         """Return the store's complete snapshot as one byte string."""
-        return b"".join(self.machine.snapshot())
+        return b"".join(self.state_machine.snapshot())
 
 
 @lru_cache(maxsize=64)

@@ -18,7 +18,7 @@ from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.server_log import requests_in
 
 
-class UserMachine(StateMachine):
+class UserStateMachine(StateMachine):
     """The user's state machine in one server incarnation, with its results recorded.
 
     Each command starts with the workload's header, which is removed before it is applied.
@@ -26,7 +26,7 @@ class UserMachine(StateMachine):
 
     def __init__(self, name: str, system: SystemUnderTest, journal: Journal) -> None:
         """Create the user's state machine for the node `name`."""
-        self.machine = system.new_machine()
+        self.wrapped = system.new_machine()
         self.returns_wrong_results = False  # set to simulate a node that diverges
         self._name = name
         self._journal = journal
@@ -42,20 +42,20 @@ class UserMachine(StateMachine):
         If `returns_wrong_results` is set, the caller gets a corrupted result.
         """
         result = call_checked(
-            self._name, "apply", self.machine.apply, command[self._command_offset :]
+            self._name, "apply", self.wrapped.apply, command[self._command_offset :]
         )
-        content = content_checked(self._name, self.machine) if self._compares_contents else None
+        content = content_checked(self._name, self.wrapped) if self._compares_contents else None
         self._uncompared.append((result, content))
         return result + b"!" if self.returns_wrong_results else result
 
     def snapshot(self) -> bytes:
         """Return the user's snapshot; a misbehaving `snapshot` method fails the run."""
-        return call_checked(self._name, "snapshot", self.machine.snapshot)
+        return call_checked(self._name, "snapshot", self.wrapped.snapshot)
 
     def restore(self, content: bytes) -> None:
         """Restore the user's state machine from a snapshot, with checks, and record that."""
         self._journal.on_restored(self._name)
-        restore_checked(self._name, self.machine, content, is_compared=self._compares_contents)
+        restore_checked(self._name, self.wrapped, content, is_compared=self._compares_contents)
 
     def compare(
         self, node: ObservedNode, entries: Iterable[Entry], determinism: DeterminismChecker
@@ -74,27 +74,27 @@ class UserMachine(StateMachine):
                 )
 
 
-class ReferenceUserMachine:
+class ReferenceUserStateMachine:
     """The reference model: a user's state machine that applies the committed log directly."""
 
     def __init__(self, system: SystemUnderTest) -> None:
-        self._machine = system.new_machine()
+        self._state_machine = system.new_machine()
         self._command_offset = system.workload.header_bytes
-        self.state_digest = getattr(self._machine, "state_digest", None)
+        self.state_digest = getattr(self._state_machine, "state_digest", None)
 
     def apply(self, command: bytes) -> bytes:
         """Apply each of the user's commands in a log entry's data."""
         for user_command in commands_in(command):
-            self._machine.apply(user_command[self._command_offset :])
+            self._state_machine.apply(user_command[self._command_offset :])
         return b""
 
     def snapshot(self) -> bytes:
         """Return the user's snapshot, with the format prefix that a server adds to it."""
-        return SNAPSHOT_FORMAT + self._machine.snapshot()
+        return SNAPSHOT_FORMAT + self._state_machine.snapshot()
 
     def restore(self, content: bytes) -> None:
         """Restore the user's state machine from a server's snapshot, without its format prefix."""
-        self._machine.restore(content.removeprefix(SNAPSHOT_FORMAT))
+        self._state_machine.restore(content.removeprefix(SNAPSHOT_FORMAT))
 
 
 def commands_in(data: bytes) -> Sequence[bytes]:

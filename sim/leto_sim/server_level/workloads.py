@@ -68,6 +68,11 @@ class Workload:
     recorded: int = 0  # clients that replay transcripts of redis-server
     tallies: int = 16  # counter keys; several, since a long history of one key is slow to check
 
+    @property
+    def has_only_fuzzers(self) -> bool:
+        """True if command fuzzers are the only clients that use data; stored as `is_alone`."""
+        return self.is_alone
+
 
 def expiring_keys(workload: Workload) -> Sequence[bytes]:
     """Return the keys that are written with a TTL."""

@@ -116,7 +116,7 @@ class Processor(Generic[EventT]):
         self.waiting: deque[EventT] = deque()  # deferred events, oldest first
         self._scheduler = scheduler
         self._handle = handle
-        self._event_us: Micros = 0  # the time per event; 0 at normal speed
+        self._time_per_event_us: Micros = 0  # the time per event; 0 at normal speed
         self._occupied_until: Micros = 0  # when the work given to `occupy_for` ends
         self._is_slow_event_scheduled = False  # a call of `_handle_slow_event` is scheduled
         self._has_ended = False
@@ -133,9 +133,9 @@ class Processor(Generic[EventT]):
         self.is_paused = False
         self._handle_waiting_events()
 
-    def slow_down(self, event_us: Micros) -> None:
-        """Make each event take `event_us` from now on; 0 restores the normal speed."""
-        self._event_us = event_us
+    def slow_down(self, time_per_event_us: Micros) -> None:
+        """Make each event take `time_per_event_us` from now on; 0 restores the normal speed."""
+        self._time_per_event_us = time_per_event_us
         if not self.is_paused:
             self._handle_waiting_events()
 
@@ -160,7 +160,7 @@ class Processor(Generic[EventT]):
 
     def _handle_waiting_events(self) -> None:
         """Handle the waiting events: immediately at normal speed, or one by one if slow."""
-        self.is_deferring = self._event_us > 0 or self.is_occupied
+        self.is_deferring = self._time_per_event_us > 0 or self.is_occupied
         while self.waiting and not (self.is_deferring or self._has_ended):
             self._handle(self.waiting.popleft())
         self._schedule_slow_event()
@@ -169,17 +169,17 @@ class Processor(Generic[EventT]):
         """Schedule the next waiting event of a slow process, unless one is already scheduled."""
         if (
             self.waiting
-            and self._event_us
+            and self._time_per_event_us
             and not (self._is_slow_event_scheduled or self.is_paused or self._has_ended)
         ):
             self._is_slow_event_scheduled = True
-            self._scheduler.after(self._event_us, self._handle_slow_event)
+            self._scheduler.after(self._time_per_event_us, self._handle_slow_event)
 
     def _handle_slow_event(self) -> None:
         """Handle one waiting event if the process can still run, and schedule the next."""
         self._is_slow_event_scheduled = False
         is_free = not (self.is_paused or self.is_occupied or self._has_ended)
-        if self.waiting and self._event_us and is_free:
+        if self.waiting and self._time_per_event_us and is_free:
             self._handle(self.waiting.popleft())
         self._schedule_slow_event()
 

@@ -36,7 +36,7 @@ def log_of(segment_bytes=1 << 20):
 
 
 def perform(log, write):
-    steps = log.steps_for(write)
+    steps = log.operations_for(write)
     log.synced(log.end)
     return steps
 
@@ -122,7 +122,7 @@ def test_what_may_be_torn_of_a_received_part_is_cut_off_before_the_node_starts()
     assert (Truncate(file, 40), SyncFile(file)) == opened.steps[2:4]
     assert part == opened.restored.part
     other = SnapshotChunk(last_included=EntryId(1, 12), offset=0, data=b"x")
-    assert Delete(file) == opened.log.steps_for(Write(seq=1, chunk=other))[0]
+    assert Delete(file) == opened.log.operations_for(Write(seq=1, chunk=other))[0]
 
 
 def test_full_segment_is_synced_before_the_next_one_is_written():
@@ -130,7 +130,7 @@ def test_full_segment_is_synced_before_the_next_one_is_written():
     end = log.end
     write = Write(seq=1, hard_state=HardState(1), entries=(entry(1),))
 
-    sync_old, step, *syncs = log.steps_for(write)
+    sync_old, step, *syncs = log.operations_for(write)
 
     head, frame = frames_in(step)
     assert SyncFile(ONE) == sync_old
@@ -145,7 +145,7 @@ def test_head_repeats_what_was_said_before(truncates):
     mark = SnapshotMark(
         last_included=EntryId(1, 9), before_log=EntryId(1, 9), configuration=EMPTY_CONFIGURATION
     )
-    log.steps_for_cluster(CLUSTER)
+    log.operations_for_cluster(CLUSTER)
     perform(log, Write(seq=1, hard_state=HardState(1), entries=(entry(1), entry(2))))
     if truncates:
         perform(log, Write(seq=2, truncate_from=1, snapshot=mark))
@@ -165,13 +165,13 @@ def test_head_repeats_what_was_said_before(truncates):
 def test_snapshot_is_finished_before_its_frame_is_written():
     log = log_of()
     last = EntryId(1, 3)
-    log.steps_for(Write(seq=1, chunk=SnapshotChunk(last_included=last, offset=0, data=b"a")))
+    log.operations_for(Write(seq=1, chunk=SnapshotChunk(last_included=last, offset=0, data=b"a")))
     mark = SnapshotMark(
         last_included=last, before_log=last, configuration=EMPTY_CONFIGURATION, size_bytes=2
     )
     chunk = SnapshotChunk(last_included=last, offset=1, data=b"b")
 
-    steps = log.steps_for(Write(seq=2, chunk=chunk, truncate_from=1, snapshot=mark))
+    steps = log.operations_for(Write(seq=2, chunk=chunk, truncate_from=1, snapshot=mark))
 
     partial = "snapshot-3-1.received.partial"
     assert steps[:-2] == (
@@ -189,7 +189,7 @@ def test_snapshot_is_finished_before_its_frame_is_written():
 def test_compaction_deletes_segments_whose_entries_are_needed_no_more():
     log = full_segments()
 
-    steps = log.steps_for_compaction(Compact(EntryId(1, 2), EntryId(1, 2)), has_space=False)
+    steps = log.operations_for_compaction(Compact(EntryId(1, 2), EntryId(1, 2)), has_space=False)
 
     assert steps == (Delete(ONE), Delete(TWO), SyncDirectory())
 
@@ -197,7 +197,7 @@ def test_compaction_deletes_segments_whose_entries_are_needed_no_more():
 def test_compaction_spares_segments_that_hold_later_entries():
     log = full_segments()
 
-    steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)), has_space=False)
+    steps = log.operations_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)), has_space=False)
 
     assert steps == (Delete(ONE), SyncDirectory())
 
@@ -205,7 +205,7 @@ def test_compaction_spares_segments_that_hold_later_entries():
 def test_a_full_segment_becomes_the_next_one_when_its_old_name_is_gone_for_good():
     log = full_segments()
 
-    steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)))
+    steps = log.operations_for_compaction(Compact(EntryId(1, 1), EntryId(1, 2)))
 
     # After a power failure between any two steps, the next segment must contain no old frame.
     blank = WriteAt(SPARE_NAME, 0, END_MARKER), SyncFile(SPARE_NAME)
@@ -217,23 +217,23 @@ def test_the_file_is_filled_with_zeros_before_the_log_comes_there():
     log = log_of()
     file_bytes = log.end.offset + len(END_MARKER)
 
-    steps = log.steps_to_preallocate(1000, is_idle=False)
+    steps = log.operations_to_preallocate(1000, is_idle=False)
 
     assert steps == (WriteAt(ONE, file_bytes, bytes(1000)), SyncFile(ONE))
-    assert () == log.steps_to_preallocate(1000, is_idle=True)
+    assert () == log.operations_to_preallocate(1000, is_idle=True)
     while log.end.offset < file_bytes + 500:
         perform(log, Write(seq=1, hard_state=HardState(1)))
-    assert () == log.steps_to_preallocate(1000, is_idle=False)
-    assert WriteAt(ONE, file_bytes + 1000, bytes(1000)) in log.steps_to_preallocate(
+    assert () == log.operations_to_preallocate(1000, is_idle=False)
+    assert WriteAt(ONE, file_bytes + 1000, bytes(1000)) in log.operations_to_preallocate(
         1000, is_idle=True
     )
 
 
 def test_compaction_spares_whatever_no_durable_segment_follows():
     log = log_of(segment_bytes=1)
-    log.steps_for(Write(seq=1, entries=(entry(1),)))
+    log.operations_for(Write(seq=1, entries=(entry(1),)))
 
-    steps = log.steps_for_compaction(Compact(EntryId(1, 9), EntryId(1, 9)))
+    steps = log.operations_for_compaction(Compact(EntryId(1, 9), EntryId(1, 9)))
 
     assert steps == ()
 
@@ -242,9 +242,11 @@ def test_on_a_full_disk_a_snapshot_gives_the_room_of_the_whole_log_back():
     log = log_of()
     perform(log, Write(seq=1, entries=(Entry(EntryId(1, 1), Command(bytes(1 << 20))),)))
 
-    assert () == log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 1)))
-    assert () == log.steps_for_compaction(Compact(EntryId(1, 0), EntryId(1, 1)), has_space=False)
-    steps = log.steps_for_compaction(Compact(EntryId(1, 1), EntryId(1, 1)), has_space=False)
+    assert () == log.operations_for_compaction(Compact(EntryId(1, 1), EntryId(1, 1)))
+    assert () == log.operations_for_compaction(
+        Compact(EntryId(1, 0), EntryId(1, 1)), has_space=False
+    )
+    steps = log.operations_for_compaction(Compact(EntryId(1, 1), EntryId(1, 1)), has_space=False)
 
     # The old segment goes when the new one's head is durable.
     assert steps.index(SyncFile(TWO)) < steps.index(Delete(ONE))

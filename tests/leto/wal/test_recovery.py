@@ -211,12 +211,12 @@ class Life:
     def stop(self):
         """In good order, unless the machine falls meanwhile."""
         self.finish_jobs()
-        steps = self.log.steps_to_stop()
+        steps = self.log.operations_to_stop()
         self.disk.perform(steps[: self.dice.choice((len(steps), self.dice.randrange(len(steps))))])
 
     def write(self, write):
         memory = self.now.after(write) if write.chunk is None or write.snapshot else None
-        steps = self.log.steps_for(write)
+        steps = self.log.operations_for(write)
         if memory is not None:
             self.memories.append(memory)
         self.jobs.append((steps, self.log.end, memory))
@@ -289,16 +289,16 @@ class Life:
         self.finish_jobs()
         mark = self.now.snapshot
         if mark is not None:
-            steps = self.log.steps_for_compaction(Compact(mark.before_log, mark.last_included))
+            steps = self.log.operations_for_compaction(Compact(mark.before_log, mark.last_included))
             self.jobs.append((steps, self.log.end, None))
 
     def prepare(self):
-        steps = self.log.steps_to_preallocate(self.dice.choice((200, 2000)), is_idle=True)
+        steps = self.log.operations_to_preallocate(self.dice.choice((200, 2000)), is_idle=True)
         if steps:
             self.jobs.append((steps, self.log.end, None))
 
     def join(self):
-        steps = self.log.steps_for_cluster(ClusterId(self.dice.randint(1, 9)))
+        steps = self.log.operations_for_cluster(ClusterId(self.dice.randint(1, 9)))
         self.memories.append(attrs.evolve(self.now, cluster_id=self.log.cluster_id))
         self.jobs.append((steps, self.log.end, self.now))
 
@@ -460,7 +460,7 @@ def synced_log(disk, dice, life_acts, *, stops=False):
         life.live([act])
         memories.append(life.now)
     if stops:
-        disk.perform(life.log.steps_to_stop())
+        disk.perform(life.log.operations_to_stop())
     return memories
 
 
@@ -564,7 +564,7 @@ def started(disk):
 
 def append(disk, log, index, data):
     entry = Entry(EntryId(1, index), Command(data))
-    disk.perform(log.steps_for(Write(seq=1, entries=(entry,))))
+    disk.perform(log.operations_for(Write(seq=1, entries=(entry,))))
 
 
 @pytest.mark.parametrize("done", range(5))
@@ -573,7 +573,7 @@ def test_a_long_entry_counts_when_all_its_pieces_are_written(done):
     log = started(disk)
     append(disk, log, 1, b"short")
     long = Entry(EntryId(1, 2), Command(b"long" * 500_000))
-    steps = log.steps_for(Write(seq=2, entries=(long,)))
+    steps = log.operations_for(Write(seq=2, entries=(long,)))
     assert [WriteAt, WriteAt, WriteAt, SyncFile] == [type(step) for step in steps]
 
     disk.perform(steps[:done])

@@ -46,7 +46,10 @@ def test_received_snapshot_is_kept_apart_from_one_that_is_being_taken():
     files = SnapshotFiles()
     files.take(LAST).append(b"ours")
 
-    kept = (*files.steps_for_chunk(chunk(b"the")), *files.steps_for_chunk(chunk(b"irs", offset=3)))
+    kept = (
+        *files.operations_for_chunk(chunk(b"the")),
+        *files.operations_for_chunk(chunk(b"irs", offset=3)),
+    )
     steps = files.finish(mark(b"theirs"))
 
     assert kept == (
@@ -62,18 +65,18 @@ def test_received_snapshot_is_kept_apart_from_one_that_is_being_taken():
 
 def test_transfer_that_begins_again_clears_its_file():
     files = SnapshotFiles()
-    files.steps_for_chunk(chunk(b"rotten"))
+    files.operations_for_chunk(chunk(b"rotten"))
 
-    steps = files.steps_for_chunk(chunk(b"good"))
+    steps = files.operations_for_chunk(chunk(b"good"))
 
     assert Delete(RECEIVED) == steps[0]
 
 
 def test_transfer_of_another_snapshot_clears_the_one_that_was_given_up():
     files = SnapshotFiles()
-    files.steps_for_chunk(chunk(b"old"))
+    files.operations_for_chunk(chunk(b"old"))
 
-    steps = files.steps_for_chunk(chunk(b"new", last_included=EntryId(2, 9)))
+    steps = files.operations_for_chunk(chunk(b"new", last_included=EntryId(2, 9)))
 
     newer = "snapshot-9-2.received.partial"
     assert (Delete(RECEIVED), Delete(newer)) == steps[:2]
@@ -83,7 +86,7 @@ def test_transfer_goes_on_behind_a_part_that_was_found():
     part = SnapshotPart(last_included=LAST, size_bytes=3, checksum=crc32(b"the"))
     files = SnapshotFiles.after_recovery(None, part)
 
-    kept = files.steps_for_chunk(chunk(b"irs", offset=3))
+    kept = files.operations_for_chunk(chunk(b"irs", offset=3))
     steps = files.finish(mark(b"theirs"))
 
     assert kept == (WriteAt(RECEIVED, 3, b"irs"), SyncFile(RECEIVED))
@@ -124,7 +127,7 @@ def test_compaction_deletes_one_of_our_own_that_a_leaders_has_overtaken():
     newer = EntryId(2, 9)
     files = SnapshotFiles()
     files.take(LAST).append(b"ours")
-    files.steps_for_chunk(chunk(b"theirs", last_included=newer))
+    files.operations_for_chunk(chunk(b"theirs", last_included=newer))
     files.finish(mark(b"theirs", newer))
 
     assert () == files.delete_older_than(EntryId(2, 4))
@@ -136,7 +139,7 @@ def test_compaction_deletes_an_overtaken_one_even_after_the_next_has_begun():
     newer = EntryId(2, 9)
     files = SnapshotFiles()
     files.take(LAST).append(b"ours")
-    files.steps_for_chunk(chunk(b"theirs", last_included=newer))
+    files.operations_for_chunk(chunk(b"theirs", last_included=newer))
     files.finish(mark(b"theirs", newer))
     files.take(EntryId(2, 12)).append(b"ours again")
 

@@ -11,7 +11,7 @@ from leto_sim.checkers.state_machine import DETERMINISM, DeterminismChecker
 from leto_sim.reports.trace import Journal
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.program_clients import ProgramClient, ProgramClientPool
-from leto_sim.server_level.user_machine import UserMachine
+from leto_sim.server_level.user_machine import UserStateMachine
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, Scheduler
 from tests.support.observed import StandingNode
@@ -36,7 +36,7 @@ def entry(index, *commands):
 def test_what_commands_come_to_is_compared_between_nodes():
     determinism, command = DeterminismChecker(), numbered(1, b"buy")
     journal = Journal(Scheduler(), tuple)
-    one, other = (UserMachine(name, PARTS, journal) for name in ("id1", "id2"))
+    one, other = (UserStateMachine(name, PARTS, journal) for name in ("id1", "id2"))
     other.restore(b"5")
     assert [b"seat 1", b"seat 5"] == [own.apply(command) for own in (one, other)]
     one.compare(StandingNode(), [entry(3, command)], determinism)

@@ -332,7 +332,7 @@ class Joiner:
         `steps` are the file operations that store the id, and `end` is the log offset up to which
         they make the log durable.
         """
-        steps = self._log.steps_for_cluster(cluster_id)
+        steps = self._log.operations_for_cluster(cluster_id)
         end = self._log.end
 
         def on_written(_data: tuple[bytes, ...]) -> None:

@@ -26,7 +26,7 @@ from leto.server.log.machine_files import MachineFiles
 from leto.server.log.repair.file_check import FileCheck
 from leto.server.log.repair.state import LAST_REPAIR_FILE, REPLACING_FILE, RepairState
 from leto.server.world import FilesDeleted
-from leto.wal import Corrupt, Delete, Step, SyncDirectory, WriteAheadLog, segment_number
+from leto.wal import Corrupt, Delete, DiskOperation, SyncDirectory, WriteAheadLog, segment_number
 from leto.wal.corruption import REJOIN_REMEDY
 from leto.wal.recovery import is_wal_or_snapshot_file
 
@@ -111,10 +111,12 @@ class Repairer:
             state.is_rewriting = True
             turn.log_error("repair: rewriting this node's files from memory", reason=reason)
             node_id = identity.node_id
-            record = state.begin(turn.unix_ms, reason, identity.cluster_id, node_id, node_id)
-            self._submit(record.steps_to_store(LAST_REPAIR_FILE))
+            record = state.record_new_repair(
+                turn.unix_ms, reason, identity.cluster_id, node_id, node_id
+            )
+            self._submit(record.disk_operations_to_store(LAST_REPAIR_FILE))
         if abandons_segments:
-            self._submit(self._log.steps_to_abandon_segments())
+            self._submit(self._log.operations_to_abandon_segments())
         self._poll_timer.set_in(1)  # in a later turn, when the core knows of the damage
 
     def _continue_rewrite(self) -> None:
@@ -152,11 +154,11 @@ class Repairer:
         self._is_restarting = True
         self._links.close("this node has lost data")
         new_id = NodeId(generate_id(host.rng))
-        record = self._state.begin(
+        record = self._state.record_new_repair(
             host.turn.unix_ms, reason, identity.cluster_id, identity.node_id, new_id
         )
         host.disk_queue.submit(
-            record.steps_to_store(REPLACING_FILE),
+            record.disk_operations_to_store(REPLACING_FILE),
             lambda _: host.stop(EXIT_RESTART, f"this node restarts to repair itself: {reason}"),
         )
 
@@ -203,12 +205,12 @@ class Repairer:
         log = self._log
         is_idle = log.end == self._end_at_last_poll and log.is_synced
         if is_idle and log.end != self._confirmed_end and self._host.disk_space.has_space:
-            self._submit(log.steps_to_confirm_end())
+            self._submit(log.operations_to_confirm_end())
             self._confirmed_end = log.end
         self._end_at_last_poll = log.end
 
-    def _submit(self, steps: tuple[Step, ...]) -> None:
+    def _submit(self, operations: tuple[DiskOperation, ...]) -> None:
         """Submit disk operations, if there are any. All earlier log writes finish before them."""
-        if steps:
+        if operations:
             end = self._log.end
-            self._host.disk_queue.submit(steps, lambda _: self._log.synced(end))
+            self._host.disk_queue.submit(operations, lambda _: self._log.synced(end))

@@ -42,6 +42,7 @@ from leto.server.world import FileFound
 from leto.wal import (
     Corrupt,
     Delete,
+    DiskOperation,
     Opened,
     Owner,
     ReadAt,
@@ -49,7 +50,6 @@ from leto.wal import (
     Rename,
     SegmentHead,
     SegmentReader,
-    Step,
     SyncDirectory,
     create_log,
     segment_name,
@@ -126,10 +126,10 @@ class Startup:
         if (wrong_owner := check_owner(segment_head, settings)) is not None:
             return wrong_owner
         old_id, new_id = segment_head.identity.node_id, NodeId(generate_id(host.rng))
-        record = self._state.begin(
+        record = self._state.record_new_repair(
             host.turn.unix_ms, damage.finding, segment_head.cluster_id, old_id, new_id
         )
-        yield record.steps_to_store(REPLACING_FILE)
+        yield record.disk_operations_to_store(REPLACING_FILE)
         return record
 
     def _resume_replacement(self) -> DiskJobs[_Outcome]:
@@ -179,7 +179,7 @@ class Startup:
         """Set the old files aside, and create the empty log of the new member."""
         settings, state = self._host.settings, self._state
         kept_names = [*self._find_damaged_files()]
-        disk_operations: list[Step] = []
+        disk_operations: list[DiskOperation] = []
         for file_name in filter(is_wal_or_snapshot_file, [file.name for file in self._files]):
             if DAMAGED_PREFIX + file_name in kept_names:
                 disk_operations.append(

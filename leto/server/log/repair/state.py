@@ -15,7 +15,7 @@ import attrs
 
 from leto.raft.types import NodeId
 from leto.server.settings import Settings
-from leto.wal import Rename, Step, SyncDirectory, SyncFile, Truncate, WriteAt
+from leto.wal import DiskOperation, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto.wire import ClusterId
 
 REPLACING_FILE: Final = "replacing"
@@ -35,7 +35,7 @@ class RepairRecord:
     old_id: NodeId
     new_id: NodeId
 
-    def steps_to_store(self, file: str) -> tuple[Step, ...]:
+    def disk_operations_to_store(self, file: str) -> tuple[DiskOperation, ...]:
         """Return the disk operations that store this record in `file`, atomically and durably."""
         text = json.dumps(attrs.asdict(self)).encode()
         content = b"%b\n%08x\n" % (text, crc32(text))
@@ -49,7 +49,7 @@ class RepairRecord:
 
 
 def parse_record(content: bytes) -> RepairRecord | None:
-    """Parse a file that `RepairRecord.steps_to_store` has written; return None if it is damaged."""
+    """Parse the file in which a `RepairRecord` is stored; return None if it is damaged."""
     text, _, checksum = content.partition(b"\n")
     if checksum != b"%08x\n" % crc32(text):
         return None
@@ -93,7 +93,7 @@ class RepairState:
             return "rejoining"
         return "rewriting" if self.is_rewriting else "none"
 
-    def begin(
+    def record_new_repair(
         self, unix_ms: int, reason: str, cluster_id: ClusterId, old_id: NodeId, new_id: NodeId
     ) -> RepairRecord:
         """Count a new repair, and return its record."""

@@ -156,7 +156,7 @@ def compare_steps(
 class Trial:
     """A test of one list of commands on several instances of a machine. Raises `RuleBroken`."""
 
-    _machine: Factory
+    _new_state_machine: Factory
     _commands: tuple[bytes, ...] = attrs.field(converter=tuple[bytes, ...])
     _watches_calls: bool = attrs.field(default=True, kw_only=True)
 
@@ -165,7 +165,7 @@ class Trial:
 
         After each command, read the content twice, to check that reading it changes nothing.
         """
-        machine = self._machine()
+        machine = self._new_state_machine()
         expected: list[Step] = []
         for position, step in enumerate(self.steps(machine)):
             expected.append(step)
@@ -174,7 +174,7 @@ class Trial:
                 description = "two snapshots at the same place differ"
                 raise self._make_error(DETERMINISTIC, description, position, sides)
         # Detecting impure calls is the slowest part, and once is enough.
-        Trial(self._machine, self._commands, watches_calls=False).compare_with(expected)
+        Trial(self._new_state_machine, self._commands, watches_calls=False).compare_with(expected)
         return expected
 
     def compare_with(self, expected: Sequence[Step]) -> None:
@@ -183,10 +183,14 @@ class Trial:
         `expected` has the result and the content after each command. Snapshots are restored both
         into new machines and into a used one, which has already applied all commands.
         """
-        compare_steps(self._commands, expected, self.steps(self._machine()), "another machine")
+        compare_steps(
+            self._commands, expected, self.steps(self._new_state_machine()), "another machine"
+        )
         for position in range(len(expected)):
-            self._check_after_restore(expected, self._machine(), position, "a new machine")
-        used_machine = self._machine()
+            self._check_after_restore(
+                expected, self._new_state_machine(), position, "a new machine"
+            )
+        used_machine = self._new_state_machine()
         deque(self.steps(used_machine), maxlen=0)
         try:
             for position in range(len(expected)):

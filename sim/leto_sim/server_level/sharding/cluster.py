@@ -28,7 +28,7 @@ from leto_sim.server_level.redis_client import is_moved
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.sharding.ownership import OwnershipChecker, Shard
 from leto_sim.server_level.sharding.splits import SplitPhase
-from leto_sim.server_level.user_machine import UserMachine
+from leto_sim.server_level.user_machine import UserStateMachine
 
 COMMON_LOG: Final = "a new shard continues the log from the split entry, with the splitting members"
 SHARDS_SHARE_CLUSTER: Final = "no node takes another shard for another cluster"
@@ -49,7 +49,7 @@ class ShardedCluster(ServerCluster):
             str, Shard
         ] = {}  # by machine name; absent for machines that have never left the first shard
         super().__init__(scenario, traced=traced, reply_checker=self.ownership)
-        extra_count = 1 + max(max(split.nodes, default=0) for split in scenario.divisions)
+        extra_count = 1 + max(max(split.nodes, default=0) for split in scenario.planned_splits)
         self.extra_machines = [
             self.add_machine(self.addresses[0]) for _number in range(extra_count)
         ]
@@ -93,10 +93,10 @@ class ShardedCluster(ServerCluster):
         self.shard_on_disk.pop(machine.name, None)
 
     def _new_incarnation(
-        self, machine: ServerMachine, user_machine: UserMachine | None
+        self, machine: ServerMachine, user_state_machine: UserStateMachine | None
     ) -> ServerIncarnation:
         """Create an observer that follows the server when a split moves it to another shard."""
-        del user_machine  # only the key-value store can be split
+        del user_state_machine  # only the key-value store can be split
         return _ShardIncarnation(self, machine)
 
 
@@ -104,7 +104,7 @@ class _ShardIncarnation(ServerIncarnation):
     """A server's observer that reports to its current shard's checkers, and follows splits."""
 
     _cluster: ShardedCluster
-    _machine: ServerMachine
+    _host_machine: ServerMachine
 
     def __init__(self, cluster: ShardedCluster, machine: ServerMachine) -> None:
         """Create the observer, and report to the shard that the machine's disk belongs to."""
@@ -117,7 +117,7 @@ class _ShardIncarnation(ServerIncarnation):
         shards.
         """
         super().on_ended()
-        if self._shard is not self._cluster.shard_of(self._machine):
+        if self._shard is not self._cluster.shard_of(self._host_machine):
             self._checkers.coverage.record(CoveragePoint.MOVE_INTERRUPTED)
 
     def on_order(self, process: Process, order: world.Order) -> None:
@@ -133,7 +133,7 @@ class _ShardIncarnation(ServerIncarnation):
 
     def _report_phase(self, phase: SplitPhase) -> None:
         """Tell the nemesis that this node has reached a split phase, which may trigger faults."""
-        self._cluster.on_split_phase(phase, self._machine)
+        self._cluster.on_split_phase(phase, self._host_machine)
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
         """Yield the log records that a disk job writes, and follow the node if it joins a shard."""
@@ -237,7 +237,7 @@ class _ShardIncarnation(ServerIncarnation):
         this call. A write with a `cluster_id` moves the disk to that shard.
         """
         cluster, current_shard = self._cluster, self._shard
-        shard = cluster.shard_of(self._machine)
+        shard = cluster.shard_of(self._host_machine)
         self.node_id = self._disk.node_id or self.node_id
         if write.cluster_id is not None:
             old_shard, shard = shard, cluster.new_shards[write.cluster_id]

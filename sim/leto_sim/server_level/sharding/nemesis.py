@@ -35,14 +35,14 @@ class SplitNemesis(ServerNemesis):
     cluster: ShardedCluster
 
     def __init__(self, cluster: ShardedCluster, operator: ServerOperator) -> None:
-        """Set up the planned splits (`divisions`), and subscribe to split phases and exits.
+        """Set up the planned splits, and subscribe to split phases and exits.
 
         `_phase_faults` has the faults of the current split, and `_phase_counts` how often each of
         its phases has been reached. `_may_be_removed` names the nodes whose removal a fault would
         explain.
         """
         super().__init__(cluster, operator)
-        self.pending_splits = list(cluster.scenario.divisions)
+        self.pending_splits = list(cluster.scenario.planned_splits)
         self.to_replace: dict[str, None] = {}  # machines that exited after being removed
         self._phase_faults: Sequence[PhaseFaults] = ()
         self._phase_counts = Counter[SplitPhase]()

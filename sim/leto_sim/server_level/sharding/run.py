@@ -71,8 +71,7 @@ class SplitRun(ServerLevelRun):
         """Start the random (c), session (s), list (l) and queue (q) clients.
 
         A plain client is not cluster-aware, and relies on the nodes to proxy its requests. It sends
-        no keyless commands (`echoes`), since CLUSTER SLOTS would turn proxying off. The scenario's
-        `manners` is the clients' behaviour.
+        no keyless commands (`echoes`), since CLUSTER SLOTS would turn proxying off.
         """
         scenario, history, session_ids = self._scenario, self.key_history, set[int]()
         scenario_workload = scenario.workload
@@ -102,19 +101,16 @@ class SplitRun(ServerLevelRun):
                         source = ListAppendClient(self._lists, name, rng)
                     case _:
                         source = clients.Worker(self._jobs, rng)
-                outstanding_max = 1 if prefix in "lq" else scenario.manners.outstanding_max
+                outstanding_max = 1 if prefix in "lq" else scenario.client_behaviour.outstanding_max
                 behaviour = attrs.evolve(
-                    scenario.manners, is_plain=is_plain, outstanding_max=outstanding_max
+                    scenario.client_behaviour, is_plain=is_plain, outstanding_max=outstanding_max
                 )
                 self._run_client(name, self.cluster.addresses, source, behaviour)
 
     # --- Fault and recovery phases ---
 
     def _run_fault_phase(self) -> None:
-        """Form the cluster, write the probe keys, then run the splits under load and faults.
-
-        The scenario's `weather` is its network conditions, and `divisions` are its planned splits.
-        """
+        """Form the cluster, write the probe keys, then run the splits under load and faults."""
         scheduler, journal, scenario = self.scheduler, self.journal, self._scenario
         # Form the cluster at normal speeds: the slowest ones can prevent any membership change.
         self.nemesis.set_speeds(StreamConditions(), DiskTiming())
@@ -126,12 +122,12 @@ class SplitRun(ServerLevelRun):
                 self._run_for(scenario.config.heartbeat_interval_us)
         probes = [arg for key in self._probe_keys for arg in (key, _PROBE_VALUE)]
         self._execute_on_shard(self.cluster.first_shard, [(b"MSET", *probes)])
-        self.nemesis.set_speeds(scenario.weather, scenario.disk)
+        self.nemesis.set_speeds(scenario.network_conditions, scenario.disk)
         self._start_workload()
         self.nemesis.start_plan()
         end_us = scheduler.now + scenario.duration_us
         # Count events from the first split request, so that a split overlaps with the faults.
-        self._run_for(scenario.divisions[0].after_us)
+        self._run_for(scenario.planned_splits[0].after_us)
         events_max = journal.events + scenario.events_max
         while scheduler.now < end_us and journal.events < events_max:
             self._run_for(_POLL_INTERVAL_US)
@@ -169,12 +165,12 @@ class SplitRun(ServerLevelRun):
 
     @property
     def is_converged(self) -> bool:
-        """True if all planned splits (`divisions`) are complete and the cluster is stable.
+        """True if all planned splits are complete and the cluster is stable.
 
         No node may await replacement, and each shard's nodes must have caught up.
         """
         shards = self.cluster.shards
-        has_split = len(shards) == 1 + len(self._scenario.divisions)
+        has_split = len(shards) == 1 + len(self._scenario.planned_splits)
         return has_split and not self.nemesis.to_replace and all(map(self._is_settled, shards))
 
     def _is_settled(self, shard: Shard) -> bool:
@@ -217,7 +213,7 @@ class SplitRun(ServerLevelRun):
     def _probe_keys(self) -> Sequence[bytes]:
         """One key for each slot at a shard boundary, and for each slot of the clients' keys."""
         boundary_slots = [
-            split.first_slot - side for split in self._scenario.divisions for side in (0, 1)
+            split.first_slot - side for split in self._scenario.planned_splits for side in (0, 1)
         ]
         slots = {0, SLOT_COUNT - 1, *boundary_slots, *map(slot_of, self._keys)}
         return [_keys_by_slot()[slot] for slot in sorted(slots)]
@@ -307,7 +303,7 @@ class SplitRun(ServerLevelRun):
     def _check_contents(self, shard: Shard, owners: dict[int, Shard]) -> None:
         """Check that the shard's nodes have only its own keys, and match the reference model."""
         for machine in self.cluster.machines_of(shard):
-            _, incarnation = machine.running
+            _, incarnation = machine.process_and_incarnation
             store = _store_of(incarnation)
             for key, _, _ in store.keyspace(0).freeze().entries():
                 if owners.get(slot_of(key), shard) is not shard:

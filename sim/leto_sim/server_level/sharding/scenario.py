@@ -131,7 +131,7 @@ def draw_split_scenario(
                 "retry_us": 20 * MS,
                 "idle_us": 50 * MS,
             },
-            "weather": {"window_bytes": max(base.weather.window_bytes, _CHUNK_BYTES)},
+            "weather": {"window_bytes": max(base.network_conditions.window_bytes, _CHUNK_BYTES)},
             "config": {
                 "snapshot_chunk_bytes": _CHUNK_BYTES,
                 "snapshot_bytes_in_flight_max": 3 * _CHUNK_BYTES,

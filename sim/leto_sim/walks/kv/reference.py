@@ -79,14 +79,14 @@ class ReferenceModel:
         self.now_ms = now_ms
         self.contents: Contents = {}
         with usual_constants():
-            self._machine = KeyValueMachine()
-            self._machine.apply(level_command(COMMAND_LEVEL), now_ms)
+            self._state_machine = KeyValueMachine()
+            self._state_machine.apply(level_command(COMMAND_LEVEL), now_ms)
 
     def advance_time(self, now_ms: int) -> None:
         """Advance the machine's clock, which expires keys, and refresh `contents`."""
         self.now_ms = now_ms
         with usual_constants():
-            run_to_end(self._machine.advance_time(now_ms))
+            run_to_end(self._state_machine.advance_time(now_ms))
             self._refresh_contents()
 
     def execute(self, command: ClientCommand) -> Reply:
@@ -99,9 +99,9 @@ class ReferenceModel:
         before = self.contents
         with usual_constants():
             if command.is_read:
-                return execute_alone(self._machine, command, self.now_ms)
+                return execute_alone(self._state_machine, command, self.now_ms)
             values_without_expiry = self._try_without_expiry(command)
-            reply = execute_alone(self._machine, command, self.now_ms)
+            reply = execute_alone(self._state_machine, command, self.now_ms)
             self._refresh_contents()
         _check_changes(command, reply, before, self.contents)
         _check_expiry_times(command, before, self.contents)
@@ -123,7 +123,7 @@ class ReferenceModel:
         ]
         if not expiring or "expire" in command.definition.name or has_script(command.request):
             return {}
-        fork = self._machine.fork()
+        fork = self._state_machine.fork()
         for request in (*((b"PERSIST", name) for _, name in expiring), command.request):
             fork.apply(in_database(command.db_index, request), self.now_ms)
         contents = read_checked_contents(fork, self.now_ms)
@@ -131,11 +131,11 @@ class ReferenceModel:
 
     def configure(self, request: Request) -> None:
         """Apply a control command that changes the replicated settings."""
-        self._machine.apply(request, self.now_ms)
+        self._state_machine.apply(request, self.now_ms)
 
     def may_evict(self, key: Key) -> bool:
         """Return whether the settings allow the eviction of a key."""
-        return is_evictable(self._machine, *key)
+        return is_evictable(self._state_machine, *key)
 
     def check(self, command: ClientCommand, actual: Reply, *, is_from_lua: bool = False) -> None:
         """Execute a command, and fail unless its reply matches `actual`, from the tested machine.
@@ -153,7 +153,7 @@ class ReferenceModel:
 
     def _refresh_contents(self) -> None:
         """Read all keys of the reference machine into `contents`, checking that none is dead."""
-        self.contents = read_checked_contents(self._machine, self.now_ms)
+        self.contents = read_checked_contents(self._state_machine, self.now_ms)
 
 
 def execute_alone(machine: KeyValueMachine, command: ClientCommand, now_ms: int) -> Reply:

@@ -48,10 +48,12 @@ class Replica:
             notifies: Whether to enable keyspace notifications (`notify-keyspace-events AKEn`).
                 Requests then go through a wrapper of the machine that emits them.
         """
-        self.machine = KeyValueMachine(sandbox=sandbox)
+        self.state_machine = KeyValueMachine(sandbox=sandbox)
         self.dirty_keys: DirtyKeys = {}
-        self.machine.track_dirty_keys(self.dirty_keys)
-        self._request_executor = self.machine.configure_keyspace_events("AKEn" if notifies else "")
+        self.state_machine.track_dirty_keys(self.dirty_keys)
+        self._request_executor = self.state_machine.configure_keyspace_events(
+            "AKEn" if notifies else ""
+        )
 
     def apply(self, index: int, stamp_ms: int, requests: Sequence[Request]) -> list[Reply]:
         """Apply the log entry at `index`, whose timestamp is `stamp_ms`, and return its replies.
@@ -59,7 +61,7 @@ class Replica:
         First expire the keys that are due by then. `run_to_end` completes work that a server would
         spread over several iterations of its event loop.
         """
-        self.machine.begin_entry(index)
+        self.state_machine.begin_entry(index)
         run_to_end(self._request_executor.advance_time(stamp_ms))
         return [run_to_end(self._request_executor.begin(request, stamp_ms)) for request in requests]
 
@@ -97,8 +99,8 @@ class Replicas:
         need more memory than `headroom` with their rejections.
         """
         if headroom != _PLENTY_OF_MEMORY or any(map(has_script, requests)):
-            self.leader.machine.memory_headroom = lambda: headroom
-            effects = self.leader.machine.prepare(now_ms, bytes_max)
+            self.leader.state_machine.memory_headroom = lambda: headroom
+            effects = self.leader.state_machine.prepare(now_ms, bytes_max)
             requests = run_steps(effects.rewrite_requests(requests, growth_error))
         replies = self.leader.apply(len(self._log) + 1, now_ms, requests)
         self._log.append(_Entry(now_ms, requests, _encoded(replies)))
@@ -127,7 +129,7 @@ class Replicas:
 
     def _start_snapshot(self, rng: Random) -> tuple[int, list[bytes], Iterator[bytes]]:
         """Begin a snapshot of either replica; return its index, no chunks yet, and an iterator."""
-        source = rng.choice((self.leader, self._follower)).machine
+        source = rng.choice((self.leader, self._follower)).state_machine
         return len(self._log), [], source.snapshot(rng.choice((1, 100, 1 << 16)))
 
     def finish_snapshot(self, rng: Random) -> None:
@@ -138,7 +140,7 @@ class Replicas:
         """
         index, chunks, unread_chunks = self._snapshot or self._start_snapshot(rng)
         content, self._snapshot = b"".join((*chunks, *unread_chunks)), None
-        machine, chunk_bytes = self._follower.machine, rng.choice((7, 100, 1 << 20))
+        machine, chunk_bytes = self._follower.state_machine, rng.choice((7, 100, 1 << 20))
         if not rng.randrange(8):  # a restore that is abandoned for another snapshot
             machine.begin_restore()
             machine.restore_chunk(content[: rng.randrange(len(content))])
@@ -152,7 +154,7 @@ class Replicas:
     def compare(self) -> None:
         """Check that both replicas have the same state, including its order and its sessions."""
         leader_snapshot, follower_snapshot = (
-            b"".join(replica.machine.snapshot()) for replica in (self.leader, self._follower)
+            b"".join(replica.state_machine.snapshot()) for replica in (self.leader, self._follower)
         )
         if leader_snapshot != follower_snapshot:
             leader, follower = format_snapshot_diff(leader_snapshot, follower_snapshot)

@@ -133,7 +133,7 @@ class KeyValueWalk(Walk):
             self._send_entry([calls.single_call(self._model, command)])
             return
         request = in_database(command.db_index, command.request)
-        reply_or_steps = self._replicas.leader.machine.begin_read(request, self._model.now_ms)
+        reply_or_steps = self._replicas.leader.state_machine.begin_read(request, self._model.now_ms)
         expected = self._model.execute(command)
         if isinstance(reply_or_steps, Incremental):
             self._pending_read_checks.append(
@@ -351,7 +351,7 @@ class KeyValueWalk(Walk):
 
     def _watch_token_of(self, key: Key) -> bytes:
         """Return the leader's WATCH token for a key, which changes whenever the key does."""
-        return watch_token_of(self._replicas.leader.machine.keyspace(key[0]), key[1])
+        return watch_token_of(self._replicas.leader.state_machine.keyspace(key[0]), key[1])
 
     # --- What the reference model never sees ---
 
@@ -460,7 +460,9 @@ class KeyValueWalk(Walk):
             key for key in before if before[key][3] != "hash"
         ]:  # expired hash fields may still be visible
             request = in_database(db_index, (b"EXISTS", key))
-            stale_read = self._replicas.leader.machine.begin_stale_read(request, self._model.now_ms)
+            stale_read = self._replicas.leader.state_machine.begin_stale_read(
+                request, self._model.now_ms
+            )
             command = ClientCommand(db_index, (b"EXISTS", key))
             check_reply(command, run_to_end(stale_read), self._model.execute(command))
         self._commit_and_check([], before=before)
@@ -469,7 +471,7 @@ class KeyValueWalk(Walk):
 
     def _read(self, db_index: int, *request: bytes) -> Reply:
         """Run a read-only command on the leader, at the time of its last log entry."""
-        machine = self._replicas.leader.machine
+        machine = self._replicas.leader.state_machine
         return machine.read(in_database(db_index, request), machine.unix_ms)
 
     def _send_entry(
@@ -505,8 +507,8 @@ class KeyValueWalk(Walk):
         )
         watch_tokens = {key: self._read(key[0], WATCH, key[1]) for key in before}
         for key in awaited_keys:
-            leader.machine.add_blocking_key(*key)
-        leader.machine.pop_ready_keys()
+            leader.state_machine.add_blocking_key(*key)
+        leader.state_machine.pop_ready_keys()
         leader.dirty_keys.clear()
         requests = [call.logged_request for call in entry]
         replies = self._replicas.commit(
@@ -515,11 +517,11 @@ class KeyValueWalk(Walk):
         for call, reply in zip(entry, replies, strict=True):
             if not space.explains(reply):
                 call.check(reply)
-        actual = read_checked_contents(leader.machine, model.now_ms)
+        actual = read_checked_contents(leader.state_machine, model.now_ms)
         for key in changed_keys(model.contents, actual):
             explanation = f"{key} holds {actual.get(key)}, not {model.contents.get(key)}"
             raise PropertyViolated(MATCHES_REFERENCE, explanation)
-        ready_keys = leader.machine.pop_ready_keys()
+        ready_keys = leader.state_machine.pop_ready_keys()
         for key in changed_keys(before, actual):
             is_unnoticed = key in awaited_keys and key not in ready_keys
             self._check_reported(

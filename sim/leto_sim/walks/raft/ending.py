@@ -36,7 +36,7 @@ class WalkedCluster(NodeLevelRun):
         cluster, workload = self.cluster, self.system.workload
         proposals = tuple(
             Proposal(request_id := cluster.new_request_id(), workload.encode(request, request_id))
-            for request in workload.draw(rng, cluster.scenario.habits)
+            for request in workload.draw(rng, cluster.scenario.client_profile)
             if isinstance(request, Propose)
         )
         listeners = dict.fromkeys([proposal.request_id for proposal in proposals], listener)

@@ -48,13 +48,12 @@ class Clients:
         With `trusts_clocks`, all simulated clocks are right, so expiry is checked against the true
         time.
 
-        The reference model is updated whenever the cluster commits entries. The scenario's
-        `divisions` are its planned shard splits.
+        The reference model is updated whenever the cluster commits entries.
         """
         self._trusts_clocks = trusts_clocks
         self._run, self._cluster = run, run.cluster
         self._rng = rng = stream(run.scenario.seed, "clients")
-        self._is_sharded = bool(run.cluster.scenario.divisions)
+        self._is_sharded = bool(run.cluster.scenario.planned_splits)
         self._workload = Workload(rng, is_sharded=self._is_sharded)
         self._operations: dict[bytes, Operation] = {}  # by token
         self._all_clients: list[Client] = []
@@ -273,7 +272,7 @@ class Clients:
     @property
     def committed_states(self) -> Sequence[KeyValueMachine]:
         """The state of each shard according to its committed log."""
-        return [log.machine for log in self._logs]
+        return [log.state_machine for log in self._logs]
 
     # --- The end ---
 
@@ -355,7 +354,7 @@ class Clients:
 
     def _remaining_jobs(self) -> Sequence[bytes]:
         """Return the elements that are in the job list according to the committed logs."""
-        return [job for log in self._logs for job in queue.remaining_in(log.machine)]
+        return [job for log in self._logs for job in queue.remaining_in(log.state_machine)]
 
     def check_all_nodes_serve(self) -> None:
         """Check that every node serves reads, and writes too if nodes forward them."""

@@ -156,7 +156,7 @@ class WalkedServers(WalkedCluster):
     def _run_final_checks(self) -> None:
         """Fail unless each node's data equals that of the reference state machine at its index."""
         for machine in self.cluster.machines:
-            _, node = machine.running
+            _, node = machine.process_and_incarnation
             store = node.server.status.store
             assert store is not None, "these servers have keys"
             safety = node.connection_checker.checkers.safety
@@ -186,7 +186,8 @@ class WalkedShards(WalkedServers, SplitRun):
     def is_waiting_for_split(self) -> bool:
         """True if a split is still to come, but no leader has made any member a splitting one."""
         return bool(self.nemesis.pending_splits) and not any(
-            leader.running[1].status.configuration.splitting for leader in self.leaders()
+            incarnation.status.configuration.splitting
+            for _, incarnation in (leader.process_and_incarnation for leader in self.leaders())
         )
 
     def begin_splitting(self) -> None:

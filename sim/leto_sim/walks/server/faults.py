@@ -45,7 +45,7 @@ class ClusterWalk(Walk):
 
         A calm walk has no faults. One that loses data destroys disks. A reckless one changes the
         membership at any time; it is the default unless a node runs an older release
-        (`older_level`) or shard splits are planned (`divisions`).
+        (`older_level`) or shard splits are planned.
         """
         super().__init__(scenario, system, traced=run.journal.is_traced)
         self._run = run
@@ -58,7 +58,9 @@ class ClusterWalk(Walk):
         self._is_fault_free = bool(scenario.option("is_calm"))
         self._may_destroy_disks = bool(scenario.option("loses_data"))
         # A node of an older release and a new shard need a membership that the simulator controls.
-        needs_stable_members = run.cluster.scenario.older_level or run.cluster.scenario.divisions
+        needs_stable_members = (
+            run.cluster.scenario.older_level or run.cluster.scenario.planned_splits
+        )
         self._may_change_members_freely = not (
             self._is_fault_free or self._may_destroy_disks or needs_stable_members
         )

@@ -56,7 +56,7 @@ class LogReplay:
     def __init__(self, inherited: Sequence[Entry] = ()) -> None:
         """Start with the entries that the shard has inherited from its parent at a split."""
         self.entries: list[Entry] = []  # from index 1
-        self.machine = KeyValueMachine()
+        self.state_machine = KeyValueMachine()
         for entry in inherited:
             self.append(entry)
 
@@ -65,7 +65,7 @@ class LogReplay:
         self.entries.append(entry)
         if not isinstance(entry.payload, Command):
             return ()
-        data, machine = entry.payload.data, self.machine
+        data, machine = entry.payload.data, self.state_machine
         machine.begin_entry(entry.id.index)
         run_to_end(machine.advance_time(timestamp_of(data)))
         return [
@@ -76,8 +76,8 @@ class LogReplay:
     def _apply(self, request: Request, timestamp_ms: int) -> Reply:
         """Apply a request and return its reply. For EVICT, return the evicted keys instead."""
         if is_eviction(request):
-            return apply_and_check_eviction(self.machine, request, timestamp_ms)
-        return self.machine.apply(request, timestamp_ms)
+            return apply_and_check_eviction(self.state_machine, request, timestamp_ms)
+        return self.state_machine.apply(request, timestamp_ms)
 
 
 class ReferenceModel:
@@ -101,7 +101,7 @@ class ReferenceModel:
         self.true_time_ms = true_time_ms  # None if some clocks are wrong
         self._workload = workload
         self._find_operation = find_operation
-        self._machine = KeyValueMachine()
+        self._state_machine = KeyValueMachine()
         self._timestamp_ms = 0
         self._admits_guest = False
         self._record_state(0)
@@ -134,7 +134,7 @@ class ReferenceModel:
             if isinstance(reply, ErrorReply) or reply is NULL_ARRAY:
                 continue
             if request[0] == DATABASE and request[2] in (LEVEL, CLOCK):
-                self._machine.apply(request, self._timestamp_ms)
+                self._state_machine.apply(request, self._timestamp_ms)
                 self._advance_time(index)
             elif request[0] == DATABASE and request[2] == CHANGE_USERS:
                 self._admits_guest = GRANT in request or b"~*" in request
@@ -159,12 +159,12 @@ class ReferenceModel:
         Record a new state if keys have expired. Fail the run if that clock is ahead of the true
         time.
         """
-        key_count_before = self._machine.key_count
-        run_to_end(self._machine.advance_time(self._timestamp_ms))
-        if self._machine.key_count != key_count_before:
+        key_count_before = self._state_machine.key_count
+        run_to_end(self._state_machine.advance_time(self._timestamp_ms))
+        if self._state_machine.key_count != key_count_before:
             self._record_state(index)
         if self.true_time_ms is not None:
-            ahead_ms = self._machine.unix_ms - self.true_time_ms()
+            ahead_ms = self._state_machine.unix_ms - self.true_time_ms()
             if ahead_ms > TIME_SLACK_MS:
                 raise PropertyViolated(EXPIRES_IN_TIME, f"entry {index} is {ahead_ms} ms ahead")
 
@@ -193,7 +193,11 @@ class ReferenceModel:
 
     def _run_command(self, db_index: int, command: Request) -> Reply:
         """Execute a command, and return its reply as a client would parse it."""
-        run = self._machine.read if command in self._workload.reads else self._machine.apply
+        run = (
+            self._state_machine.read
+            if command in self._workload.reads
+            else self._state_machine.apply
+        )
         return decode_reply(
             encode_reply(run(in_database(db_index, command), self._timestamp_ms), RESP2)
         )
@@ -209,6 +213,6 @@ class ReferenceModel:
             (db_index, key): expiry_ms
             for db_index in self._workload.db_indexes
             for key in self._workload.keys
-            if (expiry_ms := self._machine.key_expires_at_ms(db_index, key)) is not None
+            if (expiry_ms := self._state_machine.key_expires_at_ms(db_index, key)) is not None
         }
         self.states.append(State(index, replies, expiries_ms, self._admits_guest))

@@ -187,15 +187,15 @@ class SessionWalk(SessionClients):
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         """Create a reference model, and an active and a spare machine with sessions."""
         super().__init__(scenario, system, traced=traced)
-        self._reference, self._machine, self._spare = (system.new_machine() for _ in range(3))
+        self._reference, self._state_machine, self._spare = (system.new_machine() for _ in range(3))
         self._sessions, self._spare_sessions = (
             Sessions(machine, sessions_max=self._sessions_max)
-            for machine in (self._machine, self._spare)
+            for machine in (self._state_machine, self._spare)
         )
 
     def finish(self) -> None:
         """Fail unless the machine has the same content as the reference machine."""
-        actual = content_checked("the node", self._machine)
+        actual = content_checked("the node", self._state_machine)
         check_equal(SAME_CONTENT, actual, content_checked("the reference model", self._reference))
 
     @action(share=0.4)
@@ -218,7 +218,7 @@ class SessionWalk(SessionClients):
         if not self.system.has_user_machine:  # a user's snapshots may differ for equal states
             check_equal(RESTORE_ROUND_TRIPS, self._spare_sessions.snapshot(), content)
         self._sessions, self._spare_sessions = self._spare_sessions, self._sessions
-        self._machine, self._spare = self._spare, self._machine
+        self._state_machine, self._spare = self._spare, self._state_machine
         self.finish()
 
     def _apply(self, command: bytes) -> Reply:

@@ -19,12 +19,12 @@ from leto.raft.entries import SnapshotMark, SnapshotPart
 from leto.raft.types import NodeId
 from leto.wal import (
     Corrupt,
+    DiskOperation,
     Owner,
     Position,
     Recovered,
     Recovery,
     SnapshotReader,
-    Step,
     WriteAheadLog,
     create_log,
     open_log,
@@ -66,7 +66,7 @@ class LogDriver:
         self.has_space = True
         self.is_open = False  # the steps that open the log are complete
         self._journal = journal
-        self._queue: deque[Step | Callable[[], None]] = deque()
+        self._queue: deque[DiskOperation | Callable[[], None]] = deque()
         self._states = [initial_state]  # the model's state after each write
         self._incarnation = 0  # the last one that was opened
         self._had_peers = False  # according to an acknowledged write
@@ -87,7 +87,9 @@ class LogDriver:
 
     # --- The disk queue ---
 
-    def submit(self, steps: Iterable[Step], then: Callable[[], None] | None = None) -> None:
+    def submit(
+        self, steps: Iterable[DiskOperation], then: Callable[[], None] | None = None
+    ) -> None:
         """Queue disk operations (`steps`), and a function `then` to call when they are complete."""
         self._queue += steps
         if then is not None:
@@ -105,7 +107,7 @@ class LogDriver:
 
     def append(
         self,
-        make_steps: Callable[[], Iterable[Step]],
+        make_steps: Callable[[], Iterable[DiskOperation]],
         write: Write | None = None,
         then: Callable[[], None] | None = None,
     ) -> None:
@@ -161,13 +163,13 @@ class LogDriver:
             """Queue the preallocation of log space if the disk has any, and call `then`."""
             if self.has_space:
                 size_bytes, is_idle = self.sizes.preallocate_bytes, not self._queue
-                self.submit(self.log.steps_to_preallocate(size_bytes, is_idle=is_idle))
+                self.submit(self.log.operations_to_preallocate(size_bytes, is_idle=is_idle))
             if then is not None:
                 then()
 
         if _has_peers(self.latest_state.after(write)):
             self.log.record_has_peers()
-        self.append(lambda: self.log.steps_for(write), write, on_written)
+        self.append(lambda: self.log.operations_for(write), write, on_written)
 
     # --- Crashes and recovery ---
 

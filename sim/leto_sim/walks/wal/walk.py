@@ -194,7 +194,7 @@ class WalWalk(Walk):
         if rng.randrange(2):
             driver.write(write)
         else:
-            driver.append(lambda: driver.log.steps_for_cluster(cluster_id), write)
+            driver.append(lambda: driver.log.operations_for_cluster(cluster_id), write)
 
     @action(share=0.6, weight=2)
     def read_entries(self, rng: Random) -> None:
@@ -241,7 +241,7 @@ class WalWalk(Walk):
             last_included = rng.choice((newer_entry_ids[-1], rng.choice(newer_entry_ids)))
             self._commit_index = max(self._commit_index, last_included.index)
             if not driver.has_space:
-                driver.append(driver.log.steps_before_snapshot)
+                driver.append(driver.log.operations_before_snapshot)
             node.snapshot_writer = driver.log.snapshots.take(last_included)
             content, chunk_bytes = content_of(last_included, rng.choice((0, *_SNAPSHOT_SIZES))), 300
             for offset in range(0, len(content), chunk_bytes):
@@ -351,7 +351,9 @@ class WalWalk(Walk):
                 and node.incoming_snapshot_id <= state.last_included
             ):
                 node.incoming_snapshot_id = None
-            driver.append(lambda: driver.log.steps_for_compaction(compact, has_space=has_space))
+            driver.append(
+                lambda: driver.log.operations_for_compaction(compact, has_space=has_space)
+            )
 
     @action(share=0.3)
     def send_snapshot(self, rng: Random) -> None:
@@ -400,7 +402,7 @@ class WalWalk(Walk):
         Sometimes only a few of the shutdown's disk operations are performed before the restart.
         """
         self._driver.run_disk_steps()
-        self._driver.append(self._driver.log.steps_to_stop)
+        self._driver.append(self._driver.log.operations_to_stop)
         self._driver.run_disk_steps(rng.choice((100, rng.randrange(8))))
         self.damage_a_copy(rng)
         self.crash(rng)

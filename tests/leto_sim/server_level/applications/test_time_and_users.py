@@ -62,7 +62,7 @@ def test_a_guest_does_not_see_what_the_owner_has_taken_back(loan):
 
 def test_a_node_that_has_taken_a_new_password_takes_no_older_one(loan):
     taken = set()
-    with pytest.raises(PropertyViolated, match="pw1 where pw2 was taken"):  # noqa: PT012 - chance
+    with pytest.raises(PropertyViolated, match="pw1 although pw2 was accepted"):  # noqa: PT012 - chance
         for seed in range(20):
             guest = GuestClient(loan, Random(seed))
             guest.connected("10.0.0.1:5379")
@@ -77,7 +77,7 @@ def test_a_script_is_run_again_on_the_state_at_its_place(count_before, is_right)
     """The leader ran it on a state that has another number."""
     leader, fold = KeyValueMachine(), ReferenceKeyValueMachine({b"<script.0>": SCRIPT})
     level = (DATABASE, b"0", LEVEL, b"%d" % COMMAND_LEVEL)
-    for machine in (leader, fold.machine):
+    for machine in (leader, fold.state_machine):
         machine.apply(level, 0)
     for _ in range(count_before):
         leader.apply((b"INCR", b"n"), 0)
