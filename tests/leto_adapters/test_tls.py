@@ -408,6 +408,6 @@ def test_an_expired_certificate_is_one_sentence_for_all_nodes(tmp_path, monkeypa
         assert 1 == status.main([",".join(nodes), "--tls", "--cacert", str(tmp_path / "ca.crt")])
 
     assert (
-        f"leto status: {', '.join(nodes)} has an expired certificate: create a new one with leto certs;"
-        " the node will use it automatically\n"
+        f"leto status: {nodes[0]} has an expired certificate: create a new one with leto certs;"
+        f" the node will use it automatically (the same for {nodes[1]})\n"
     ) == capsys.readouterr().err
