@@ -76,7 +76,7 @@ def listen_on_unix_socket(path: str, mode: int) -> Iterator[socket.socket]:
             _remove_stale_socket(path)
             sock.bind(path)
             exit_stack.callback(_remove_own_socket, file, file.lstat())
-            file.chmod(mode)  # nobody can connect before `listen`
+            file.chmod(mode)  # no client can connect before `listen`
             sock.listen(BACKLOG)
         except OSError as error:
             raise CannotListen(

@@ -29,7 +29,7 @@ INSERT = "insert into files (content) values (?)"
 
 @attrs.frozen
 class Outcome:
-    """What the trial has measured."""
+    """The measurements of one trial."""
 
     peak_bytes: dict[str, int]
     row_counts: dict[str, int]

@@ -1,4 +1,4 @@
-"""What an import says about the data, users and settings that it cannot copy."""
+"""The reports of an import about the data, users and settings that it cannot copy."""
 
 import socket
 from contextlib import closing, suppress

@@ -1,4 +1,4 @@
-"""What programs do with the core's public classes. `make compiled` runs this on that build too."""
+"""Typical uses of the core's public classes. `make compiled` runs this on that build too."""
 
 import random
 

@@ -31,7 +31,7 @@ SLOTS_CHANGED: Final = ErrorReply("CLUSTERDOWN the slots of the shard have chang
 
 @attrs.define
 class _RemoteProxy:
-    """What this node knows about the proxy at the other end of a connection."""
+    """This node's record of the proxy at the other end of a connection."""
 
     slots_end: int
     is_halted: bool = False

@@ -27,7 +27,7 @@ class MeetRejected(LetoError):
 
 @attrs.frozen(kw_only=True)
 class MeetSide:
-    """What one of the two nodes in a RAFT MEET knows about its cluster."""
+    """The view that one of the two nodes in a RAFT MEET has of its cluster."""
 
     shard_map: ShardMap
     store_id: int  # 0 if the cluster has none yet

@@ -1,4 +1,4 @@
-"""What scripts can do since Redis 7.2 and 7.4. The expected replies are those of Redis 7.4."""
+"""Script features of Redis 7.2 and 7.4. The expected replies are those of Redis 7.4."""
 
 import pytest
 
