@@ -160,14 +160,17 @@ def _live_followers(state: State) -> list[Progress]:
 
 
 def on_read_failed(state: State, event: ReadFailed) -> None:
-    """Abandon all reads for followers, and replace the damaged data by a snapshot from memory.
+    """Handle damage on disk: abort the transfers that need the disk, and replace what is damaged.
+
+    A new snapshot from memory replaces it. The event has the id of the disk read that failed, or 0
+    if the driver found the damage by itself.
 
     Raises:
         EventOutOfOrder: No `ReadSnapshotChunk` or `ReadEntries` with this id is pending.
     """
     snapshot_state, read_id = state.snapshots, event.read
     if read_id and read_id not in snapshot_state.reading and read_id not in state.entry_reads:
-        raise EventOutOfOrder(f"read {read_id} was not ordered")
+        raise EventOutOfOrder(f"read {read_id} was not requested")
     snapshot_state.reading.pop(read_id, None)
     state.entry_reads.pop(read_id, None)
     snapshot_state.is_storage_damaged = snapshot_state.needs_replacement = True

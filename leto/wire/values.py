@@ -323,8 +323,9 @@ def put_snapshot_mark(parts: Parts, snapshot: SnapshotMark) -> None:
 
 
 def read_snapshot_mark(reader: Reader) -> SnapshotMark:
-    """Decode a snapshot's metadata."""
-    last_included, before_log = read_entry_id(reader), read_entry_id(reader)
+    """Decode a snapshot's metadata, a `SnapshotMark`."""
+    last_included = read_entry_id(reader)
+    before_log = read_entry_id(reader)  # the last entry that compaction has removed
     size_bytes, checksum = reader.counter(), reader.number(U32)
     return SnapshotMark(
         last_included=last_included,

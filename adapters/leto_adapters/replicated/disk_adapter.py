@@ -75,7 +75,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._data_path = data_path.absolute()
         self._comparable_part = comparable_part
         self._directory = MachineDirectory(self._data_path)
-        self._reset_notes()
+        self._reset_bookkeeping()
         self._restart_count = 0  # how often the server has been restarted for a repair
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="leto-machine")
         self._is_open = False
@@ -83,13 +83,13 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._after_commit: list[Callable[[], None]] | None = None
         self._backup_numbers = itertools.count(1)
 
-    def _reset_notes(self) -> None:
-        """Reset the notes, the log time and the result checksum to those of an empty machine."""
+    def _reset_bookkeeping(self) -> None:
+        """Reset sessions, idempotency keys, log time and result checksum, as for an empty machine."""
         self._notes = Notes()
         self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
         self.stamp_ms = 0
         self.result_checksum.reset()
-        self.result_checksum.mark_complete()
+        self.result_checksum.mark_complete()  # no command was applied, so no result is missing
 
     @property
     def applied(self) -> EntryId:
@@ -194,7 +194,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
             self._is_open = False
             self._machine.close()
             self._directory.set_aside()
-            self._reset_notes()
+            self._reset_bookkeeping()
             self._open_empty()
             self._machine.commit(self._notes.take_changes(NotesHeader()))
             self.sync(finish_setup)

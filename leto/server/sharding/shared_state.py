@@ -132,7 +132,7 @@ def _adopt_broadcast(
 
 
 class SharedStateSync:
-    """Both ends of the synchronization: the plans that a node runs, and RAFT SHARED."""
+    """Both ends of the synchronization: sending RAFT SHARED requests, and serving them."""
 
     def __init__(self, log: ReplicatedLog, machine: KeyValueMachine, routes: Routes) -> None:
         self._log = log
@@ -298,8 +298,12 @@ class SharedStateSync:
     # --- RAFT SHARED ---
 
     def serve(self, connection: ClientConnection, request: Request) -> None:
-        """Serve RAFT SHARED GET, STAMP or ADOPT."""
+        """Serve another shard's request to read (GET), version (STAMP) or replace (ADOPT) our copy.
+
+        The request waits for a read barrier, so that it sees every earlier change.
+        """
         log = self._log
+        # STAMP and ADOPT append to the log, through the leader if this node is a follower.
         rejection = log.admission.check_read() or log.admission.check_write(force_forward=True)
         if rejection is not None:
             connection.reply(rejection)
@@ -307,13 +311,8 @@ class SharedStateSync:
         pending = PendingAdminReply(connection, request, self._turn.now, errors.READ_TIMED_OUT)
         connection.add_pending(pending)
         log.deadlines.add_pending(pending)
-        log.reads.after_read_barrier(
-            partial(
-                self._routes.host.timers.call_in,
-                0,
-                partial(self._serve_after_read_barrier, pending),
-            )
-        )
+        serve_pending = partial(self._serve_after_read_barrier, pending)
+        log.reads.after_read_barrier(partial(self._routes.host.timers.call_in, 0, serve_pending))
 
     def _serve_after_read_barrier(self, pending: PendingAdminReply) -> None:
         """Execute a RAFT SHARED request, now that this node has applied all earlier changes."""

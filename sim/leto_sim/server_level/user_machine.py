@@ -30,7 +30,7 @@ class UserStateMachine(StateMachine):
         self.returns_wrong_results = False  # set to simulate a node that diverges
         self._name = name
         self._journal = journal
-        self._command_offset = system.workload.header_bytes
+        self._header_size_bytes = system.workload.header_bytes
         self._compares_contents = system.compares_every_content
         # For each command not yet compared: its result, and the machine's content if that is
         # compared.
@@ -42,7 +42,7 @@ class UserStateMachine(StateMachine):
         If `returns_wrong_results` is set, the caller gets a corrupted result.
         """
         result = call_checked(
-            self._name, "apply", self.wrapped.apply, command[self._command_offset :]
+            self._name, "apply", self.wrapped.apply, command[self._header_size_bytes :]
         )
         content = content_checked(self._name, self.wrapped) if self._compares_contents else None
         self._uncompared.append((result, content))
@@ -60,17 +60,18 @@ class UserStateMachine(StateMachine):
     def compare(
         self, node: ObservedNode, entries: Iterable[Entry], determinism: DeterminismChecker
     ) -> None:
-        """Pass the recorded result of each command in `entries` to the determinism checker."""
+        """Check that this node got the same results from `entries` as the other nodes.
+
+        The machine's state after each command is compared too, if it was recorded.
+        """
         for entry in entries:
             payload = entry.payload
             commands = commands_in(payload.data) if isinstance(payload, Command) else ()
             for nth, command in enumerate(commands):
-                user_command, (result, content) = (
-                    command[self._command_offset :],
-                    self._uncompared.popleft(),
-                )
+                user_command = command[self._header_size_bytes :]
+                result, state_after = self._uncompared.popleft()
                 determinism.check_result(
-                    node, entry.id.index, user_command, result, content, nth=nth
+                    node, entry.id.index, user_command, result, state_after, nth=nth
                 )
 
 
@@ -79,13 +80,13 @@ class ReferenceUserStateMachine:
 
     def __init__(self, system: SystemUnderTest) -> None:
         self._state_machine = system.new_machine()
-        self._command_offset = system.workload.header_bytes
+        self._header_size_bytes = system.workload.header_bytes
         self.state_digest = getattr(self._state_machine, "state_digest", None)
 
     def apply(self, command: bytes) -> bytes:
         """Apply each of the user's commands in a log entry's data."""
         for user_command in commands_in(command):
-            self._state_machine.apply(user_command[self._command_offset :])
+            self._state_machine.apply(user_command[self._header_size_bytes :])
         return b""
 
     def snapshot(self) -> bytes:
