@@ -21,9 +21,9 @@ from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, may_block
 from leto.kv.commands.key_specs import keys_with_access
 from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, ErrorReply, Simple, decode_reply, encode_reply
-from leto_sim.server_level.applications import transcripts
-from leto_sim.server_level.applications.grammar import RequestGenerator, load_syntaxes
-from leto_sim.server_level.applications.transcripts import ANY, KEY_PREFIX, Step
+from leto_sim.walks.kv import transcripts
+from leto_sim.walks.kv.grammar import RequestGenerator, load_syntaxes
+from leto_sim.walks.kv.transcripts import ANY, KEY_PREFIX, Step
 from tests.support.redis_agreement import Redis, execute, serving
 from tests.support.redis_source import program_of
 

@@ -20,11 +20,11 @@ from leto_sim.server_level.applications.command_fuzzer import (
     CommandFuzzer,
     is_allowed_in,
 )
-from leto_sim.server_level.applications.grammar import LIBRARY, CommandSyntax
 from leto_sim.server_level.applications.world import World
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.redis_client import ClientRequest
+from leto_sim.walks.kv.grammar import LIBRARY, CommandSyntax
 from leto_sim.world.result import PropertyViolated
 
 USERS_REPLICATED: Final = "every node knows the users"

@@ -11,14 +11,14 @@ from typing import Final
 
 from leto.kv import COMMANDS, Command, Kind
 from leto.resp import ErrorReply, Reply, Request
-from leto_sim.server_level.applications.grammar import (
+from leto_sim.server_level.cluster import ServerCluster
+from leto_sim.server_level.redis_client import ClientRequest, RequestSource, request_outcome_of
+from leto_sim.server_level.reply_checker import RequestOutcome
+from leto_sim.walks.kv.grammar import (
     CommandSyntax,
     RequestGenerator,
     load_syntaxes,
 )
-from leto_sim.server_level.cluster import ServerCluster
-from leto_sim.server_level.redis_client import ClientRequest, RequestSource, request_outcome_of
-from leto_sim.server_level.reply_checker import RequestOutcome
 
 ALONE: Final = ""
 IN_MULTI: Final = " in MULTI"

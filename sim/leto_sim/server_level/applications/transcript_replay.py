@@ -15,12 +15,6 @@ from typing import Final
 import attrs
 
 from leto.resp import OK, ErrorReply, Push, Reply, Request
-from leto_sim.server_level.applications.transcripts import (
-    ANY,
-    Step,
-    load_transcripts,
-    parse_transcript,
-)
 from leto_sim.server_level.key_comparison import format_key, format_request
 from leto_sim.server_level.redis_client import (
     ClientRequest,
@@ -30,6 +24,12 @@ from leto_sim.server_level.redis_client import (
     strings_in,
 )
 from leto_sim.server_level.reply_checker import ReplyChecker, RequestOutcome
+from leto_sim.walks.kv.transcripts import (
+    ANY,
+    Step,
+    load_transcripts,
+    parse_transcript,
+)
 from leto_sim.world.result import PropertyViolated
 
 REPLIES_MATCH_REDIS: Final = "clients are answered as redis-server answers them"

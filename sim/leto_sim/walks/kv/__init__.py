@@ -1,5 +1,7 @@
 """The walk over the key-value machine.
 
+- `grammar`: random requests, drawn from the syntax of each command.
+- `transcripts`: sessions that were recorded from redis-server.
 - `commands`: where the commands come from: the grammar, or a session recorded from redis-server.
 - `reference`: the model that gives the expected replies, and the rules for any single command.
 - `replay`: a quick replay of a recorded session, without a reference model.

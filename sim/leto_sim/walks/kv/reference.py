@@ -26,15 +26,15 @@ from leto.resp import (
     encode_reply,
 )
 from leto.steps import run_steps, run_to_end
-from leto_sim.server_level.applications.transcript_replay import REPLIES_MATCH_REDIS
-from leto_sim.server_level.applications.transcripts import Step
 from leto_sim.server_level.redis_client import flatten_reply, strings_in
 from leto_sim.walks.eviction import is_evictable
 from leto_sim.walks.kv.commands import ClientCommand
 from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX
+from leto_sim.walks.kv.transcripts import Step
 from leto_sim.walks.limits import usual_constants
 from leto_sim.world.result import PropertyViolated
 
+REPLIES_MATCH_REDIS: Final = "clients are answered as redis-server answers them"
 MATCHES_REFERENCE: Final = "replies and data equal those of a reference model"
 ERRORS_CHANGE_NOTHING: Final = "a command that fails changes nothing"
 WRITES_DECLARED_KEYS: Final = "a command changes only the keys that it declares as written"

@@ -20,10 +20,10 @@ from leto.kv import KeyValueMachine
 from leto.kv.lua import Sandbox
 from leto.levels import COMMAND_LEVEL
 from leto_sim.reports.trace import Journal
-from leto_sim.server_level.applications.transcripts import Step, load_transcripts, parse_transcript
 from leto_sim.walks.kv.calls import is_scriptable
 from leto_sim.walks.kv.commands import ClientCommand
 from leto_sim.walks.kv.reference import execute_alone
+from leto_sim.walks.kv.transcripts import Step, load_transcripts, parse_transcript
 
 QUERIES_FILE: Final = files(__package__).joinpath("queries.txt")
 _ONE_COMMAND_SCRIPT: Final = b"return redis.pcall(unpack(ARGV))"

@@ -17,10 +17,6 @@ from leto.resp import ErrorReply, Reply, Request
 from leto.sessions import SESSION_TTL_MS
 from leto.steps import Incremental, run_steps, run_to_end
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.server_level.applications.transcript_replay import (
-    INVALIDATED_IN_TIME,
-    WATCH_DETECTS_CHANGES,
-)
 from leto_sim.server_level.redis_client import strings_in
 from leto_sim.walks.eviction import draw_eviction_settings
 from leto_sim.walks.kv import calls
@@ -45,6 +41,8 @@ from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
+INVALIDATED_IN_TIME: Final = "a client with a cache is told before it shows an old value"
+WATCH_DETECTS_CHANGES: Final = "a transaction is done only if what its client watches is as it was"
 WAKES_WAITERS: Final = "a client that waits for a key is woken when data arrives"
 SCAN_IS_COMPLETE: Final = "a scan returns every element that was there throughout"
 _START_MS: Final = 1_800_000_000_000

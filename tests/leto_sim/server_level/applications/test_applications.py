@@ -9,8 +9,8 @@ from leto.kv import COMMANDS, KeyValueMachine, command_for
 from leto.resp import OK, ErrorReply
 from leto_sim.server_level.applications.blocking_workers import WorkerRound
 from leto_sim.server_level.applications.consumers import DeliveryChecker
-from leto_sim.server_level.applications.grammar import RequestGenerator, load_syntaxes
 from leto_sim.server_level.applications.list_append import ListAppendClient, ListAppendHistory
+from leto_sim.walks.kv.grammar import RequestGenerator, load_syntaxes
 from leto_sim.world.result import PropertyViolated
 
 NOW_MS = 1_700_000_000_000

@@ -12,12 +12,12 @@ from leto_sim.server_level.applications.transcript_replay import (
     TranscriptClient,
     TranscriptReplay,
 )
-from leto_sim.server_level.applications.transcripts import (
+from leto_sim.server_level.reply_checker import ReplyChecker
+from leto_sim.walks.kv.transcripts import (
     Step,
     load_transcripts,
     parse_transcript,
 )
-from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.world.result import PropertyViolated
 from tests.support.conversations import write
 
