@@ -84,7 +84,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._backup_numbers = itertools.count(1)
 
     def _reset_bookkeeping(self) -> None:
-        """Reset sessions, idempotency keys, log time and result checksum, as for an empty machine."""
+        """Forget the sessions, idempotency keys, log time and result checksum."""
         self._notes = Notes()
         self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
         self.stamp_ms = 0
