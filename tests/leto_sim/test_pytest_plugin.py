@@ -118,7 +118,7 @@ def test_a_failed_run_is_shown_kept_and_replayed_with_its_own_machine(
             "It is made small now, in 20 attempts at most; Ctrl-C ends that.",
             "E  *SimulationFailed: restore() brings back *(event * of the run below)",
             "*- leto -*",
-            "VIOLATED: restore() brings back what snapshot() gave (event *, on id*)",
+            "VIOLATED: restore() recreates the state that snapshot() saved (event *, on id*)",
             "  id* has applied *, restored from a snapshot at event *, holds b'0'",
             "replay      leto-sim replay leto-runs/test_it.py-test_it-seed*.toml",
             "view        leto-runs/test_it.py-test_it-seed*.html",

@@ -25,7 +25,7 @@ def run(seed, nodes, events):
         if counted(expected) != expected or seed == 9:
             name = "nothing is lost"
     except AssertionError:
-        name = "the core keeps its own invariants"
+        name = "no assertion fails in the Raft core"
     violation = Violation(property_name=name, explanation="lost", event=1, time_us=0) if name else None
     return RunResult(
         seed=seed, level="counter", events=events, virtual_time_us=0, elections=0, commits=0,

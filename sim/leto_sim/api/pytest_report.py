@@ -61,7 +61,7 @@ class FailureReport:
         property_name = error.violation.property_name
         saved = to_saved(result.scenario, result.parts, violates=property_name)
         file = self._write(write_scenario(saved), ".toml")
-        self.notice = f"VIOLATED: {saved.violates}\n{_format_line('scenario', file)}"
+        self.notice = f"VIOLATED: {error.violation.title}\n{_format_line('scenario', file)}"
         limit_text = f"in {self.attempts_max} attempts at most; Ctrl-C ends that"
         self.print_now(f"{self.notice}\nIt is made small now, {limit_text}.")
         result = _find_earliest_violation(result)

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 QUORUMS_INTERSECT: Final = "quorums of successive configurations intersect"
 ONE_CHANGE_AT_A_TIME: Final = "configurations change one at a time"
-MEMBERS_ARE_DISTINCT: Final = "members have ids, names and addresses of their own"
-USES_LATEST_CONFIGURATION: Final = "a node acts by the last configuration of its log"
-SNAPSHOT_CONFIGURATION_MATCHES: Final = "a snapshot names the configuration as of its index"
-PROMOTED_WHEN_CAUGHT_UP: Final = "a member has a vote once it has caught up"
+MEMBERS_ARE_DISTINCT: Final = "members have unique ids, names and addresses"
+USES_LATEST_CONFIGURATION: Final = "a node uses the latest configuration in its log"
+SNAPSHOT_CONFIGURATION_MATCHES: Final = "a snapshot contains the configuration at its last index"
+PROMOTED_WHEN_CAUGHT_UP: Final = "a new member is promoted only after it has caught up"
 _VOTER: Final = MemberRole.VOTER  # cached for speed
 _LEADER: Final = RoleName.LEADER
 

@@ -35,17 +35,17 @@ if TYPE_CHECKING:
     from leto_sim.checkers.memory import ObservedCore
     from leto_sim.world.durable_log import DurableState
 
-ONE_LEADER: Final = "a term has at most one leader"
+ONE_LEADER: Final = "Election Safety"
 ONE_VOTE: Final = "a node votes once in a term"
 ELECTED_BY_QUORUM: Final = "a leader is elected by the votes of a quorum"
-TERM_HAS_CANDIDATE: Final = "a term begins with a candidate"
+TERM_HAS_CANDIDATE: Final = "every term starts with an election"
 CANDIDATE_UP_TO_DATE: Final = "a vote goes only to a candidate whose log is up to date"
-PRE_VOTE_QUORUM: Final = "a candidate has the pre-votes of a quorum, or is sent by the leader"
-TRANSFER_TARGET_UP_TO_DATE: Final = "a leader hands over only to a voter that holds its whole log"
-STALE_TERM_IGNORED: Final = "what was said in an earlier term counts for nothing"
-ADOPTS_LATEST_TERM: Final = "a node that has heard of a later term is in it"
-LEADER_STICKINESS: Final = "a voter that follows a live leader elects no other"
-CHECK_QUORUM: Final = "a leader that no quorum answers steps down"
+PRE_VOTE_QUORUM: Final = "an election requires a pre-vote or a leadership transfer"
+TRANSFER_TARGET_UP_TO_DATE: Final = "leadership is transferred only to an up-to-date voter"
+STALE_TERM_IGNORED: Final = "messages from an earlier term are ignored"
+ADOPTS_LATEST_TERM: Final = "a node adopts any higher term that it sees"
+LEADER_STICKINESS: Final = "a follower of a live leader grants no votes"
+CHECK_QUORUM: Final = "a leader steps down when it loses contact with a quorum"
 _LEADER: Final = RoleName.LEADER  # cached for speed
 
 

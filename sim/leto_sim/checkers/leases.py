@@ -31,8 +31,8 @@ from leto_sim.world.durable_log import DurableState
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import Clock, format_duration
 
-PROMISES_KEPT: Final = "a node that has promised a lease votes for no other leader"
-LEASES_PROMISED: Final = "a lease rests on the promises of a quorum"
+PROMISES_KEPT: Final = "a node does not vote while a lease that it granted is valid"
+LEASES_PROMISED: Final = "a lease is granted by a quorum"
 
 
 @attrs.frozen

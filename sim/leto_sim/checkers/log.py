@@ -24,17 +24,17 @@ if TYPE_CHECKING:
     from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.world.durable_log import DurableState, LogImage
 
-LOG_MATCHING: Final = "logs that share an entry are equal up to it"
-APPEND_ONLY: Final = "a leader only appends to its log"
-COMMITTED_NEVER_LOST: Final = "committed entries are never lost"
-MONOTONIC_PROGRESS: Final = "terms, commit indexes and applied indexes never go back"
+LOG_MATCHING: Final = "Log Matching"
+APPEND_ONLY: Final = "Leader Append-Only"
+COMMITTED_NEVER_LOST: Final = "Leader Completeness"
+MONOTONIC_PROGRESS: Final = "terms, commit indexes and applied indexes never decrease"
 DURABLE_QUORUM: Final = "a committed entry is durable on a quorum"
-COMMITS_OWN_TERM: Final = "a leader commits by counting only entries of its own term"
+COMMITS_OWN_TERM: Final = "a leader counts replicas only for entries of its own term"
 LEADER_COMPLETENESS: Final = "an entry is committed only if every later leader has it"
-SENDS_ONLY_DURABLE: Final = "a node tells others only what is durable"
-ACKNOWLEDGED_ENTRIES_KEPT: Final = "acknowledged entries stay until a later leader replaces them"
-MATCH_INDEX_IS_DURABLE: Final = "a leader counts only entries that the follower's disk holds"
-HARD_STATE_WRITTEN: Final = "a node's disk holds its term and its vote"
+SENDS_ONLY_DURABLE: Final = "a node persists its state before it sends messages"
+ACKNOWLEDGED_ENTRIES_KEPT: Final = "a follower truncates acknowledged entries only on a conflict"
+MATCH_INDEX_IS_DURABLE: Final = "a follower's match index covers only durable entries"
+HARD_STATE_WRITTEN: Final = "a node persists its term and its vote"
 _ACKNOWLEDGEMENTS: Final = (AppendEntriesResponse, InstallSnapshotResponse)
 _LEADER: Final = RoleName.LEADER  # cached for speed
 

@@ -15,7 +15,7 @@ from leto.raft.configuration import Configuration
 from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.world.result import PropertyViolated
 
-BOUNDED_MEMORY: Final = "what a node holds is bounded"
+BOUNDED_MEMORY: Final = "memory and disk use are bounded"
 DEFAULT_SIZE_MAX: Final = 1_000  # generous for simulations with few clients and nodes
 
 # Not inspected: the log, whose size snapshots limit, and a constant table.

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from leto_sim.checkers.election import ElectionChecker
     from leto_sim.world.durable_log import DurableState
 
-ONLY_WITHOUT_QUORUM: Final = "a configuration is forced only where no quorum is alive"
-FORCED_AS_ORDERED: Final = "a forced configuration is the one that an operator ordered"
-SURVIVORS_LOSE_NOTHING: Final = "a forced configuration loses no entry of a survivor"
+ONLY_WITHOUT_QUORUM: Final = "a forced recovery succeeds only if the quorum is lost"
+FORCED_AS_ORDERED: Final = "a forced recovery keeps exactly the requested voters"
+SURVIVORS_LOSE_NOTHING: Final = "a forced recovery keeps every entry that a survivor has"
 
 
 class ForcedRecoveryChecker:

@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 
 ONE_ANSWER: Final = "each request gets exactly one answer"
 ACKNOWLEDGED_SURVIVES: Final = "acknowledged writes survive"
-REFUSED_NEVER_APPLIED: Final = "refused writes are never applied"
-ONLY_PROPOSED_APPLIED: Final = "only what was proposed is applied, once"
-FRESH_READS: Final = "a read sees what was committed before it was asked for"
-READ_CONFIRMED_BY_QUORUM: Final = "a quorum has confirmed the leader since a read was asked for"
+REFUSED_NEVER_APPLIED: Final = "rejected writes are never applied"
+ONLY_PROPOSED_APPLIED: Final = "only proposed commands are applied, each at most once"
+FRESH_READS: Final = "a read sees all writes committed before it began"
+READ_CONFIRMED_BY_QUORUM: Final = "a quorum confirms the leader before a read is served"
 
 RequestEvent: TypeAlias = (
     CommandsProposed

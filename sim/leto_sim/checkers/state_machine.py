@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.checkers.log import CommittedLog
 
-STATE_MACHINE_SAFETY: Final = "all nodes apply the same committed entries, in order"
+STATE_MACHINE_SAFETY: Final = "State Machine Safety"
 SAME_CONTENT: Final = "state machines that applied the same entries are equal"
-SNAPSHOT_MATCHES_LOG: Final = "a snapshot holds what the committed commands lead to"
+SNAPSHOT_MATCHES_LOG: Final = "a snapshot equals the result of replaying the log"
 DETERMINISM: Final = "the state machine is deterministic"
 NEVER_RAISES: Final = "the state machine never raises"
 RETURNS_BYTES: Final = "the state machine returns bytes"
-RESTORE_ROUND_TRIPS: Final = "restore() brings back what snapshot() gave"
+RESTORE_ROUND_TRIPS: Final = "restore() recreates the state that snapshot() saved"
 _DISPLAY_BYTES_MAX: Final = 160
 _DIGEST_METHOD: Final = "state_digest"
 

@@ -16,6 +16,7 @@ from typing import Final, NoReturn
 
 from tqdm import tqdm
 
+from leto_sim.aliases import property_title
 from leto_sim.commands import CommandLineError
 from leto_sim.levels import LEVELS, WALKS, AnyLevel, AnyRun, any_level_named
 from leto_sim.reports.text import COLUMNS
@@ -227,10 +228,10 @@ def describe_success(saved: SavedScenario) -> str:
     """
     if saved.violates is None:
         return "every property holds"
-    caveat = ", or the file does not say with which machine it was made"
+    caveat = ", or the run needs a state machine that the file does not name"
     return (
-        f"every property holds, also {saved.violates!r}, which the file was kept for:"
-        f" the bug is fixed{caveat if saved.made_with is None else ''}"
+        f"every property holds, including {property_title(saved.violates)!r}, which this scenario"
+        f" used to violate: the bug is fixed{caveat if saved.made_with is None else ''}"
     )
 
 

@@ -94,7 +94,7 @@ def _run_walks(name: str, seconds: float) -> None:
             level.create_run(scenario, traced=seed % _SEEDS_PER_TRACED_RUN == 0).run().violation
         )
         if violation is not None:
-            print(f"VIOLATED: {violation.property_name}: leto-sim replay {seed} --level {name}")
+            print(f"VIOLATED: {violation.title}: leto-sim replay {seed} --level {name}")
         if time.process_time() >= cpu_deadline:
             print(f"{name}: {seed} seeds", flush=True)
             return

@@ -13,6 +13,7 @@ from math import inf
 from pathlib import Path
 from typing import TypeAlias
 
+from leto_sim.aliases import property_title
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.levels import WALKS
@@ -199,7 +200,8 @@ def _run_remaining_seeds(
         bar.set_postfix_str(f"{speed}, {len(totals.violations)} violations", refresh=False)
         bar.update()
         if outcome.failure is not None:
-            bar.write(f"seed {outcome.seed}: {outcome.failure.property_name}", file=sys.stderr)
+            title = property_title(outcome.failure.property_name)
+            bar.write(f"seed {outcome.seed}: {title}", file=sys.stderr)
         if time.monotonic() - saved_at > SAVE_EVERY_SECONDS:
             _save_progress(campaign, totals, arguments)
             saved_at = time.monotonic()
@@ -247,7 +249,7 @@ def _failure_lines(failures: Iterable[SeedFailure]) -> Iterable[str]:
     """Yield a paragraph for each failure, with the commands that replay and shrink it."""
     for failure in failures:
         label = "FAILED" if failure.traceback else "VIOLATED"
-        yield f"\n{label}: {failure.property_name} (seed {failure.seed})"
+        yield f"\n{label}: {property_title(failure.property_name)} (seed {failure.seed})"
         yield f"  {failure.explanation}"
         yield f"  {failure.command_line('replay')}"
         if not failure.traceback:  # only a violation can be shrunk

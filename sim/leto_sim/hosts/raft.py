@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from leto_sim.hosts.journal import Journal
     from leto_sim.hosts.process import Process
 
-WRITTEN_IS_RESTORED: Final = "a node restarts with all that its driver reported as Written"
+WRITTEN_IS_RESTORED: Final = "everything reported as Written survives a restart"
 RESTORED_WAS_WRITTEN: Final = "a node restarts only with entries that were in its log"
 NEW_INCARNATION: Final = "each start of a node has a new incarnation"
 _GROUPS_HINT: Final = "for several Raft groups, pass raft_group= to the test"

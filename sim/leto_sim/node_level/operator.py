@@ -35,8 +35,8 @@ from leto_sim.node_level.cluster import Cluster, Host, make_member
 from leto_sim.node_level.faults import ChangeMembers
 from leto_sim.world.result import PropertyViolated
 
-IMPOSSIBLE_REFUSED: Final = "what cannot be is refused"
-PROMOTED_ONLY_ON_REQUEST: Final = "a learner gets a vote only when the operator orders it"
+IMPOSSIBLE_REFUSED: Final = "invalid membership changes are rejected"
+PROMOTED_ONLY_ON_REQUEST: Final = "a learner is promoted only on request"
 VOTERS_MIN: Final = 3  # the cluster grows back to this size after losing a quorum
 _ROUNDS_AFTER_REMOVAL: Final = 10  # a removed node keeps running, and may be disruptive (§4.2.3)
 

@@ -46,8 +46,8 @@ from leto_sim.world.result import PropertyViolated, describe_exception
 from leto_sim.world.time import NEVER, Clock, Processor, Scheduler
 
 BACKLOG_MAX = 2_000  # messages queued for a busy process, like a socket buffer
-CORE_ASSERTIONS_HOLD = "the core keeps its own invariants"
-ONE_AT_A_TIME: Final = "the state machine does one thing at a time"
+CORE_ASSERTIONS_HOLD = "no assertion fails in the Raft core"
+ONE_AT_A_TIME: Final = "state machine operations never overlap"
 
 Trap: TypeAlias = tuple[str, Callable[[], None]]
 """The name of a message type, and a callback for when such a message is sent."""

@@ -23,7 +23,7 @@ MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
     "object-walk": ("the object matches plain dicts, lists and sets",),
     "server-walk": _SERVER_WALK_CHECKS,
     "shard-walk": _SERVER_WALK_CHECKS,
-    "disaster-walk": ("only a lost shard's keys go back to older values",),
+    "disaster-walk": ("only the keys of a lost shard are rolled back",),
     "program-walk": (*_RAFT_SAFETY, _PROGRESS),
 }
 """The most important properties that each level checks."""

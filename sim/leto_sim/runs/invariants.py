@@ -61,9 +61,11 @@ def check_invariant(invariant: Invariant, cluster: ClusterView) -> None:
     try:
         verdict = invariant.holds(cluster)
     except AssertionError as error:
-        raise PropertyViolated(invariant.name, str(error) or "it does not hold") from error
+        explanation = str(error) or "it does not hold"
+        raise PropertyViolated(invariant.name, explanation, is_user_defined=True) from error
     if verdict is False or (isinstance(verdict, str) and verdict):
-        raise PropertyViolated(invariant.name, verdict or "it does not hold")
+        explanation = verdict or "it does not hold"
+        raise PropertyViolated(invariant.name, explanation, is_user_defined=True)
 
 
 class CustomFault(Protocol):

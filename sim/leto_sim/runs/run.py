@@ -52,7 +52,7 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.result import Evidence, PropertyViolated, RunResult, Violation
 from leto_sim.world.time import MS, detect_stalled_time, format_duration
 
-PROGRESS: Final = "progress after the storm"
+PROGRESS: Final = "the cluster recovers after faults end"
 SAME_CONTENT: Final = "state machines agree in the end"
 _NODE_ID: Final = re.compile(r"\b\d{12,20}\b")  # no other number in a message is this long
 _NODE_NAME: Final = re.compile(r"\bid\d+\b")

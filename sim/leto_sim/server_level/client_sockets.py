@@ -26,12 +26,12 @@ from leto_sim.server_level.redis_client import is_push
 from leto_sim.server_level.server_log import UNLIMITED
 from leto_sim.world.time import MS, SECOND, format_duration
 
-REPLIES_IN_TIME: Final = "no answer is late"
-NEVER_CLOSED_WITHOUT_REPLY: Final = "a connection is never closed in place of an answer"
-ALL_OR_NOTHING: Final = "a transaction performs all of its commands, or none"
-READS_WORK_WHEN_FULL: Final = "a full disk or memory refuses no read"
-LEAVE_IS_COMMITTED: Final = "a node that is said to have left is in no committed configuration"
-JOIN_IS_COMMITTED: Final = "a node that is said to have joined is in a committed configuration"
+REPLIES_IN_TIME: Final = "every reply arrives within its time limit"
+NEVER_CLOSED_WITHOUT_REPLY: Final = "a server replies before it closes a connection"
+ALL_OR_NOTHING: Final = "transactions are atomic"
+READS_WORK_WHEN_FULL: Final = "reads succeed when the disk or memory is full"
+LEAVE_IS_COMMITTED: Final = "a removal is acknowledged only after it is committed"
+JOIN_IS_COMMITTED: Final = "a join is acknowledged only after it is committed"
 
 _SUBSCRIBE_COMMANDS: Final = frozenset({b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"})
 _CLOSING_COMMANDS: Final = frozenset({b"QUIT", b"SYNC"})  # what follows SYNC is not a reply

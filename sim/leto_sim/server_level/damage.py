@@ -14,7 +14,7 @@ from leto_sim.server_level.disk import SECTOR_BYTES, SimulatedDirectory, Simulat
 from leto_sim.server_level.server_log import DurableLog
 from leto_sim.world.result import PropertyViolated
 
-NO_DAMAGE_RESTORED: Final = "nothing damaged is restored"
+NO_DAMAGE_RESTORED: Final = "corrupt data is never loaded"
 
 
 @attrs.frozen(eq=False)

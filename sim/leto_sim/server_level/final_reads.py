@@ -30,8 +30,8 @@ from leto_sim.world.time import MS
 
 SAME_CONTENT: Final = "state machines agree in the end"
 EXPIRED_IS_NIL: Final = "expired keys are nil on every node"
-EXPIRED_IS_GONE: Final = "what has expired is gone, however quiet the cluster is"
-COUNTERS_ACCURATE: Final = "a node counts what it holds, as a new one would"
+EXPIRED_IS_GONE: Final = "expired keys are deleted even in an idle cluster"
+COUNTERS_ACCURATE: Final = "key counts and memory use are the same after a restore"
 
 _LIST_KEYS_REQUEST: Final = (
     b"KEYS",

@@ -43,8 +43,8 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND, detect_stalled_time
 
-READY_NODE_ELECTED: Final = "a node that can take writes is elected before one that cannot"
-LOADED_SCRIPT_KEPT: Final = "a script that was loaded stays until it is flushed"
+READY_NODE_ELECTED: Final = "elections prefer nodes that have applied their log"
+LOADED_SCRIPT_KEPT: Final = "a loaded script stays cached until SCRIPT FLUSH"
 
 _PINNED_BEHAVIOUR: Final = ClientBehaviour(follows=False, idle_us=50 * MS)
 _EXPIRY_SLACK_MS: Final = 500

@@ -28,8 +28,8 @@ from leto_sim.server_level.server_log import timestamp_of
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
-CALLED_ONCE: Final = "an object holds each acknowledged call once, and no call that failed"
-WATCHERS_NOTIFIED: Final = "a program that waits learns of each change, and of its node's end"
+CALLED_ONCE: Final = "acknowledged calls take effect once, and failed calls never"
+WATCHERS_NOTIFIED: Final = "a waiting program wakes when its object changes or its node stops"
 
 _COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
 _IDEMPOTENT_CALL_PROBABILITY: Final = 0.3  # probability that a call has an idempotency key

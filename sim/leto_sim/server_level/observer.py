@@ -37,10 +37,8 @@ from leto_sim.server_level.user_machine import UserStateMachine
 from leto_sim.world.durable_log import DurableState, ImpossibleWrite, LogImage
 from leto_sim.world.time import Scheduler
 
-WIPED_NODE_REJECTED: Final = (
-    "a server that has lost its data joins only after the old member has left"
-)
-ONE_CLUSTER: Final = "empty machines found no second cluster"
+WIPED_NODE_REJECTED: Final = "a wiped server rejoins only after its old id is removed"
+ONE_CLUSTER: Final = "empty nodes never bootstrap a second cluster"
 NO_NEEDLESS_REPAIR: Final = "a server repairs only data that was damaged"
 _UNKNOWN_NODE_ID: Final = NodeId(0)
 

@@ -21,7 +21,7 @@ from leto.wire import FrameReader, Hello, decode, encode
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.world.result import PropertyViolated
 
-COMMANDS_KNOWN_TO_ALL: Final = "the log holds only commands that every member knows"
+COMMANDS_KNOWN_TO_ALL: Final = "the log contains only commands that every member supports"
 
 
 def rewrite_hello_level(level: int, data: bytes) -> bytes:

@@ -35,8 +35,8 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
-NO_UNEXPECTED_EXIT: Final = "a server stops only for a reason"
-RECOVERY_REMOVES_LOST: Final = "a recovery that is answered with OK has removed the lost members"
+NO_UNEXPECTED_EXIT: Final = "a server never exits unexpectedly"
+RECOVERY_REMOVES_LOST: Final = "RAFT RECOVER replies OK only after removing the lost members"
 RESTART_US: Final = 300 * MS  # the mean delay before a restart
 _ROUND_US: Final = 100 * MS
 _DOWNTIME_MAX_US: Final = 5_000 * MS

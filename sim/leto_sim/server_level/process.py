@@ -229,7 +229,7 @@ class Process:
             raise  # raised by a simulated client or a user's state machine
         except Exception as bug:
             raise PropertyViolated(
-                "the program keeps its own invariants",
+                "the server raises no unexpected exception",
                 f"{self.name}: {describe_exception(bug)}",
                 node=self.name,
             ) from bug

@@ -26,7 +26,7 @@ from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
-ONE_ANSWER: Final = "exactly one answer to each request of a program"
+ONE_ANSWER: Final = "each request of an embedding program gets exactly one reply"
 
 
 class ProgramClientPool:

@@ -31,8 +31,8 @@ from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
 ONE_REPLY: Final = "exactly one reply to each command, in order"
-REDIRECTED_TO_MEMBER: Final = "clients are sent to a member"
-NO_MOVED_WHEN_PROXYING: Final = "a node that forwards never tells a plain client MOVED"
+REDIRECTED_TO_MEMBER: Final = "clients are redirected only to members"
+NO_MOVED_WHEN_PROXYING: Final = "a forwarding node never sends MOVED to a non-cluster client"
 CONNECTION_LOST: Final = ErrorReply("UNKNOWN the connection was lost")
 
 _REDIRECT_PATTERN: Final = pattern("not leader (.*)|MOVED [0-9]+ (.*)")

@@ -25,10 +25,10 @@ from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, format_duration
 
 ACKNOWLEDGED_SURVIVES: Final = "acknowledged writes survive"
-REFUSED_NEVER_APPLIED: Final = "refused writes are never applied"
-ONLY_REQUESTED_APPLIED: Final = "only what was asked for is applied, once"
-IN_CLIENT_ORDER: Final = "a client's commands take effect in its order"
-NO_LATE_WRITES: Final = "fifteen seconds after it was sent, a write is in the log or never will be"
+REFUSED_NEVER_APPLIED: Final = "rejected writes are never applied"
+ONLY_REQUESTED_APPLIED: Final = "only writes sent by clients are applied, each at most once"
+IN_CLIENT_ORDER: Final = "a client's commands take effect in the order they were sent"
+NO_LATE_WRITES: Final = "a write enters the log within 15 seconds or never"
 WRITE_DEADLINE_US: Final = 15 * SECOND
 PROGRESS_KEY: Final = b"progress"
 """The key that the run itself writes, to check that the cluster accepts writes."""

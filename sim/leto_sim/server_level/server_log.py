@@ -23,8 +23,8 @@ from leto_sim.server_level.disk import SimulatedDirectory
 from leto_sim.world.durable_log import DurableState
 from leto_sim.world.result import PropertyViolated
 
-DURABLE_IS_RECOVERED: Final = "what is durable is found again, and nothing else"
-SCRIPT_EFFECTS_MATCH: Final = "a script does what it does to the state at its place in the log"
+DURABLE_IS_RECOVERED: Final = "a restart recovers exactly the durable data"
+SCRIPT_EFFECTS_MATCH: Final = "a script has the same effect when it is rerun at its log index"
 TOKEN: Final = pattern(rb"<[a-z0-9]+\.[0-9]+>")
 HEADER_BYTES: Final = 9  # a command entry starts with a version and a timestamp in milliseconds
 UNLIMITED: Final = 1 << 30  # a limit that makes a parser return everything

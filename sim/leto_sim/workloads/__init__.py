@@ -27,7 +27,7 @@ from leto_sim.world.result import Evidence, PropertyViolated
 
 LINEARIZABILITY: Final = "linearizability"
 VERDICT: Final = "the linearizability search reaches a verdict"
-EXACTLY_ONCE: Final = "a command of a session is performed exactly once"  # checked by each level
+EXACTLY_ONCE: Final = "a command in a session is applied exactly once"  # checked by each level
 NUMBER_BYTES = 8
 _DISPLAY_CHARS_MAX = 48
 _ROWS_MAX: Final = 9  # of evidence, so that the whole report fits on one screen

@@ -15,7 +15,7 @@ class ImpossibleWrite(PropertyViolated):
     """A violation: a node has requested a disk operation that contradicts the disk's state."""
 
     def __init__(self, explanation: str) -> None:
-        super().__init__("writes describe a disk that can be", explanation)
+        super().__init__("storage actions are valid", explanation)
 
 
 class LogImage:

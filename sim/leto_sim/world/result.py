@@ -7,6 +7,7 @@ from typing import TypeAlias
 import attrs
 
 from leto.raft.types import Micros
+from leto_sim.aliases import property_title, released_property_name
 
 
 @attrs.frozen(kw_only=True)
@@ -34,10 +35,17 @@ class PropertyViolated(Exception):
         *,
         node: str | None = None,
         evidence: Callable[[], Evidence] = Evidence,
+        is_user_defined: bool = False,
     ) -> None:
-        """Store the violation. `node` names the responsible node, if there is a single one."""
+        """Store the violation. `node` names the responsible node, if there is a single one.
+
+        The name of a user's invariant is never translated, even if a built-in property shares it.
+        """
         super().__init__(f"{property_name}: {explanation}")
         self.property_name = property_name
+        self.released_name = (
+            property_name if is_user_defined else released_property_name(property_name)
+        )
         self.explanation = explanation
         self.node = node
         self.evidence = evidence
@@ -62,7 +70,8 @@ class Violation:
     """A violated property, and where in the run it was detected.
 
     Attributes:
-        property_name: The name of the property or invariant.
+        property_name: The identifier of the property, which is the same in every release, or the
+            name of your invariant.
         explanation: A description of what went wrong.
         event: The number of the event that revealed it, counting from 1.
         time_us: The virtual time of that event.
@@ -77,6 +86,11 @@ class Violation:
     node: str | None = None
     evidence: Evidence = Evidence()
 
+    @property
+    def title(self) -> str:
+        """The name of the property in reports and in the manual, such as `Log Matching`."""
+        return property_title(self.property_name)
+
     @classmethod
     def found(
         cls,
@@ -88,7 +102,7 @@ class Violation:
     ) -> "Violation":
         """Create a violation from a checker's exception, its event and time, and the evidence."""
         return cls(
-            property_name=fault.property_name,
+            property_name=fault.released_name,
             explanation=fault.explanation,
             event=event,
             time_us=time_us,
@@ -188,7 +202,7 @@ class SimulationFailed(AssertionError):
 
     def set_message(self, violation: Violation, where: str) -> None:
         """Set the message from a violation, possibly that of a shrunk run, and its location."""
-        self.args = (f"{violation.property_name}: {violation.explanation} ({where})",)
+        self.args = (f"{violation.title}: {violation.explanation} ({where})",)
 
     # Names from earlier releases.
     tell = set_message

@@ -28,7 +28,7 @@ SECOND: Final = 1_000 * MS
 TRUE_RATE = 1_000_000  # the rate of a clock without drift, in millionths
 NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later reading
 
-TIME_ADVANCES: Final = "time goes on"
+TIME_ADVANCES: Final = "no event handler hangs"
 _STACK_FRAMES_MAX: Final = 5
 STALL_CHECK_INTERVAL_SECONDS: Final = (
     10.0  # CPU time; a normal event takes less than a thousandth of it

@@ -169,7 +169,7 @@ def test_a_finding_shows_rule_commands_and_both_sides():
 
     assert text.startswith(
         "Adder: command 30 returns another result\n"
-        "  broken: restore() brings back what snapshot() gave, and nothing else\n\n"
+        "  broken: restore() recreates exactly the state that snapshot() saved\n\n"
         "       (18 commands before)\n"
         "   19  b'19'\n"
     )

@@ -140,7 +140,7 @@ def test_a_file_that_violates_nothing_any_more_says_what_that_may_mean(file, cap
     file.write_text(write_scenario(saved))
 
     assert 0 == main(["replay", str(file)])
-    told = "every property holds, also 'seats exist', which the file was kept for: "
+    told = "every property holds, including 'seats exist', which this scenario used to violate: "
     assert told in capsys.readouterr().out
 
 

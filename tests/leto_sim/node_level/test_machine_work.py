@@ -80,7 +80,7 @@ def test_an_honest_machine_survives():
 def test_a_machine_that_breaks_its_contract_is_a_violation(machine, property_name, explanation):
     violation = violation_of(machine)
 
-    assert property_name == violation.property_name
+    assert property_name == violation.title
     assert violation.explanation.startswith(explanation)
 
 

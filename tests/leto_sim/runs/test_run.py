@@ -119,5 +119,5 @@ def test_a_cluster_that_cannot_commit_makes_no_progress(monkeypatch):
 
     violation = run.run().violation
 
-    assert PROGRESS == violation.property_name
+    assert PROGRESS == violation.title
     assert violation.explanation.startswith("nothing is committed within ")

@@ -35,7 +35,7 @@ def test_a_client_is_answered_in_time(sockets):
     sockets.on_transmit(Transmit(ONE, b"+PONG\r\n"), 2 * SECOND)
     sockets.after_turn(Limits().reply_within_us + 2 * SECOND)
 
-    with pytest.raises(PropertyViolated, match="no answer is late"):
+    with pytest.raises(PropertyViolated, match="every reply arrives within its time limit"):
         sockets.after_turn(TOO_LATE_US + 2 * SECOND)
 
 
@@ -44,7 +44,7 @@ def test_a_server_that_has_slept_may_answer_in_its_second_turn(sockets):
 
     sockets.after_turn(TOO_LATE_US)
 
-    with pytest.raises(PropertyViolated, match="no answer is late"):
+    with pytest.raises(PropertyViolated, match="every reply arrives within its time limit"):
         sockets.after_turn(TOO_LATE_US + SECOND)
 
 

@@ -40,7 +40,9 @@ def test_what_a_server_says_is_held_against_its_disk():
         term=leader.incarnation.status.current_term, round=1, match_index=10**6
     )
 
-    with pytest.raises(PropertyViolated, match="a node tells others only what is durable"):
+    with pytest.raises(
+        PropertyViolated, match="a node persists its state before it sends messages"
+    ):
         follower.incarnation.on_order(follower.process, Transmit(link, encode(lie)))
 
 
@@ -56,9 +58,7 @@ def test_a_snapshot_holds_what_was_committed(alone, monkeypatch):
     alone.execute(b"SET", b"k", b"v")
     monkeypatch.setattr(ReferenceKeyValueMachine, "snapshot", lambda _: b"something else")
 
-    with pytest.raises(
-        PropertyViolated, match="a snapshot holds what the committed commands lead to"
-    ):
+    with pytest.raises(PropertyViolated, match="a snapshot equals the result of replaying the log"):
         alone.execute(b"SNAPSHOT")
 
 

@@ -110,7 +110,7 @@ def test_the_leader_is_said_to_be_at_a_servers_address():
     server = FakeServer(1)
     server.accept()
 
-    with pytest.raises(PropertyViolated, match="clients are sent to a member"):
+    with pytest.raises(PropertyViolated, match="clients are redirected only to members"):
         server.reply(b"-not leader 10.0.0.9:5379\r\n")
 
 

@@ -54,7 +54,7 @@ def test_refused_write_is_never_applied(promises, is_told_first):
     first, second = steps if is_told_first else reversed(steps)
     first()
 
-    with pytest.raises(PropertyViolated, match="refused writes are never applied"):
+    with pytest.raises(PropertyViolated, match="rejected writes are never applied"):
         second()
 
 
@@ -82,7 +82,9 @@ def test_nothing_comes_from_clients_that_have_been_silent():
 
 @pytest.mark.parametrize("data", [b"<b.1>", b"<a.1> <a.1>"])
 def test_only_what_was_asked_for_is_applied_and_once(promises, data):
-    with pytest.raises(PropertyViolated, match="only what was asked for is applied, once"):
+    with pytest.raises(
+        PropertyViolated, match="only writes sent by clients are applied, each at most once"
+    ):
         promises.on_applied([entry(1, data)])
 
 

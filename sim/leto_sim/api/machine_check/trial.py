@@ -19,12 +19,15 @@ from typing import Final, TypeVar
 import attrs
 
 from leto.machine import StateMachine
+from leto_sim.aliases import property_title, released_property_name
 from leto_sim.checkers.state_machine import content_method_of, format_bytes, has_digest
 
-DETERMINISTIC = "the same commands lead to the same results and content"
-RESTORE_ROUND_TRIPS = "restore() brings back what snapshot() gave, and nothing else"
+DETERMINISTIC = released_property_name("the same commands produce the same results and state")
+RESTORE_ROUND_TRIPS = released_property_name(
+    "restore() recreates exactly the state that snapshot() saved"
+)
 PURE = "apply() depends on the commands alone"
-WELL_BEHAVED = "the machine returns bytes, and raises nothing"
+WELL_BEHAVED = released_property_name("the state machine returns bytes and never raises")
 _LISTED_COMMANDS_MAX = 12
 # In the module `time`.
 _PURE_TIME_FUNCTIONS: Final = frozenset({"asctime", "mktime", "strftime", "struct_time"})
@@ -69,7 +72,7 @@ class Finding:
         `name` is the state machine's name. `sides` has a label and a value for each of the two
         machines that disagree, and `used_by` the commands that one had applied before the restore.
         """
-        lines = [f"{name}: {self.what}", f"  broken: {self.rule}", ""]
+        lines = [f"{name}: {self.what}", f"  broken: {property_title(self.rule)}", ""]
         omitted_count = max(0, len(self.commands) - _LISTED_COMMANDS_MAX)
         if omitted_count:
             lines.append(f"       ({omitted_count} commands before)")

@@ -230,7 +230,7 @@ class Playground(SimulatedCluster):
             "sentences": self._sentences,
             "hasFaults": self._next_fault_us is not None,
             "hasBug": self._has_bug,
-            "violation": violation and [violation.property_name, violation.explanation],
+            "violation": violation and [violation.title, violation.explanation],
         }
         text = json.dumps(state)
         self._terminal_output.clear()

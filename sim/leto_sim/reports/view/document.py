@@ -54,12 +54,15 @@ def build_document(
     """
     moments = recording.moments
     evidence = Evidence() if result.violation is None else result.violation.evidence
+    summary = result.as_json()
+    if result.violation is not None:
+        cast("dict[str, Json]", summary["violation"])["property"] = result.violation.title
     machine_lines = () if result.violation is None else current_run.describe_machines()
     operations = sorted(current_run.operations(), key=lambda item: item.position)
     names = list(dict.fromkeys(change.summary.name for change in recording.changes))
     columns = {name: column for column, name in enumerate(names)}
     return {
-        "run": {**cast("Mapping[str, Json]", result.as_json()), "command": command},
+        "run": {**cast("Mapping[str, Json]", summary), "command": command},
         "names": names,
         "events": [moment.event for moment in moments],
         "times_us": [moment.time_us for moment in moments],

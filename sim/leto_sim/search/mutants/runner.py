@@ -30,13 +30,14 @@ from typing import Final
 import attrs
 import cattrs
 
+from leto_sim.aliases import property_title
 from leto_sim.search.mutants.catalog import LevelSettings, Mutant, MutantCatalog, MutantError
 from leto_sim.search.mutants.seeds import run_level_seed
 from leto_sim.world.time import signal_timer
 
-CORE_ASSERTION_PROPERTY: Final = "the core keeps its own invariants"
+CORE_ASSERTION_PROPERTY: Final = "no assertion fails in the Raft core"
 # Violated if the mutated code makes the simulator itself raise an exception.
-RUN_COMPLETES: Final = "the run itself comes to an end"
+RUN_COMPLETES: Final = "the simulation finishes without an exception"
 _HEAD_START_SECONDS: Final = 3.0  # a walk finds most of its bugs before one long seed would end
 _SECONDS_MAX: Final = 1_800.0
 _SECONDS_MIN: Final = 1e-6  # a timeout of 0 would disable the timer
@@ -81,7 +82,7 @@ class MutantOutcome:
         bug, any property counts.
         """
         violated = {finding.violated for finding in self.findings}
-        is_listed = not violated.isdisjoint(self.bug.description.caught_by)
+        is_listed = not violated.isdisjoint(map(property_title, self.bug.description.caught_by))
         return self.is_killed and (is_listed or self.finding.level != self.bug.level.name)
 
     @property
@@ -228,7 +229,7 @@ class _LevelSearch:
             return None
         property_name, explanation = failure
         return SearchResult(
-            violated=property_name,
+            violated=property_title(property_name),
             explanation=explanation,
             level=level.name,
             seed=seed,

@@ -20,7 +20,7 @@ from leto_sim.server_level.workloads import SessionCounterClient, Workload
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND
 
-SESSION_IDS_UNIQUE: Final = "no two sessions have one number"
+SESSION_IDS_UNIQUE: Final = "session ids are unique"
 _TAGS: Final = ("{a}", "{b}", "{c}", "{d}")  # one in each quarter of the hash slots
 QUEUES: Final = tuple(f"{tag}queue".encode() for tag in _TAGS[:2])
 _POP_TIMEOUTS_US: Final = (20 * MS, 300 * MS)

@@ -30,8 +30,8 @@ from leto_sim.server_level.sharding.ownership import OwnershipChecker, Shard
 from leto_sim.server_level.sharding.splits import SplitPhase
 from leto_sim.server_level.user_machine import UserStateMachine
 
-COMMON_LOG: Final = "a new shard continues the log from the split entry, with the splitting members"
-SHARDS_SHARE_CLUSTER: Final = "no node takes another shard for another cluster"
+COMMON_LOG: Final = "a new shard starts at the split entry with the chosen members"
+SHARDS_SHARE_CLUSTER: Final = "no node mistakes another shard for a foreign cluster"
 _INITIAL_ENTRY_COUNT: Final = 2  # a new shard's log starts with a configuration and a command
 
 

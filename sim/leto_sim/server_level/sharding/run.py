@@ -42,7 +42,7 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
-EVERY_SLOT_SERVED: Final = "each slot is served after the storm"
+EVERY_SLOT_SERVED: Final = "every slot is served after faults end"
 NO_FOREIGN_KEYS: Final = "a shard keeps no keys of other shards"
 _FINAL_CLIENT_BEHAVIOUR: Final = ClientBehaviour(
     think_us=MS, leave_chance=0.0, hurry_chance=0.0, follows=False

@@ -17,7 +17,7 @@ from leto.resp import OK, ErrorReply, Reply
 from leto_sim.walks.disaster.datacenter import Datacenter, Machine
 from leto_sim.world.result import PropertyViolated
 
-DISASTER_GETS_NO_WORSE: Final = "only a lost shard's keys go back to older values"
+DISASTER_GETS_NO_WORSE: Final = "only the keys of a lost shard are rolled back"
 KEYS: Final = ("b", "c", "d", "a")  # in the slots 3300, 7365, 11298 and 15495
 _REDIRECTS_MAX: Final = 4
 

@@ -27,7 +27,7 @@ from leto_sim.walks.walk import Walk, action
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND
 
-REPAIR_SUCCEEDS: Final = "the manual's steps bring every slot back into service"
+REPAIR_SUCCEEDS: Final = "the documented recovery procedure restores every slot"
 _SETTLE_US: Final = 4 * SECOND  # an election, and gossip with each of three nodes
 _RETRY_US: Final = SECOND
 _ATTEMPTS_MAX: Final = 30

@@ -37,13 +37,11 @@ from leto_sim.walks.server.operations import CHANNEL, Operation, Wrapping
 from leto_sim.walks.server.reference import TIME_SLACK_MS, ReferenceModel
 from leto_sim.world.result import PropertyViolated
 
-REPLY_MATCHES_REFERENCE: Final = (
-    "each reply is what a plain machine answers at that place in the log"
-)
-READS_ARE_CURRENT: Final = "a read sees all that was committed before it was sent"
+REPLY_MATCHES_REFERENCE: Final = "each reply matches a reference model at its log index"
+READS_ARE_CURRENT: Final = "a read sees all writes committed before it was sent"
 WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
-ACCESS_CONTROLLED: Final = "a user is served only while its rules allow it"
-PUSHES_ARRIVE: Final = "a cache is invalidated, and a subscriber gets every message"
+ACCESS_CONTROLLED: Final = "commands are allowed only by the user's current ACL rules"
+PUSHES_ARRIVE: Final = "client caches are invalidated, and subscribers miss no message"
 MESSAGES_IN_ORDER: Final = "a subscriber receives every message once, in order"
 _PENDING_MAX: Final = 12  # unanswered calls
 # Errors that a correct server may give, although the cluster is healthy. They have no effect.

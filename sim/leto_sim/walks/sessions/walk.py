@@ -27,7 +27,7 @@ from leto_sim.workloads import Propose
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.result import PropertyViolated
 
-EXECUTED_ONCE: Final = "a command is executed once, and each repetition gets its result"
+EXECUTED_ONCE: Final = "a command is executed once, and retries get the same result"
 _PROFILE: Final = ClientProfile(keys=3, reads=0, burst_max=1)
 
 
