@@ -26,7 +26,7 @@ import attrs
 
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.events import Event, MessageReceived, PeerGone
-from leto.raft.messages import AppendEntries, InstallSnapshot, Message
+from leto.raft.messages import AppendEntries, InstallSnapshot, Message, ReadIndex
 from leto.raft.types import Micros, NodeId
 from leto.ropes import Body, join_short
 from leto.server.addresses import Address, parse_address
@@ -64,10 +64,11 @@ from leto.wire import (
     encode_as_body,
 )
 
-_NON_RAFT_MESSAGES = (
+# All other messages go straight to the Raft core.
+_INSPECTED_MESSAGES = (
     *(Hello, Ping, Goodbye, Proof),
     *(ForwardedBatch, BatchRejected, ForwardedAdminCommand, AdminCommandResponse),
-    *(CheckMessage, UsageReport),
+    *(CheckMessage, UsageReport, ReadIndex),
 )
 
 _FIRST_LEVEL_WITH_REPAIR = 7  # releases that support this command level know `DATA_LOST`
@@ -86,6 +87,11 @@ class LinkListener(Protocol):
     @property
     def is_blank(self) -> bool:
         """True if this node has no Raft configuration yet."""
+        ...
+
+    @property
+    def do_reads_need_leader_time(self) -> bool:
+        """True if a follower needs this leader's current time to serve a read."""
         ...
 
     def is_removed(self, node_id: NodeId) -> bool:
@@ -225,7 +231,7 @@ class Links(LinkOwner):
         link = self._newest_links.get(node_id)
         return None if link is None else link.connection
 
-    def send(self, to: NodeId, message: Message | ServerMessage) -> None:
+    def send(self, to: NodeId, message: Message | ServerMessage | Ping) -> None:
         """Queue a message on the newest link to a peer.
 
         The message is dropped if there is no link, or if it is bulky and the link is backlogged.
@@ -349,7 +355,7 @@ class Links(LinkOwner):
         case is a handshake message on an established link, which is a protocol error.
         """
         # Fast path: almost all messages are for Raft.
-        if link.hello is not None and not isinstance(message, _NON_RAFT_MESSAGES):
+        if link.hello is not None and not isinstance(message, _INSPECTED_MESSAGES):
             self._emit_event(MessageReceived(link.hello.node_id, message))
             return
         match message:
@@ -357,6 +363,10 @@ class Links(LinkOwner):
                 self._on_goodbye(link, message)
             case _ if link.hello is None:
                 self._continue_handshake(link, message)
+            case ReadIndex():
+                if self._listener.do_reads_need_leader_time:  # it arrives before the response
+                    self.send(link.hello.node_id, self._listener.build_ping())
+                self._emit_event(MessageReceived(link.hello.node_id, message))
             case Ping():
                 self._listener.on_ping(link.hello.node_id, message)
                 if message.has_readers:
@@ -770,7 +780,7 @@ class Links(LinkOwner):
                 self._newest_links[node_id] = remaining_link  # the last match is the newest
 
 
-def _is_bulky(message: Message | ServerMessage) -> bool:
+def _is_bulky(message: Message | ServerMessage | Ping) -> bool:
     """Return whether a message carries entries, snapshot data or statistics, and may be dropped."""
     if isinstance(message, AppendEntries):
         return bool(message.entries)  # heartbeats must never be dropped

@@ -503,6 +503,18 @@ class LocalMember(LinkListener):
         """True if this node has no Raft configuration yet."""
         return self.own_membership.is_blank
 
+    @property
+    def do_reads_need_leader_time(self) -> bool:
+        """True if this node leads, and a follower's read could find a key that has expired.
+
+        The follower's estimate of the log time lags by the delay of the last ping, which has no
+        bound. Entries that have not been applied here may contain such a key, too.
+        """
+        log_clock, driver = self._log.log_clock, self.raft_driver
+        return log_clock.is_leader_clock_running and (
+            driver.applied_index < driver.status.last_log.index or log_clock.has_expired_key
+        )
+
     def is_removed(self, node_id: NodeId) -> bool:
         """Return whether the log shows that a node is no longer a member."""
         return self.own_membership.is_removed(node_id)

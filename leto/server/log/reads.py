@@ -9,9 +9,10 @@ retried until the reads time out.
 
 Invariants:
     1. A read that is not local runs only after a barrier that was requested after the read arrived.
-    2. No read returns a key that has expired by the leader's clock, as far as this node knows that
-       clock. The read waits for the entry that deletes the key on all nodes. A stale read does not
-       wait, and treats the key as missing.
+    2. No read returns a key that had expired by the leader's clock when the read arrived. The read
+       waits for the entry that deletes the key on all nodes. If there may be such a key, the leader
+       sends a follower its time before the read index. A stale read does not wait, and treats a key
+       as missing if it has expired by this node's estimate of that clock.
     3. A lease read runs in a turn during which the lease is valid. Its reply may be sent later
        (§6.4.1).
     4. If the ACL has changed since a read arrived, its permissions are checked again when it runs,

@@ -290,6 +290,24 @@ def test_no_follower_shows_an_expired_key(dies, world, nodes):
     assert [None] == client.received()
 
 
+@pytest.mark.parametrize("reads", [ReadMode.LINEARIZABLE, ReadMode.LEASE])
+def test_a_follower_whose_last_ping_was_delayed_shows_no_expired_key(reads, world, monkeypatch):
+    record = LogClock.record_leader_time
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            LogClock,
+            "record_leader_time",
+            lambda clock, term, stamp_us: record(clock, term, stamp_us - 150_000),
+        )
+        leader, follower, _ = world.cluster(reads=reads)
+    writer, reader = world.client(leader), world.client(follower)
+    assert OK == writer.execute("SET first 1 PX 5")  # its time entry delays the next one
+    assert OK == writer.execute("SET second 1 PX 10")
+    world.run(20)
+
+    assert None is reader.execute("GET second")
+
+
 def test_a_read_of_what_a_follower_holds_shows_the_write_that_was_just_answered(world):
     raft = attrs.evolve(world.quick, commit_delay_us=10_000)
     leader, follower, _ = world.cluster(raft=raft)
