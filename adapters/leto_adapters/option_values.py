@@ -67,6 +67,7 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
             reads=reads,
             writes=writes,
             standalone=_parse_yes_no(flags, "standalone"),
+            numsub_per_node=flags["numsub-per-node"],
             unix_socket=_parse_socket_path(flags["unixsocket"]),
             unix_socket_mode=_parse_socket_mode(flags["unixsocketperm"]),
             secret=secrets[0] if secrets else "",

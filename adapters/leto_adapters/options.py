@@ -81,6 +81,10 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
             "no",
         ),
         Flag(
+            "numsub-per-node",
+            "pattern of the channels for which PUBSUB NUMSUB counts only this node's subscribers",
+        ),
+        Flag(
             "reads",
             "how reads are answered: linearizable, lease (see RAFT HELP), or local (may be stale)",
             "linearizable",

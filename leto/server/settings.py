@@ -183,6 +183,8 @@ class Settings:
         writes: The way in which a follower handles writes.
         standalone: If true, the node presents itself as a standalone Redis primary, and answers for
             all shards. This requires `WriteMode.FORWARD`.
+        numsub_per_node: A glob pattern, or empty. For the channels that match it, PUBSUB NUMSUB
+            and SHARDNUMSUB count only this node's subscribers, as in Redis Cluster.
         unix_socket: The path of a Unix socket on which clients can also connect, or empty.
         unix_socket_mode: The permission bits of that socket's file.
         secret: The shared secret with which the nodes of the cluster authenticate each other.
@@ -218,6 +220,7 @@ class Settings:
     reads: ReadMode = ReadMode.LINEARIZABLE
     writes: WriteMode = WriteMode.REFUSE
     standalone: bool = False
+    numsub_per_node: str = ""
     unix_socket: str = ""
     unix_socket_mode: int = 0o700
     secret: str = attrs.field(default="", repr=False)
@@ -241,6 +244,11 @@ class Settings:
             raise InvalidSettings(
                 f"-writes {self.writes.value} conflicts with -standalone yes, because a standalone"
                 " primary accepts all writes: use -writes forward"
+            )
+        if self.standalone and self.numsub_per_node:
+            raise InvalidSettings(
+                "-numsub-per-node conflicts with -standalone yes, because it is for Redis Cluster"
+                " clients, which cannot use a standalone node: remove one of them"
             )
         _check_name("-id", self.name, "give every node its own short name, such as -id id1")
         _check_name("-master-name", self.master_name, "give the one that clients ask for")

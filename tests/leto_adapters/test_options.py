@@ -140,6 +140,14 @@ def test_a_number_with_thousands_of_digits_gives_no_traceback_in_any_flag(suffix
             http_address(options.values)
 
 
+def test_counts_per_node_are_only_for_nodes_that_cluster_clients_can_use():
+    flags = ["-id", "a", "-numsub-per-node", "socket.io-*"]
+
+    assert "socket.io-*" == read_options(flags, {}).settings().numsub_per_node
+    with pytest.raises(WrongOption, match="-numsub-per-node conflicts with -standalone yes"):
+        read_options([*flags, "-standalone", "yes"], {}).settings()
+
+
 def test_standalone_implies_forwarding_unless_another_mode_is_given():
     settings = read_options(["-id", "a"], {"LETO_STANDALONE": "yes"}).settings()
 

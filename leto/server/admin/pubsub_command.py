@@ -3,13 +3,17 @@
 
 The node queries the other members and merges their responses (scatter-gather), because applications
 use PUBSUB to count their own processes. A node that does not respond in time is left out.
-Redis Cluster clients ask every node and add up the replies, so they get only this node's.
+Redis Cluster clients ask every node and add up the replies, so they get only this node's. Some
+of them cannot be recognized, because they ask for the slots on another connection. For these,
+`-numsub-per-node` names the channels whose counts are never merged.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Final, TypeAlias
 
+from leto.kv.generic.glob import filter_by_glob
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.admin.leader_commands import LeaderCommands
 from leto.server.admin.status import ServerStatus
@@ -55,6 +59,9 @@ class PubSubCommand:
         if subcommand == b"NUMPAT":  # fetch the patterns themselves, to count duplicates once
             peer_request = PUBSUB_COMMAND, PATTERNS_SUBCOMMAND
             local_reply = pubsub.pubsub_reply(peer_request)
+        elif merge is _merge_counts and (pattern := self._status.settings.numsub_per_node):
+            per_node = filter_by_glob(pattern.encode("utf-8", "surrogateescape"), request[2:])
+            merge = partial(_merge_counts, per_node_channels=frozenset(per_node))
         assert isinstance(local_reply, tuple), "every PUBSUB reply that is merged is an array"
         replies, links = [local_reply], local_member.links
         peer_ids = [
@@ -91,11 +98,19 @@ def _merge_unique(replies: Sequence[tuple[Reply, ...]]) -> Reply:
     return tuple(dict.fromkeys(chain.from_iterable(replies)))
 
 
-def _merge_counts(replies: Sequence[tuple[Reply, ...]]) -> Reply:
-    """Sum the subscriber counts per channel. Each reply is `(channel, count, channel, ...)`."""
-    counts = zip(*[reply[1::2] for reply in replies], strict=False)
-    totals = [sum([count for count in column if isinstance(count, int)]) for column in counts]
-    return tuple(chain.from_iterable(zip(replies[0][::2], totals, strict=False)))
+def _merge_counts(
+    replies: Sequence[tuple[Reply, ...]], per_node_channels: frozenset[bytes] = frozenset()
+) -> Reply:
+    """Sum the subscriber counts per channel. Each reply is `(channel, count, channel, ...)`.
+
+    The `per_node_channels` keep the count of the first reply, which is this node's.
+    """
+    merged: list[Reply] = []
+    counts_by_channel = zip(*[reply[1::2] for reply in replies], strict=False)
+    for channel, counts in zip(replies[0][::2], counts_by_channel, strict=False):
+        included = counts[:1] if channel in per_node_channels else counts
+        merged += channel, sum([count for count in included if isinstance(count, int)])
+    return tuple(merged)
 
 
 _MERGE_FUNCTIONS: Final[dict[bytes, MergeReplies]] = {

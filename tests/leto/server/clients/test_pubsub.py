@@ -89,6 +89,19 @@ def test_subscribers_are_counted_at_all_nodes(world):
     assert ((b"news", 1),) == heard(client)[-1]  # of this node
 
 
+@pytest.mark.parametrize("prefix", ["", "S"])
+def test_the_counts_of_per_node_channels_add_up_over_the_nodes(world, prefix):
+    machines = world.cluster(2, numsub_per_node="io-*")
+    for machine in *machines, machines[0]:
+        world.client(machine).execute(f"{prefix}SUBSCRIBE io-request")
+        world.client(machine).execute(f"{prefix}SUBSCRIBE news")
+
+    command = f"PUBSUB {prefix and 'SHARD'}NUMSUB io-request news"
+    replies = [world.client(machine).execute(command) for machine in machines]
+
+    assert [(b"io-request", 2, b"news", 3), (b"io-request", 1, b"news", 3)] == replies
+
+
 def test_a_client_that_is_gone_is_forgotten(world):
     node = world.founded()
     leaver, client = world.client(node), world.client(node)
