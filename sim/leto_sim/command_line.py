@@ -32,8 +32,8 @@ class SimulatorCommand(Protocol):
 COMMANDS: Final[Mapping[str, str]] = {
     "run": "simulate one seed, and check all properties",
     "campaign": "simulate many seeds on several processors",
-    "replay": "repeat a run, and stop where you want to look",
-    "shrink": "make a failing run smaller",
+    "replay": "replay a run, optionally stopping at an event",
+    "shrink": "shrink a failing run to a smaller one",
     "lincheck": "check whether a history is linearizable",
     "drift": "measure the clock drift at which leases break",
     "mutants": "plant bugs, and check that each is found",
@@ -96,7 +96,7 @@ def _run(name: str, args: Sequence[str]) -> int:
     subcommand = load_command(name) if name in COMMANDS else None
     parser = _Parser(
         prog="leto-sim",
-        description="Simulate clusters of Leto with faults. Each run can be repeated exactly.",
+        description="Simulate Leto clusters with injected faults. Every run can be replayed exactly.",
     )
     parser.add_argument("--version", action=_PrintVersion, nargs=0, help="print the version")
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")

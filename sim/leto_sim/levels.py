@@ -48,7 +48,7 @@ class UnknownLevel(ValueError):
 
     def __init__(self, name: object) -> None:
         known = " and ".join(f'"{level}"' for level in LEVELS)
-        super().__init__(f"no such level {name!r}; there are {known}")
+        super().__init__(f"unknown level {name!r}; the levels are {known}")
 
 
 @attrs.frozen(kw_only=True)
@@ -130,7 +130,7 @@ def level_of(scenario: AnyScenario) -> Level[Any]:
     for level in map(level_named, LEVELS):
         if isinstance(scenario, level.scenario_type):
             return level
-    raise TypeError(f"not a scenario: {scenario!r}; draw_scenario(seed) draws one")
+    raise TypeError(f"not a scenario: {scenario!r}; create one with draw_scenario(seed)")
 
 
 def run_scenario(level: AnyLevel, scenario: AnyScenario) -> RunResult:

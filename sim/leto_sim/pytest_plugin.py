@@ -49,31 +49,31 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--leto-seeds",
         type=_parse_seeds,
         metavar="N|A..B",
-        help="run each test that takes leto_seed for N seeds, or for those from A up to B",
+        help="run each test that takes leto_seed with N seeds, or with the seeds from A to B",
     )
     group.addoption(
         "--leto-faults",
         type=_parse_faults,
         metavar="A,B|none",
-        help="in a test with hosts, inject only the storm's faults with these numbers",
+        help="in a test with hosts, inject only the random faults that have these numbers",
     )
     group.addoption(
         "--leto-attempts",
         type=int,
         default=100,
         metavar="N",
-        help="how many attempts to make the run of a failed test smaller (100)",
+        help="the maximum number of attempts to shrink a failing run (default 100)",
     )
     group.addoption(
         "--leto-shrink",
         type=float,
         metavar="SECONDS",
-        help="how long they may take (30 on simulated hosts, otherwise no limit)",
+        help="the time limit for shrinking, in seconds (default 30 on simulated hosts, otherwise none)",
     )
     group.addoption(
         "--leto-view",
         action="store_true",
-        help=f"record what is done to leto_cluster or leto_world; a test that fails leaves a page in {FOLDER}",
+        help=f"record the runs of leto_cluster and leto_world, and write an HTML page for each failed test to {FOLDER}",
     )
 
 
@@ -82,7 +82,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         f"{MARK}({', '.join(f'{option}=' for option in _OPTIONS)}): "
-        "what the fixtures leto_cluster, leto_scenario and leto_world are made of",
+        "configure the fixtures leto_cluster, leto_scenario and leto_world",
     )
 
 
@@ -216,7 +216,7 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
             raise
         section_text, failure_report.ended_by = failure_report.notice, interrupt
     if section_text is not None:
-        report.sections.append((SECTION, f"{section_text}\n\nagain       {rerun_command}"))
+        report.sections.append((SECTION, f"{section_text}\n\nrerun       {rerun_command}"))
     if isinstance(failure_report.ended_by, KeyboardInterrupt):
         item.session.shouldstop = "interrupted while shrinking a failure"
 
@@ -270,8 +270,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if tests_without_restore:
         terminalreporter.section("simulated clusters")
         terminalreporter.write_line(
-            "No snapshot was ever restored in these tests: they say nothing about restore().\n"
-            "Give them more events or seeds; pytest -rP shows what each test went through."
+            "No snapshot was ever restored in these tests, so restore() is untested.\n"
+            "Give them more events or seeds; pytest -rP shows what each test covered."
         )
         for test in [
             *tests_without_restore[:_TESTS_NAMED_MAX],
@@ -296,7 +296,7 @@ def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
     if unknown := sorted(set(options) - set(_OPTIONS)):
         known = ", ".join(_OPTIONS)
         raise pytest.UsageError(
-            f"@pytest.mark.{MARK}: no such option {unknown[0]}; there are {known}"
+            f"@pytest.mark.{MARK}: unknown option {unknown[0]}; the options are {known}"
         )
     return {**_OPTIONS, **options}
 

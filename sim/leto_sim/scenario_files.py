@@ -38,7 +38,7 @@ _OBSOLETE_KEYS: Final = "twins loners monitors pairs crowd joins_by_hand newer s
 _TYPE_DESCRIPTIONS: Final = {
     int: "a whole number",
     float: "a number",
-    str: "a text in quotes",
+    str: "a quoted string",
     bool: "true or false",
 }
 _BYTES_ENCODING = "latin-1"  # maps each byte to one character
@@ -87,8 +87,8 @@ class SystemSpec:
         workload_fields, is_workload_importable = _describe_workload(system.workload)
         machine_path = _import_path_of(system.machine)
         unimportable_parts = {
-            "a machine that has no name in a module": not machine_path,
-            "clients of its own": not is_workload_importable,
+            "a state machine that cannot be imported by name": not machine_path,
+            "a custom workload": not is_workload_importable,
             "faults": system.faults,
         }
         return cls(
@@ -118,12 +118,12 @@ class SystemSpec:
         """
         missing = self.unnamed
         if violates in self.left_out:
-            missing = f"the invariant {violates!r}, a function without a name in a module"
+            missing = f"the invariant {violates!r}, a function that cannot be imported by name"
         if missing:
-            repeat = f"; repeat its test: {self.again}" if self.again else ""
+            repeat = f"; rerun its test: {self.again}" if self.again else ""
             raise SystemNotFound(
-                f"leto-sim cannot run this scenario: it was made with {missing},"
-                f" which only its test knows{repeat}"
+                f"leto-sim cannot run this scenario: it uses {missing},"
+                f" which exists only inside its test{repeat}"
             )
 
     def load(self) -> SystemUnderTest:
@@ -192,8 +192,8 @@ def _import_name(name: str) -> Any:  # noqa: ANN401 - a person may have written 
         return attrgetter(attribute_path)(import_module(module))
     except (ImportError, AttributeError, ValueError) as error:
         raise SystemNotFound(
-            f"leto-sim cannot import {name}, which this scenario was made with ({error}): start"
-            " leto-sim in the folder of that module, or name the folder in PYTHONPATH"
+            f"leto-sim cannot import {name}, which this scenario uses ({error}): start"
+            " leto-sim in the folder of that module, or add that folder to PYTHONPATH"
         ) from error
 
 
@@ -293,7 +293,7 @@ def _parse_scenario(text: str) -> SavedScenario:
         raise InvalidScenarioFile(f"a number has too many digits (at line {line})") from None
     for key in table:
         if key not in _KEYS:
-            raise InvalidScenarioFile(f"{key}: no such key; there are {', '.join(_KEYS)}")
+            raise InvalidScenarioFile(f"{key}: unknown key; the keys are {', '.join(_KEYS)}")
     if table.get("format") != FORMAT:
         raise InvalidScenarioFile(f"format: must be {FORMAT}, not {table.get('format')!r}")
     level, violates = table.get("level"), table.get("violates")
@@ -380,7 +380,7 @@ def _parse_fields(value: object, cls: type, path: str, errors: list[str]) -> obj
     current_names = {stored_field_name(field): name for name, field in fields.items()}
     value = {current_names.get(key, key): item for key, item in cast("_Table", value).items()}
     if unknown := sorted(set(value) - {*fields, *_OBSOLETE_KEYS}):
-        errors.append(f"{path}: no such key: {', '.join(unknown)}; there are {known_names}")
+        errors.append(f"{path}: unknown key: {', '.join(unknown)}; the keys are {known_names}")
     types, kwargs = get_type_hints(cls), dict[str, object]()
     for name, field in fields.items():
         if name in value:

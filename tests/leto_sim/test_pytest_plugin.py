@@ -87,9 +87,9 @@ def test_fixtures_are_as_the_mark_and_the_flags_say(project):
     more = project(GREEN, "-k", "seeds or other", "--leto-seeds", "1..2")
 
     done.assert_outcomes(passed=7, errors=2, failed=1)
-    done.stdout.fnmatch_lines(['*no such level \'moon\'; there are "node" and "server"*'])
+    done.stdout.fnmatch_lines(['*unknown level \'moon\'; the levels are "node" and "server"*'])
     done.stdout.fnmatch_lines(
-        ["*no such option node; there are events, keeps, level, machine, nodes*"]
+        ["*unknown option node; the options are events, keeps, level, machine, nodes*"]
     )
     done.stdout.no_fnmatch_line("*- leto -*")
     more.assert_outcomes(passed=3, deselected=12)
@@ -115,16 +115,16 @@ def test_a_failed_run_is_shown_kept_and_replayed_with_its_own_machine(
             "test_it.py::test_it*seed*",
             "VIOLATED: *",
             "scenario    leto-runs/test_it.py-test_it-seed*.toml",
-            "It is made small now, in 20 attempts at most; Ctrl-C ends that.",
-            "E  *SimulationFailed: restore() brings back *(event * of the run below)",
+            "Shrinking the scenario with at most 20 attempts (Ctrl-C stops early).",
+            "E  *SimulationFailed: restore() recreates *(event * of the run below)",
             "*- leto -*",
             "VIOLATED: restore() recreates the state that snapshot() saved (event *, on id*)",
             "  id* has applied *, restored from a snapshot at event *, holds b'0'",
             "replay      leto-sim replay leto-runs/test_it.py-test_it-seed*.toml",
             "view        leto-runs/test_it.py-test_it-seed*.html",
-            "shrunk      20 attempts: * events, more attempts may make it smaller",
+            "shrunk      20 attempts: * events, more attempts may shrink it further",
             'machine = "test_it:Forgetful"',
-            "again       pytest 'test_it.py::test_it[[]*' --leto-seeds *..*",
+            "rerun       pytest 'test_it.py::test_it[[]*' --leto-seeds *..*",
         ]
     )
     done.stdout.no_fnmatch_line("*raise SimulationFailed*")  # no frame of the library
@@ -166,7 +166,7 @@ def test_whatever_ends_the_search_for_a_smaller_run_loses_no_failure(
 
     assert exit_code == done.ret
     assert 1 == done.parseoutcomes()["failed"]
-    done.stdout.fnmatch_lines(["*- leto -*", "VIOLATED: never*", f"*{told}*", "again  *"])
+    done.stdout.fnmatch_lines(["*- leto -*", "VIOLATED: never*", f"*{told}*", "rerun  *"])
     assert [] != list((pytester.path / "leto-runs").glob("test_it*.toml"))
 
 
@@ -253,7 +253,7 @@ def test_a_cluster_that_is_driven_by_hand_is_recorded_if_asked(project, pytester
         [
             "*- leto -*",
             "VIOLATED: the state machine is deterministic*",
-            "again       pytest * --leto-view",
+            "rerun       pytest * --leto-view",
             "*- leto -*",
             "seed 0, node level: *",
         ]

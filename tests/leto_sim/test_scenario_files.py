@@ -106,10 +106,16 @@ def test_the_machine_and_its_commands_are_found_again(level):
 @pytest.mark.parametrize(
     "brought,unnamed",
     [
-        ({"machine": type("Local", (Adder,), {"__qualname__": "f.<locals>.Local"})}, "a machine"),
-        ({"workload": CommandWorkload(commands=lambda rng: b"1")}, "clients"),
-        ({"workload": CommandWorkload(commands=[b"1"], query=lambda rng: None)}, "clients"),
-        ({"workload": RegisterWorkload()}, "clients"),
+        (
+            {"machine": type("Local", (Adder,), {"__qualname__": "f.<locals>.Local"})},
+            "a state machine",
+        ),
+        ({"workload": CommandWorkload(commands=lambda rng: b"1")}, "a custom workload"),
+        (
+            {"workload": CommandWorkload(commands=[b"1"], query=lambda rng: None)},
+            "a custom workload",
+        ),
+        ({"workload": RegisterWorkload()}, "a custom workload"),
         ({"faults": (ScheduledFault(fault=None, for_us=1),)}, "faults"),
     ],
 )
@@ -122,8 +128,8 @@ def test_what_only_the_test_knows_is_refused_with_the_command_that_repeats_it(br
     with pytest.raises(SystemNotFound) as refused:
         read_scenario(text).find_level()
 
-    assert f"made with {unnamed}" in str(refused.value)
-    assert str(refused.value).endswith("; repeat its test: pytest test_it.py")
+    assert f"it uses {unnamed}" in str(refused.value)
+    assert str(refused.value).endswith("; rerun its test: pytest test_it.py")
 
 
 def test_an_invariant_without_a_name_is_left_out_unless_it_is_what_was_violated():
@@ -131,7 +137,7 @@ def test_an_invariant_without_a_name_is_left_out_unless_it_is_what_was_violated(
     text = write_scenario(make_saved_scenario(Scenario(seed=1), parts, violates="small"))
 
     assert NAMED == read_scenario(text).find_level().system
-    with pytest.raises(SystemNotFound, match="made with the invariant 'λ', a function without a"):
+    with pytest.raises(SystemNotFound, match="uses the invariant 'λ', a function that cannot"):
         read_scenario(text.replace('violates = "small"', 'violates = "λ"')).find_level()
 
 
@@ -155,13 +161,16 @@ def test_a_machine_that_is_gone_is_named(name):
     "text,complaint",
     [
         ("x", "not TOML: "),
-        ("form = 1", "form: no such key; there are format, level, violates, made_with, scenario"),
+        (
+            "form = 1",
+            "form: unknown key; the keys are format, level, violates, made_with, scenario",
+        ),
         ("format = 2", "format: must be 1, not 2"),
         ("format = 1", "level: must be one of node, server, raft-walk"),
         ('format = 1\nlevel = "node"', "scenario: must be a table that begins with [scenario]"),
         ("violates = 3\n" + HEAD, "violates: must be a property's name, not 3"),
         (HEAD, "scenario.seed: seed is missing"),
-        (HEAD + "seed = 1\nnods = 3", "scenario: no such key: nods; there are seed, nodes, "),
+        (HEAD + "seed = 1\nnods = 3", "scenario: unknown key: nods; the keys are seed, nodes, "),
         (
             HEAD + 'seed = 1\ntells_deaths = "no"',
             "scenario.tells_deaths: must be true or false, not 'no'",

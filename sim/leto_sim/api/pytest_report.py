@@ -62,8 +62,8 @@ class FailureReport:
         saved = to_saved(result.scenario, result.parts, violates=property_name)
         file = self._write(write_scenario(saved), ".toml")
         self.notice = f"VIOLATED: {error.violation.title}\n{_format_line('scenario', file)}"
-        limit_text = f"in {self.attempts_max} attempts at most; Ctrl-C ends that"
-        self.print_now(f"{self.notice}\nIt is made small now, {limit_text}.")
+        limit_text = f"with at most {self.attempts_max} attempts (Ctrl-C stops early)"
+        self.print_now(f"{self.notice}\nShrinking the scenario {limit_text}.")
         result = _find_earliest_violation(result)
         assert result.violation is not None, "only failed runs are reported"
         level = level_of(result.scenario).with_system(result.parts)

@@ -452,7 +452,7 @@ class SimulatedCluster(ClusterView):
         """
         level = self._run.level
         if not isinstance(fault, ServerFault if level == "server" else Fault):
-            raise TypeError(f'not a fault of level="{level}": {fault!r}')
+            raise TypeError(f'level="{level}" does not support the fault {fault!r}')
         self._call_checked(lambda: self._run.nemesis.inject(fault))
 
     # --- Helpers ------------------------------------------------------------------------
@@ -464,7 +464,7 @@ class SimulatedCluster(ClusterView):
                 raise NotApplied("there is no leader")
             return self.leader.name
         if not self.node(name).is_running:
-            raise NotApplied(f"{name} does not run")
+            raise NotApplied(f"{name} is not running")
         return name
 
     def _await_answer(

@@ -121,6 +121,6 @@ def generate_workload(factory: AnyFactory, seed: int) -> CommandWorkload:
     table = command_table_of(factory)
     if table is None:
         raise ValueError(
-            "a state machine of bytes needs commands: pass workload=CommandWorkload(...)"
+            "a state machine that takes bytes needs commands: pass workload=CommandWorkload(...)"
         )
     return CommandWorkload(commands=draw_calls(table, stream(seed, "calls")))

@@ -152,7 +152,7 @@ class ConfigurationChecker:
         if snapshot is not None:
             expected = self.last_committed(snapshot.last_included.index)
             if expected is not None and snapshot.configuration != expected:
-                explanation = f"names {_format_voters(snapshot.configuration)}, not {_format_voters(expected)}"
+                explanation = f"stores a snapshot with the voters {_format_voters(snapshot.configuration)}, not {_format_voters(expected)}"
                 raise node_violation(SNAPSHOT_CONFIGURATION_MATCHES, node, explanation)
             self._reset_to_snapshot(node, snapshot)
 
@@ -229,7 +229,7 @@ class ConfigurationChecker:
             added_index = member_indexes[0] if has_adding_entry else 0
             durable_state = durable_states.get(member.node_id)
             if durable_state is not None and durable_state.last.index < added_index:
-                explanation = f"promotes {member.name}, whose log ends at {durable_state.last}, before {added_index}"
+                explanation = f"promotes {member.name}, whose log ends at {durable_state.last}, before entry {added_index} that added it"
                 raise node_violation(PROMOTED_WHEN_CAUGHT_UP, node, explanation)
 
     def _check_one_change_at_a_time(
@@ -244,7 +244,7 @@ class ConfigurationChecker:
         is_own_term = change.term == node.status.current_term  # else appended by an earlier leader
         lacks_own_term_commit = committed is not None and committed.term < change.term
         if is_own_term and (lacks_own_term_commit or after > node.status.commit_index):
-            explanation = f"appends {change} after the one at {after}; committed is {committed}"
+            explanation = f"appends the configuration {change} too early: the previous one is entry {after}, and the last committed entry is {committed}"
             raise node_violation(ONE_CHANGE_AT_A_TIME, node, explanation)
 
 
@@ -262,7 +262,9 @@ def _check_members(
     )
     if ids != sorted(set(ids)) or len(names) != len(ids) or len(addresses) != len(ids):
         raise node_violation(
-            MEMBERS_ARE_DISTINCT, node, f"appends the members {new_configuration.members}"
+            MEMBERS_ARE_DISTINCT,
+            node,
+            f"appends a configuration with duplicate or unsorted members: {new_configuration.members}",
         )
     if (
         not new_configuration.is_forced
@@ -272,7 +274,7 @@ def _check_members(
         raise node_violation(
             QUORUMS_INTERSECT,
             node,
-            f"puts {_format_voters(new_configuration)} after {_format_voters(old_configuration)}",
+            f"changes the voters from {_format_voters(old_configuration)} to {_format_voters(new_configuration)} in one step",
         )
 
 

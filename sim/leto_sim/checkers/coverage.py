@@ -22,29 +22,29 @@ class CoveragePoint(Enum):
     """A rare situation, with its description and the simulation levels that can reach it."""
 
     LEADER_CRASHED_WITH_UNCOMMITTED_ENTRIES = (
-        "a leader ends with entries not committed yet",
+        "a leader stops with uncommitted entries",
         _BOTH_LEVELS,
     )
-    LOG_TRUNCATED = "a follower drops entries that its leader does not have", _BOTH_LEVELS
-    CONFIGURATION_ROLLED_BACK = "what is dropped was a configuration in effect", _BOTH_LEVELS
-    SNAPSHOT_INSTALLED = "a snapshot from a leader is named", _BOTH_LEVELS
-    SNAPSHOT_RESUMED = "a transfer skips what the follower received in an earlier one", _BOTH_LEVELS
-    RESTARTED_FROM_SNAPSHOT = "a node starts from a snapshot and the log behind it", _BOTH_LEVELS
-    OLD_ENTRIES_READ = "a leader reads entries for a follower that only its disk has", _BOTH_LEVELS
-    LEADERSHIP_HANDED_OVER = "a leader asks another node to campaign at once", _BOTH_LEVELS
-    LEASE_READ = "a lease suffices to read", _NODE_LEVEL
-    CRASHED_WHILE_WRITING = "a node dies in the middle of a write", _NODE_LEVEL
-    DAMAGE_NOTICED = "a node refuses to go on, since what was synced is damaged", _BOTH_LEVELS
-    CORE_ALONE_HEALED = "a quorum must go on while everything else stays broken", _BOTH_LEVELS
-    QUORUM_GIVEN_UP = "survivors of a lost quorum go on, on an operator's word", _BOTH_LEVELS
-    FORCING_REFUSED = "an operator's word is refused, for a quorum may be alive", _BOTH_LEVELS
-    NODE_MOVED = "the write in which a node changes shards is durable", _SPLIT_RUNS
-    MOVE_INTERRUPTED = "a node dies before that write is durable", _SPLIT_RUNS
-    LOG_CUT_BY_A_MOVE = "that write drops entries of the old shard", _SPLIT_RUNS
-    MOVED_LATE = "a node moves to a shard that has a leader already", _SPLIT_RUNS
-    DIVISION_UNDONE = "splitting members become learners again", _SPLIT_RUNS
-    WRITE_OVERTAKEN = "a write enters the log, and its slot has moved by then", _SPLIT_RUNS
-    JOINED_NEW_GROUP = "an empty node joins a shard that a split has made", _SPLIT_RUNS
+    LOG_TRUNCATED = "a follower truncates conflicting entries", _BOTH_LEVELS
+    CONFIGURATION_ROLLED_BACK = "a truncation rolls back a configuration", _BOTH_LEVELS
+    SNAPSHOT_INSTALLED = "a follower installs a snapshot from the leader", _BOTH_LEVELS
+    SNAPSHOT_RESUMED = "an interrupted snapshot transfer resumes", _BOTH_LEVELS
+    RESTARTED_FROM_SNAPSHOT = "a node restarts from a snapshot", _BOTH_LEVELS
+    OLD_ENTRIES_READ = "a leader reads old entries from disk for a follower", _BOTH_LEVELS
+    LEADERSHIP_HANDED_OVER = "a leader transfers its leadership", _BOTH_LEVELS
+    LEASE_READ = "a read is served under a lease", _NODE_LEVEL
+    CRASHED_WHILE_WRITING = "a node crashes during a disk write", _NODE_LEVEL
+    DAMAGE_NOTICED = "a node detects corrupt data and refuses to run", _BOTH_LEVELS
+    CORE_ALONE_HEALED = "faults are healed only for a quorum", _BOTH_LEVELS
+    QUORUM_GIVEN_UP = "an operator forces a recovery after quorum loss", _BOTH_LEVELS
+    FORCING_REFUSED = "a forced recovery is rejected because a quorum may be alive", _BOTH_LEVELS
+    NODE_MOVED = "a node moves to a new shard", _SPLIT_RUNS
+    MOVE_INTERRUPTED = "a node crashes while it moves to a new shard", _SPLIT_RUNS
+    LOG_CUT_BY_A_MOVE = "a move to a new shard truncates entries of the old one", _SPLIT_RUNS
+    MOVED_LATE = "a node moves to a shard that already has a leader", _SPLIT_RUNS
+    DIVISION_UNDONE = "a split is undone, and its members become learners again", _SPLIT_RUNS
+    WRITE_OVERTAKEN = "a write enters the log after its slot has moved", _SPLIT_RUNS
+    JOINED_NEW_GROUP = "an empty node joins a shard created by a split", _SPLIT_RUNS
 
     def __init__(self, description: str, levels: tuple[str, ...]) -> None:
         self.description = description
@@ -52,7 +52,7 @@ class CoveragePoint(Enum):
 
     @property
     def title(self) -> str:
-        """The name shown in reports, such as `log truncated`."""
+        """The key in `RunResult.sometimes` and in JSON reports, such as `log truncated`."""
         return self.name.lower().replace("_", " ")
 
 

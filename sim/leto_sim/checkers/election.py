@@ -105,17 +105,23 @@ class ElectionChecker:
         candidates = self._candidates.get(term, {})
         is_bootstrap = term == BOOTSTRAP_ENTRY.term and own_last_entry == BEFORE_LOG
         if term and not candidates and not is_bootstrap:
-            raise node_violation(TERM_HAS_CANDIDATE, node, f"enters term {term}, which has none")
+            raise node_violation(
+                TERM_HAS_CANDIDATE, node, f"enters term {term}, which has no candidate"
+            )
         if voted_for is None:
             return
         candidate_last_entry = candidates.get(voted_for)
         if candidate_last_entry is None:
-            raise node_violation(TERM_HAS_CANDIDATE, node, f"votes in term {term} for {voted_for}")
+            raise node_violation(
+                TERM_HAS_CANDIDATE,
+                node,
+                f"votes for {voted_for}, which is not a candidate in term {term}",
+            )
         if candidate_last_entry < own_last_entry:
             raise node_violation(
                 CANDIDATE_UP_TO_DATE,
                 node,
-                f"has {own_last_entry}, and votes for {voted_for} with {candidate_last_entry}",
+                f"votes for {voted_for}, whose log ends at {candidate_last_entry}, although its own ends at {own_last_entry}",
             )
 
     def on_write_durable(self, node: ObservedNode, hard_state: "HardState") -> None:
@@ -125,12 +131,14 @@ class ElectionChecker:
         """
         before, term = node.durable_state.hard_state, hard_state.current_term
         if term < before.current_term:
-            raise node_violation(ONE_VOTE, node, f"forgets its term: {before} -> {hard_state}")
+            raise node_violation(
+                ONE_VOTE, node, f"lowers the term on its disk, from {before} to {hard_state}"
+            )
         if hard_state.voted_for is not None:
             self._record_vote(node, term, hard_state.voted_for)
             self._voters.setdefault((term, hard_state.voted_for), set()).add(node.node_id)
         elif term == before.current_term and before.voted_for is not None:
-            raise node_violation(ONE_VOTE, node, f"forgets a vote on its disk: {before}")
+            raise node_violation(ONE_VOTE, node, f"erases the vote on its disk, which was {before}")
 
     def voters_of(self, term: "Term", candidate: "NodeId") -> AbstractSet["NodeId"]:
         """Return the nodes whose vote for `candidate` in `term` is durable."""
@@ -157,14 +165,16 @@ class ElectionChecker:
         durable = node.durable_state.hard_state
         vote = (durable.current_term, durable.voted_for)
         if vote[0] <= term and vote != (term, candidate):
-            raise node_violation(ONE_VOTE, node, f"votes for {candidate}; {durable} is durable")
+            raise node_violation(
+                ONE_VOTE, node, f"sends its vote to {candidate}, but its disk still has {durable}"
+            )
 
     def _record_vote(self, node: ObservedNode, term: "Term", candidate: "NodeId") -> None:
         """Record a vote, and check that the node has not voted for another node in this term."""
         first_choice = self._votes.setdefault((node.node_id, term), candidate)
         if first_choice != candidate:
             raise node_violation(
-                ONE_VOTE, node, f"votes in term {term} for {candidate} after {first_choice}"
+                ONE_VOTE, node, f"votes for both {first_choice} and {candidate} in term {term}"
             )
 
     def on_timeout_now(
@@ -184,7 +194,9 @@ class ElectionChecker:
         member = node.status.configuration.member(target_id)
         if member is None or not member.is_voter or not member.priority:
             raise node_violation(
-                TRANSFER_TARGET_UP_TO_DATE, node, f"asks {target_id} to lead, which is not eligible"
+                TRANSFER_TARGET_UP_TO_DATE,
+                node,
+                f"transfers leadership to {target_id}, which is not an eligible voter",
             )
         if (
             durable_state is None
@@ -195,7 +207,7 @@ class ElectionChecker:
             raise node_violation(
                 TRANSFER_TARGET_UP_TO_DATE,
                 node,
-                f"asks {target_id} to lead, whose log ends with {durable_state.last}",
+                f"transfers leadership to {target_id}, whose log reaches only {durable_state.last}",
             )
 
     def on_became_candidate(self, node: ObservedNode, configuration: Configuration) -> None:
@@ -213,19 +225,27 @@ class ElectionChecker:
             configuration, (grants | {node.node_id}).__contains__
         ):
             raise node_violation(
-                PRE_VOTE_QUORUM, node, f"campaigns in term {term}, granted by {grants}"
+                PRE_VOTE_QUORUM,
+                node,
+                f"starts an election in term {term} with pre-votes only from {sorted(grants)}",
             )
 
     def on_elected(self, node: ObservedNode) -> None:
         """Check that a new leader is the only one of its term, with a quorum of durable votes."""
         term = node.status.current_term
         if term in self.leaders:
-            raise node_violation(ONE_LEADER, node, f"leads term {term} after {self.leaders[term]}")
+            raise node_violation(
+                ONE_LEADER,
+                node,
+                f"becomes the leader of term {term}, which {self.leaders[term]} has already won",
+            )
         self.leaders[term] = node.node_id
         voters = self.voters_of(term, node.node_id)
         if not has_quorum(node.status.configuration, voters.__contains__):
             raise node_violation(
-                ELECTED_BY_QUORUM, node, f"leads term {term} by the votes of {sorted(voters)}"
+                ELECTED_BY_QUORUM,
+                node,
+                f"becomes the leader of term {term} with votes only from {sorted(voters)}",
             )
 
 
@@ -306,7 +326,7 @@ class TermChecker:
             and (term, leader) == self._term_and_leader_before
             and now - last_seen_at < self._stickiness_us
         ):
-            explanation = f"supports {candidate} {format_duration(now - last_seen_at)} after a message from its leader {leader}"
+            explanation = f"grants a vote or pre-vote to {candidate} only {format_duration(now - last_seen_at)} after a message from its leader {leader}"
             raise node_violation(LEADER_STICKINESS, node, explanation)
 
     def after_message(
@@ -324,12 +344,16 @@ class TermChecker:
             for key, value_before in self._state_before.items()
         ):
             raise node_violation(
-                STALE_TERM_IGNORED, node, f"reacts in term {term} to the stale {message}"
+                STALE_TERM_IGNORED,
+                node,
+                f"is in term {term}, but acts on the stale message {message}",
             )
         # Candidates must not disrupt a leader (§4.2.3), and a hung disk cannot store a term.
         may_keep_term = isinstance(message, PreVote | RequestVote) or node.status.disk_has_hung
         if message.term > term and not may_keep_term:
-            raise node_violation(ADOPTS_LATEST_TERM, node, f"stays in term {term} after {message}")
+            raise node_violation(
+                ADOPTS_LATEST_TERM, node, f"stays in term {term} after receiving {message}"
+            )
         if sender == node.status.leader and message.term == term and not node.status.disk_has_hung:
             if isinstance(message, AppendEntries):
                 self._last_leader_contact[node.node_id] = term, sender, now
@@ -360,7 +384,7 @@ class TermChecker:
             raise node_violation(
                 CHECK_QUORUM,
                 node,
-                f"leads term {node.status.current_term} without responses from a quorum",
+                f"remains the leader of term {node.status.current_term} without responses from a quorum",
             )
 
     def _response_times(self, node: ObservedNode) -> dict["NodeId", "Micros"]:

@@ -113,7 +113,9 @@ class LeaseChecker:
         node_time = voter.clock.reading_at(self._now())
         has_active_promise = voter.started_at < node_time < voter.promised_until
         if has_active_promise and voter.promised_until > node.status.promised_until:
-            raise _broken_promise_error(node, "has forgotten its promise", voter, node_time)
+            raise _broken_promise_error(
+                node, "has forgotten that it granted a lease", voter, node_time
+            )
         match message:
             case AppendEntries(lease_us=lease_us) if lease_us or voter.promises_by_round:
                 # A message without a lease may repeat a round whose first message was ignored.
@@ -208,7 +210,9 @@ class LeaseChecker:
             for configuration in (configurations[0], configurations[-1])
         )
         if leader.transferred_in_term == term or not is_promised:
-            raise node_violation(LEASES_PROMISED, node, f"has an unpromised lease of term {term}")
+            raise node_violation(
+                LEASES_PROMISED, node, f"holds a lease in term {term} that no quorum has granted"
+            )
 
     def _has_promised(self, node_id: NodeId, term: Term, expires: Micros) -> bool:
         """Return whether the node's promise to the leader of `term` lasts until `expires`.
@@ -251,5 +255,5 @@ def _broken_promise_error(
     """Build the violation for a broken promise, with the time that the promise had left."""
     promise = max(voter.promises.values(), key=lambda promise_made: promise_made.until)
     remaining, lease = format_duration(promise.until - now), format_duration(promise.lease_us)
-    explanation += f"; its lease of {lease} in term {promise.term} lasts {remaining} more"
+    explanation += f"; the lease of {lease} that it granted in term {promise.term} is valid for another {remaining}"
     return node_violation(PROMISES_KEPT, node, explanation)

@@ -51,14 +51,22 @@ def check_monotonic(
     """
     after = node.status.summary
     if after[1] < before[1] or after[2] < before[2] or after[3] < before[3]:
-        raise node_violation(MONOTONIC_PROGRESS, node, f"goes back from {before} to {after}")
+        raise node_violation(
+            MONOTONIC_PROGRESS,
+            node,
+            f"moves its (term, commit index, applied index) back from {before[1:]} to {after[1:]}",
+        )
     if after[3] > after[2]:
         raise node_violation(
-            MONOTONIC_PROGRESS, node, f"applies entry {after[3]}, and commits {after[2]}"
+            MONOTONIC_PROGRESS,
+            node,
+            f"has applied entry {after[3]}, but its commit index is only {after[2]}",
         )
     if truncated_from is not None and after[0] is _LEADER and after[:2] == before[:2]:
         raise node_violation(
-            APPEND_ONLY, node, f"leads term {after[1]}, and truncates entry {truncated_from}"
+            APPEND_ONLY,
+            node,
+            f"truncates its log at entry {truncated_from} while it is the leader of term {after[1]}",
         )
 
 
@@ -86,14 +94,18 @@ class LogMatchingChecker:
             key = (entry.id.term, entry.id.index)
             first_seen = self._entries.setdefault(key, (entry, previous_id))
             if first_seen[0] is not entry and first_seen[0] != entry:
-                raise node_violation(LOG_MATCHING, node, f"stores another entry {entry.id}")
+                raise node_violation(
+                    LOG_MATCHING,
+                    node,
+                    f"stores an entry {entry.id} that differs from an earlier entry with that index and term",
+                )
             has_other_predecessor = (
                 first_seen[1] is not previous_id and first_seen[1] != previous_id
             )
             if has_other_predecessor or (
                 previous_id is not None and entry.id.term < previous_id.term
             ):
-                explanation = f"stores {entry.id} after {previous_id}, but elsewhere it follows {first_seen[1]}"
+                explanation = f"stores {entry.id} after {previous_id}, but in another log that entry follows {first_seen[1]}"
                 raise node_violation(LOG_MATCHING, node, explanation)
             previous_id = entry.id
 
@@ -176,7 +188,9 @@ class CommittedLog:
         ):
             return  # no committed entry is dropped, or the snapshot contains it
         if index <= status.commit_index or status.current_term >= self._terms[index]:
-            raise node_violation(COMMITTED_NEVER_LOST, node, f"drops {committed} from its log")
+            raise node_violation(
+                COMMITTED_NEVER_LOST, node, f"deletes the committed entry {committed} from its log"
+            )
 
 
 BOOTSTRAP_ENTRY: Final = EntryId(term=1, index=1)
@@ -192,7 +206,9 @@ def check_commits_own_term(node: ObservedNode) -> None:
     committed_id = node.memory_log.id_at(commit_index)
     if committed_id is not None and committed_id.term != term:
         raise node_violation(
-            COMMITS_OWN_TERM, node, f"leads term {term}, and commits up to {committed_id}"
+            COMMITS_OWN_TERM,
+            node,
+            f"is the leader of term {term}, but advances its commit index to {committed_id} from an earlier term",
         )
 
 
@@ -217,13 +233,15 @@ def check_committed(
         has_quorum(candidate_configuration, has_entry) for candidate_configuration in configurations
     ):
         holders = sorted(filter(has_entry, all_disks))
-        raise node_violation(DURABLE_QUORUM, node, f"commits {entry}, durable only on {holders}")
+        raise node_violation(
+            DURABLE_QUORUM, node, f"commits {entry}, which is durable only on {holders}"
+        )
     electable = [
         _find_electable_without(entry, live_disks, configuration)
         for configuration in configurations
     ]
     if None not in electable:
-        explanation = f"commits {entry}, and {electable[0]} could be elected without it"
+        explanation = f"commits {entry}, although {electable[0]} could still be elected without it"
         raise node_violation(LEADER_COMPLETENESS, node, explanation)
 
 
@@ -263,9 +281,7 @@ class DurabilityChecker:
         check_hard_state_written(node, hard_state)
         acked_term, acked_index = self._highest_ack.get(node.node_id, (0, 0))
         if (hard_state.current_term, last_index) < (acked_term, acked_index):
-            explanation = (
-                f"finds a log up to {last_index}, and has acknowledged entry {acked_index}"
-            )
+            explanation = f"restarts with a log that ends at index {last_index}, although it acknowledged entry {acked_index}"
             raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, explanation)
 
     def check_truncation(self, node: ObservedNode, write: "Write") -> None:
@@ -285,7 +301,7 @@ class DurabilityChecker:
             and truncate_from <= acked_index
             and write.snapshot is None
         ):
-            explanation = f"drops entry {truncate_from}, and has acknowledged entry {acked_index}"
+            explanation = f"truncates its log at entry {truncate_from}, although it acknowledged entries up to {acked_index}"
             raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, explanation)
 
     def on_send(self, node: ObservedNode, send: "Send") -> None:
@@ -296,12 +312,12 @@ class DurabilityChecker:
             raise node_violation(
                 SENDS_ONLY_DURABLE,
                 node,
-                f"sends in term {term}, but its durable term is {durable_term}",
+                f"sends a message in term {term}, but its durable term is {durable_term}",
             )
         if durable_term == term and isinstance(message, _ACKNOWLEDGEMENTS):
             index = message.match_index
             if index > durable_state.log.last_index:
-                explanation = f"acknowledges entry {index}, and holds {durable_state.last}"
+                explanation = f"acknowledges entry {index}, but the log on its disk ends at {durable_state.last}"
                 raise node_violation(SENDS_ONLY_DURABLE, node, explanation)
             if index and (term, index) > self._highest_ack.get(node.node_id, (0, 0)):
                 self._highest_ack[node.node_id] = term, index
@@ -324,7 +340,7 @@ class DurabilityChecker:
             raise node_violation(
                 MATCH_INDEX_IS_DURABLE,
                 node,
-                f"counts {sender} for {matched_entry}: {durable_state.last}",
+                f"counts {sender} as a replica of {matched_entry}, but the log on that node's disk ends at {durable_state.last}",
             )
 
 

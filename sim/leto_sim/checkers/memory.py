@@ -132,7 +132,9 @@ def check_bounds(node_name: str, sizes: Iterable[ContainerSize], bounds: Bounds)
     """Raise `PropertyViolated` if one of a node's containers exceeds its bound."""
     for _, path, size in find_excess(node_name, sizes, bounds, DEFAULT_SIZE_MAX):
         raise PropertyViolated(
-            BOUNDED_MEMORY, f"{node_name} holds {size} in {path}", node=node_name
+            BOUNDED_MEMORY,
+            f"{node_name} holds {size} in {path}, which is above the limit",
+            node=node_name,
         )
 
 
@@ -167,7 +169,7 @@ class IdleMemoryCheck:
     def raise_violation(self) -> None:
         """Raise `PropertyViolated` if a container is still oversized; called at the deadline."""
         for (node_name, path), size in (self._oversized_at_every_poll or {}).items():
-            explanation = f"{node_name} holds {size} in {path} while nothing is to be done"
+            explanation = f"{node_name} is idle, but {path} still has size {size}"
             raise PropertyViolated(BOUNDED_MEMORY, explanation, node=node_name)
 
 

@@ -93,26 +93,32 @@ class ForcedRecoveryChecker:
         if not matching_ids:
             requested = [request.survivors for request in requests.values()]
             raise node_violation(
-                FORCED_AS_ORDERED, node, f"forces the voters {voters}, not {requested}"
+                FORCED_AS_ORDERED,
+                node,
+                f"forces a recovery with the voters {voters}, but the operator requested {requested}",
             )
         if requests[matching_ids[0]].survivors:
             del requests[matching_ids[0]]
         if has_quorum(old_configuration, frozenset(voters).__contains__):
             raise node_violation(
-                ONLY_WITHOUT_QUORUM, node, f"forces the voters {voters}, which are still a quorum"
+                ONLY_WITHOUT_QUORUM,
+                node,
+                f"forces a recovery with the voters {voters}, which are still a quorum",
             )
         term = recovery.entry.term
         electors = self._elections.voters_of(term, node.node_id)
         for survivor in voters:
             if survivor not in electors:
-                raise node_violation(SURVIVORS_LOSE_NOTHING, node, f"has no vote of {survivor}")
+                raise node_violation(
+                    SURVIVORS_LOSE_NOTHING,
+                    node,
+                    f"forces a recovery without the vote of the survivor {survivor}",
+                )
             durable_state = durable_states.get(survivor)
             if durable_state is None or durable_state.hard_state.current_term > term:
                 continue  # the survivor is gone, or has moved on to a later term
             if durable_state.last > node.memory_log.last and survivor != node.node_id:
-                explanation = (
-                    f"ends with {node.memory_log.last}, and {survivor} with {durable_state.last}"
-                )
+                explanation = f"forces a recovery with a log that ends at {node.memory_log.last}, but the log of {survivor} reaches {durable_state.last}"
                 raise node_violation(SURVIVORS_LOSE_NOTHING, node, explanation)
         if self.recoveries and self.recoveries[-1].entry.term >= recovery.entry.term:
             return False

@@ -64,7 +64,7 @@ class UnansweredRequest:
 
     def __str__(self) -> str:
         description = "a proposal" if self.data is not None else str(self.event)
-        timing = f"asked {format_duration(self.requested_at)} into the run, when its leader was {self.leader}"
+        timing = f"submitted {format_duration(self.requested_at)} into the run, when its leader was {self.leader}"
         return f"{self.node_id} has not answered {description}, {timing}"
 
 
@@ -128,7 +128,9 @@ class RequestChecker:
         """
         request, outcome = self.open_requests.pop(answer.request_id, None), answer.outcome
         if request is None or request.node_id != node.node_id:
-            raise node_violation(ONE_ANSWER, node, f"gives {answer}, which no client waits for")
+            raise node_violation(
+                ONE_ANSWER, node, f"returns {answer}, but no such request is pending"
+            )
         self.last_answers[node.node_id, type(request.event)] = outcome
         if type(outcome) is Committed:
             self._check_committed(node, request, outcome.id)
@@ -136,21 +138,23 @@ class RequestChecker:
             self._refused.add(request.data)
             if (applied_entry_id := self._proposed[request.data]) is not None:
                 raise node_violation(
-                    REFUSED_NEVER_APPLIED, node, f"refuses {applied_entry_id}, which is applied"
+                    REFUSED_NEVER_APPLIED,
+                    node,
+                    f"rejects a write that was already applied as entry {applied_entry_id}",
                 )
         elif type(outcome) is Readable and outcome.policy not in self._stale_policies:
             if outcome.index < request.commit_index or node.status.last_applied < outcome.index:
-                explanation = (
-                    f"reads at {outcome.index}, and has applied {node.status.last_applied}"
-                )
+                explanation = f"serves a read at index {outcome.index} with entries applied up to {node.status.last_applied}"
                 raise node_violation(
-                    FRESH_READS, node, f"{explanation}; committed was entry {request.commit_index}"
+                    FRESH_READS,
+                    node,
+                    f"{explanation}; the commit index was {request.commit_index} when the read began",
                 )
             if outcome.policy is ReadPolicy.INDEX and not self._is_confirmed(node, request):
                 raise node_violation(
                     READ_CONFIRMED_BY_QUORUM,
                     node,
-                    f"answers {answer}, without confirmation by a quorum",
+                    f"returns {answer} before a quorum has confirmed the leader",
                 )
 
     def _is_confirmed(self, node: ObservedNode, request: UnansweredRequest) -> bool:
@@ -212,13 +216,15 @@ class RequestChecker:
         """Check that the node itself has applied the entry that it reports, with this data."""
         entry = self._safety.entry_at(entry_id.index)
         if entry is None or (entry.id is not entry_id and entry.id != entry_id):
-            explanation = f"acknowledges {entry_id}; applied is {entry}"
+            explanation = f"acknowledges {entry_id}, but the entry applied at that index is {entry}"
         elif self._safety.is_from_snapshot(node, entry_id.index):
-            explanation = f"acknowledges {entry_id} from a snapshot, which has no result"
+            explanation = f"acknowledges {entry_id}, but has no result for it, because it received that entry in a snapshot"
         elif request.data is not None and (
             type(entry.payload) is not Command or entry.payload.data != request.data
         ):
-            explanation = f"acknowledges {entry_id}, which is another proposal"
+            explanation = (
+                f"acknowledges a write as {entry_id}, but that entry holds a different command"
+            )
         else:
             return
         raise node_violation(ACKNOWLEDGED_SURVIVES, node, explanation)
@@ -227,7 +233,7 @@ class RequestChecker:
         """Check that an applied command was proposed, was not refused, and is in only one entry."""
         if command in self._refused:
             raise node_violation(
-                REFUSED_NEVER_APPLIED, node, f"applies {entry_id}, which was refused"
+                REFUSED_NEVER_APPLIED, node, f"applies {entry_id}, although that write was rejected"
             )
         if command not in self._proposed:
             raise node_violation(
@@ -238,5 +244,7 @@ class RequestChecker:
             self._proposed[command] = entry_id
         elif first_entry_id != entry_id:
             raise node_violation(
-                ONLY_PROPOSED_APPLIED, node, f"applies {entry_id} again, after {first_entry_id}"
+                ONLY_PROPOSED_APPLIED,
+                node,
+                f"applies the same proposal twice, as {first_entry_id} and as {entry_id}",
             )

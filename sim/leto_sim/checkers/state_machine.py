@@ -125,23 +125,29 @@ class StateMachineSafety:
             index = entry.id.index
             if index != last_applied + 1:
                 raise node_violation(
-                    STATE_MACHINE_SAFETY, node, f"applies {entry.id} after index {last_applied}"
+                    STATE_MACHINE_SAFETY,
+                    node,
+                    f"applies {entry.id} out of order, directly after index {last_applied}",
                 )
             last_applied = index
             first_applied = self._applied.get(index)
             if first_applied is None:
                 if self._committed_log.id_at(index) != entry.id:
                     raise node_violation(
-                        STATE_MACHINE_SAFETY, node, f"applies uncommitted {entry.id}"
+                        STATE_MACHINE_SAFETY, node, f"applies {entry.id}, which is not committed"
                     )
                 self._applied[index] = entry
             elif first_applied is not entry and first_applied != entry:
                 raise node_violation(
-                    STATE_MACHINE_SAFETY, node, f"applies {entry}, others {first_applied}"
+                    STATE_MACHINE_SAFETY,
+                    node,
+                    f"applies {entry}, but another node applied {first_applied} at that index",
                 )
         if not node.durable_state.contains(entries[-1].id):
             raise node_violation(
-                STATE_MACHINE_SAFETY, node, f"applies {entries[-1].id}, not durable"
+                STATE_MACHINE_SAFETY,
+                node,
+                f"applies {entries[-1].id} before it is durable on that node",
             )
         self._last_applied[node.node_id] = last_applied
 
@@ -168,7 +174,7 @@ class StateMachineSafety:
         first_content, first_node_name = self._contents.setdefault(index, (content, node.name))
         if first_content != content:
             actual_text, expected_text = self._format_diff(content, first_content, None)
-            explanation = f"as of entry {index} {node.name} holds {actual_text}, and {first_node_name} {expected_text}"
+            explanation = f"after entry {index}, {node.name} holds {actual_text}, but {first_node_name} holds {expected_text}"
             raise PropertyViolated(SAME_CONTENT, explanation, node=node.name)
         if self._new_reference is None or index <= self._reference_index:
             return
@@ -178,7 +184,7 @@ class StateMachineSafety:
                 raise node_violation(
                     SNAPSHOT_MATCHES_LOG,
                     node,
-                    f"is at {index}, but none applied entry {entry_index}",
+                    f"has a state at index {index}, but no node has applied entry {entry_index}",
                 )
             if isinstance(entry.payload, Command):
                 if hasattr(self._reference, "begin_entry"):
@@ -187,7 +193,7 @@ class StateMachineSafety:
         self._reference_index = index
         if (expected := content_of(self._reference)) != content:
             actual_text, expected_text = self._format_diff(content, expected, self._reference)
-            explanation = f"as of entry {index} {node.name} holds {actual_text}; the log's commands lead to {expected_text}"
+            explanation = f"after entry {index}, {node.name} holds {actual_text}, but replaying the log gives {expected_text}"
             raise PropertyViolated(SNAPSHOT_MATCHES_LOG, explanation, node=node.name)
 
 
@@ -335,7 +341,7 @@ def format_bytes(content: bytes, compared_with: bytes = b"") -> str:
     )
     start = max(0, min(differs_at, len(content)) - _DISPLAY_BYTES_MAX // 4)
     excerpt = content[start : start + _DISPLAY_BYTES_MAX]
-    return f"{len(content)} bytes, from {start} on {excerpt!r}"
+    return f"{len(content)} bytes (from offset {start}: {excerpt!r})"
 
 
 def format_bytes_diff(ours: bytes, theirs: bytes, _reference: object = None) -> tuple[str, str]:

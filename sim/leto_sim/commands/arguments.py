@@ -30,7 +30,7 @@ from leto_sim.world.result import RunResult
 
 DEFAULT_LEVEL: Final = "node"
 DEFAULT_EVENTS: Final = 10_000
-SEED_FLAG_HELP: Final = "another way to give the seed"
+SEED_FLAG_HELP: Final = "the seed, as an alternative to the positional argument"
 _COLUMNS_MAX: Final = 200
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600}
 _LOG_INTERVAL_SECONDS: Final = 30.0  # between progress lines if stderr is not a terminal
@@ -51,13 +51,15 @@ def add_size_flags(parser: ArgumentParser) -> None:
         "--nodes",
         type=partial(parse_positive, most=9),
         metavar="N",
-        help="nodes at the start (by default the seed chooses: 1 to 9, or 1 to 5 servers)",
+        help="the initial number of nodes (by default the seed chooses 1 to 9, or 1 to 5 at server level)",
     )
-    add_count_flag(parser, "--events", "end the faults after this many events", DEFAULT_EVENTS)
+    add_count_flag(
+        parser, "--events", "stop injecting faults after this many events", DEFAULT_EVENTS
+    )
     parser.add_argument(
         "--split",
         action="store_true",
-        help="with --level server: further nodes join, and the cluster splits into shards",
+        help="with --level server: more nodes join, and the cluster splits into shards",
     )
     parser.add_argument("--divide", action="store_true", dest="split", help=SUPPRESS)  # an alias
 
@@ -104,7 +106,7 @@ def add_executor_flag(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--executor",
         metavar="MODULE:NAME",
-        help="a function that returns an Executor of concurrent.futures, to use other machines",
+        help="a function that returns a concurrent.futures.Executor, to run on other machines",
     )
 
 
@@ -118,7 +120,9 @@ def load_executor(import_path: str) -> Executor:
             f"--executor {import_path}: {type(error).__name__}: {error}"
         ) from error
     if not isinstance(executor, Executor):
-        raise CommandLineError(f"--executor {import_path}: makes no Executor, but {executor!r}")
+        raise CommandLineError(
+            f"--executor {import_path}: returned {executor!r}, which is not an Executor"
+        )
     return executor
 
 
@@ -183,7 +187,7 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
     for flag in ("level", "nodes", "events", "split"):
         if getattr(arguments, flag) is not None:
             raise CommandLineError(
-                f"--{flag} is for a seed; {arguments.scenario} says so itself: change it there"
+                f"--{flag} applies only to a seed; for a scenario file, edit {arguments.scenario} instead"
             )
     try:
         saved = read_scenario(Path(arguments.scenario).read_text(encoding="utf-8"))
@@ -196,7 +200,7 @@ def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
     except OSError as error:
         raise CommandLineError(f"neither a seed nor a file: {describe_os_error(error)}") from error
     except UnicodeDecodeError as error:
-        raise CommandLineError(f"{arguments.scenario}: is not text") from error
+        raise CommandLineError(f"{arguments.scenario}: not a text file") from error
     except (InvalidScenarioFile, SystemNotFound) as error:
         raise CommandLineError(f"{arguments.scenario}: {error}") from error
     return saved, level
@@ -244,7 +248,7 @@ def check_writable(flag: str, file: Path | None) -> None:
     if not file.parent.is_dir():
         raise CommandLineError(f"{flag}: there is no folder {file.parent}")
     if not os.access(file if file.exists() else file.parent, os.W_OK):
-        raise CommandLineError(f"{flag}: {file} may not be written")
+        raise CommandLineError(f"{flag}: {file} is not writable")
 
 
 def write_file(flag: str, file: Path, text: str) -> None:
@@ -262,7 +266,7 @@ def add_json_flag(parser: ArgumentParser) -> None:
         nargs="?",
         const="-",
         metavar="FILE",
-        help="write the report as JSON to this file, or without FILE to standard output",
+        help="write the report as JSON to FILE, or to standard output if FILE is omitted",
     )
 
 

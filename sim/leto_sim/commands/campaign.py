@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from leto_sim.aliases import property_title
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.levels import WALKS
@@ -46,7 +47,7 @@ def add_flags(parser: ArgumentParser) -> None:
         "--seeds",
         type=parse_seed_range,
         metavar="A..B",
-        help="the first and the last seed; optional with --for, which starts at 1",
+        help="the range of seeds to run; with --for, the default is to start at seed 1",
     )
     shared.add_budget_flag(parser)
     shared.add_size_flags(parser)
@@ -57,7 +58,7 @@ def add_flags(parser: ArgumentParser) -> None:
     shared.add_count_flag(parser, "--maxfail", "stop after this many failed seeds")
     shared.add_json_flag(parser)
     shared.add_path_flag(
-        parser, "--state", "save the progress in this file, and continue from there"
+        parser, "--state", "save the progress in this file, and resume from it if it exists"
     )
     add(
         "--enforce-sometimes",
@@ -84,7 +85,9 @@ def run(arguments: Namespace) -> int:
     except KeyboardInterrupt:
         was_interrupted = True
     except BrokenExecutor as error:
-        raise CommandLineError("a process has died; --jobs 1 needs the least memory") from error
+        raise CommandLineError(
+            "a worker process died; if it ran out of memory, try --jobs 1"
+        ) from error
     except ExecutorFailed as error:
         raise CommandLineError(f"the executor cannot run any seed: {error}") from error
     finally:
@@ -139,7 +142,9 @@ def parse_seed_range(text: str) -> tuple[int, int]:
         seeds = (int(first), int(last) if dots else int(first))
         if seeds[0] <= seeds[1]:
             return seeds
-    raise ArgumentTypeError(f"must be A..B with A not above B, such as 1..1000, not {text!r}")
+    raise ArgumentTypeError(
+        f"must be a range FIRST..LAST with FIRST <= LAST, such as 1..1000, not {text!r}"
+    )
 
 
 def _save_progress(campaign: Campaign, totals: CampaignTotals, arguments: Namespace) -> None:
@@ -270,14 +275,15 @@ def _report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
     yield f"elections   {totals.elections}"
     yield f"commits     {totals.commits}"
     yield from _failure_lines(totals.violations)
-    yield "\nsometimes"
+    yield "\nrare situations"
+    descriptions = {point.title: point.description for point in CoveragePoint}
     for title, count in totals.sometimes.items():
-        yield f"  {count:>10}  {title}"
+        yield f"  {count:>10}  {descriptions.get(title, title)}"
     for title in totals.missed_coverage(campaign.level):
-        yield f"  {'never':>10}  {title}"
+        yield f"  {'never':>10}  {descriptions[title]}"
     if totals.commands:
         missed = totals.missed_commands(campaign.level)
         yield f"\ncommands    {sum(totals.commands.values())} executed by clients"
         yield from (f"  {'never':>10}  {variant}" for variant in missed[:_LISTED_MAX])
         if len(missed) > _LISTED_MAX:
-            yield f"  and {len(missed) - _LISTED_MAX} others never: --json names them"
+            yield f"  and {len(missed) - _LISTED_MAX} more that were never executed (--json lists them)"

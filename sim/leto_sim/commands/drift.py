@@ -28,7 +28,7 @@ _CLIENT_PROFILE = ClientProfile(
 
 
 def add_flags(parser: ArgumentParser) -> None:
-    add_count_flag(parser, "--seeds", "runs for each drift", 4)
+    add_count_flag(parser, "--seeds", "the number of runs for each drift value", 4)
     parser.add_argument("--json", action="store_true", help="print a JSON object")
 
 

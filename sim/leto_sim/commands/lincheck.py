@@ -39,7 +39,9 @@ def add_flags(parser: ArgumentParser) -> None:
         help=f"{', '.join(MODELS)}, or your own as module:Model (by default the content of the file decides)",
     )
     parser.add_argument(
-        "--initial", metavar="VALUE", help="the first value of each key (by default no key exists)"
+        "--initial",
+        metavar="VALUE",
+        help="the initial value of each key (by default no key exists)",
     )
     add_count_flag(
         parser, "--budget", "give up after this many steps", DEFAULT_STEP_BUDGET, "STEPS"
@@ -95,12 +97,16 @@ def run(arguments: Namespace) -> int:
     size_text = f"{pluralize(len(history), 'operation')} on {pluralize(key_count, 'key')}"
     if is_illegal:
         key_text = "" if finding.key == "" else f"on key {finding.key} "
-        print(f"NOT LINEARIZABLE: {size_text}; {key_text}no order explains these:\n")
+        print(f"NOT LINEARIZABLE: {size_text}; {key_text}these operations have no valid order:\n")
         print("\n".join(timeline(witness, encoding)))
-        print(f"\n{pluralize(witness.left_out, 'operation')} on this key left out.")
-        print("In front: the longest order that there is, and - for what it cannot explain.")
+        print(f"\n{pluralize(witness.left_out, 'operation')} on this key omitted.")
+        print(
+            "The numbers show the longest valid order; - marks the operations that do not fit it."
+        )
     elif exit_code:
-        print(f"UNKNOWN: {size_text}; given up on key {finding.key} after {finding.steps} steps")
+        print(
+            f"UNKNOWN: {size_text}; the search gave up on key {finding.key} after {finding.steps} steps"
+        )
     else:
         print(f"linearizable: {size_text}, {finding.steps} steps")
     return exit_code

@@ -35,9 +35,11 @@ _TABLE_HEADER: Final = """\
 def add_flags(parser: ArgumentParser) -> None:
     """Add the flags of `leto-sim mutants` to its parser."""
     add = parser.add_argument
-    add("--only", nargs="+", metavar="ID", help="only these bugs, by id or name")
-    add("--level", metavar="LEVEL", help="only the bugs of this level")
-    shared.add_path_flag(parser, "--directory", "the folder with the bugs", "FOLDER")
+    add("--only", nargs="+", metavar="ID", help="test only these bugs, given by id or name")
+    add("--level", metavar="LEVEL", help="test only the bugs of this simulation level")
+    shared.add_path_flag(
+        parser, "--directory", "the folder that contains the planted bugs", "FOLDER"
+    )
     shared.add_time_flag(parser)
     add(
         "--time-each",
@@ -51,11 +53,11 @@ def add_flags(parser: ArgumentParser) -> None:
     add(
         "--without-asserts",
         action="store_true",
-        help="remove the assertions from the code with the bug",
+        help="disable assertions in the mutated code",
     )
     add("--list", action="store_true", help="only list the bugs")
     shared.add_json_flag(parser)
-    shared.add_path_flag(parser, "--markdown", "a page in which to update the table of results")
+    shared.add_path_flag(parser, "--markdown", "update the table of results in this Markdown file")
 
 
 def run(arguments: Namespace) -> int:
@@ -137,8 +139,8 @@ def _run_and_report(catalog: MutantCatalog, mutants: Sequence[Mutant], arguments
     expected_count = sum(outcome.is_expected for outcome in outcomes)
     seconds = sum(finding.cpu_seconds for outcome in outcomes for finding in outcome.findings)
     summary = (
-        f"{len(mutants)} planted{f', only {run_count} hunted' if run_count < len(mutants) else ''}, {killed_count}"
-        f" killed, {expected_count} of them by a property expected to; {seconds:.0f} s of CPU time."
+        f"{len(mutants)} planted{f', only {run_count} tested' if run_count < len(mutants) else ''}, {killed_count}"
+        f" killed, {expected_count} of them by an expected property; {seconds:.0f} s of CPU time."
     )
     counts = {
         "planted": len(mutants),
@@ -165,7 +167,7 @@ def _format_row(outcome: MutantOutcome) -> str:
     """
     spec, findings = outcome.bug.description, outcome.findings
     violated_properties = ", then ".join(finding.violated or "survives" for finding in findings)
-    caveat = " (as without the bug!)" if outcome.fails_without_mutant else ""
+    caveat = " (also fails without the bug!)" if outcome.fails_without_mutant else ""
     cells = (
         spec.id,
         f"`{outcome.bug.name}`",
@@ -240,8 +242,8 @@ def _find_mutants_directory(start: Path) -> Path:
         if (folder / DEFAULT_SETTINGS_PATH).is_file():
             return (folder / DEFAULT_SETTINGS_PATH).parent
     raise MutantError(
-        f"there is no {DEFAULT_SETTINGS_PATH} in {start} or above it: planted bugs belong to a"
-        " working copy of the source, and are not installed (see --directory)"
+        f"there is no {DEFAULT_SETTINGS_PATH} in {start} or above it: planted bugs are part of a"
+        " source checkout, and are not installed (see --directory)"
     )
 
 

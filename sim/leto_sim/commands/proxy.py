@@ -18,17 +18,17 @@ def add_flags(parser: ArgumentParser) -> None:
         type=parse_address,
         default=("127.0.0.1", 6380),
         metavar="HOST:PORT",
-        help="the address for the clients (default 127.0.0.1:6380)",
+        help="the address that clients connect to (default 127.0.0.1:6380)",
     )
     parser.add_argument(
         "--seed",
         type=shared.parse_seed,
         default=0,
         metavar="N",
-        help="the seed that chooses the commands (default 0)",
+        help="the seed that chooses the commands at which connections break (default 0)",
     )
     shared.add_count_flag(
-        parser, "--every", "break the connections at one of this many commands", 100
+        parser, "--every", "break the connections once per this many commands, on average", 100
     )
 
 
@@ -50,7 +50,7 @@ def run(arguments: Namespace) -> int:
 
 async def _serve(proxy: Proxy) -> None:
     await proxy.start()
-    print(f"listening on {proxy.address[0]}:{proxy.address[1]}; Ctrl-C ends it", flush=True)
+    print(f"listening on {proxy.address[0]}:{proxy.address[1]}; press Ctrl-C to stop", flush=True)
     await asyncio.Event().wait()
 
 

@@ -36,7 +36,7 @@ def run(arguments: Namespace) -> int:
     if result.violation is not None:
         print("", *format_commands(**shared.format_debug_commands(arguments)), sep="\n")
     elif last_event is not None and result.events >= last_event:
-        print(f"stopped after event {result.events}; nothing is violated so far")
+        print(f"stopped after event {result.events}; no violation so far")
     else:
         tested = describe_tested(
             level.name, saved.scenario, simulation.journal.fault_counts, columns
@@ -53,7 +53,9 @@ def _describe_nodes(simulation: AnyRun, names: Iterable[str]) -> Iterable[str]:
     descriptions = simulation.describe_nodes()
     for name in names:
         if name not in descriptions:
-            raise CommandLineError(f"there is no node {name}; there are {', '.join(descriptions)}")
+            raise CommandLineError(
+                f"there is no node {name}; the nodes are {', '.join(descriptions)}"
+            )
         yield ""
         yield name
         yield from (f"  {line}" for line in descriptions[name])

@@ -59,7 +59,9 @@ def run(arguments: Namespace) -> int:
         shared.write_file("--output", arguments.output, write_scenario(smallest))
         print(f"# leto-sim replay {arguments.output}")
         if not shrunk.is_done:
-            print(f"# to go on: leto-sim shrink {arguments.output} --output {arguments.output}")
+            print(
+                f"# to shrink further: leto-sim shrink {arguments.output} --output {arguments.output}"
+            )
     if arguments.pytest is not None:
         shared.write_file("--pytest", arguments.pytest, render_pytest_file(smallest))
         print(f"# pytest {arguments.pytest}")

@@ -34,5 +34,5 @@ def run(arguments: Namespace) -> int:
     if result.violation is None:
         print(shared.describe_success(saved))
         return 0
-    print(f"VIOLATED: {result.violation.title}; the page opens there")
+    print(f"VIOLATED: {result.violation.title}; the page opens at the violation")
     return 1

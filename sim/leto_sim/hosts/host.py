@@ -82,7 +82,9 @@ class Host:
         """
         if main is not None and self._process is not None:
             caller = current_process() or self._process
-            caller.reject(f"a second process on {self.name}; use a thread, or another host")
+            caller.reject(
+                f"cannot start a second process on {self.name}; use a thread, or another host"
+            )
         if main is None and self._program is None:
             raise ValueError(f"{self.name} has no program yet; pass a function to start()")
         if main is not None:

@@ -143,5 +143,5 @@ def _describe_damage(before: bytes, after: bytes) -> str:
 def _describe_name(name: str, after: Mapping[str, "Inode"], before: Mapping[str, "Inode"]) -> str:
     """Describe how a power loss changed the directory entry `name`."""
     if name not in after:
-        return f"{name} is gone"
-    return f"{name} is the old file again" if name in before else f"{name} is back"
+        return f"{name} has disappeared"
+    return f"{name} has reverted to the old file" if name in before else f"{name} has reappeared"

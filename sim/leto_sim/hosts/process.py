@@ -184,7 +184,9 @@ class Process:
 
     def reject(self, operation: str) -> NoReturn:
         """Fail the run because `operation` is not simulated, even if the program catches that."""
-        error = OutsideTheWorld(f"{self.name} attempted what is not simulated: {operation}")
+        error = OutsideTheWorld(
+            f"{self.name} used something that the simulator does not support: {operation}"
+        )
         self.kernel.dispatcher.fail(error)
         raise error
 

@@ -93,7 +93,9 @@ class WatchedNode:
             self._check_nothing_added(previous)
             self._checkers.on_node_ended(previous)
         elif restored.snapshot and restored.snapshot.last_included.index > self._checkers.commits:
-            self.process.reject("Raft's checks on data from before the run; pass check_raft=False")
+            self.process.reject(
+                "checking Raft's properties on data that predates the run; pass check_raft=False"
+            )
         group.nodes[self.node_id] = self
         group.incarnations.add((self.node_id, restored.incarnation))
         # Writes that were in progress may have reached the disk.
@@ -121,7 +123,9 @@ class WatchedNode:
         elif type(event) is ev.ConfigurationForced:
             self._checkers.forced_recoveries.add_request(self.node_id, event)
         elif type(event) is ev.SplitApplied:
-            self.process.reject("Raft's checks across the split of a shard; pass check_raft=False")
+            self.process.reject(
+                "checking Raft's properties across a shard split; pass check_raft=False"
+            )
         if actions is not None and not self.status.has_failed:
             self._check_output(actions)
             self._checkers.check_state_change(self)
@@ -207,7 +211,9 @@ class WatchedNode:
         for entry in self.memory_log.entries:
             if entry.id.index > log.before_log.index and written_entries.get(entry.id) != entry:
                 reason = (
-                    "with other content" if entry.id in written_entries else "that it had truncated"
+                    "whose content has changed"
+                    if entry.id in written_entries
+                    else "that it had truncated"
                 )
                 explanation = f"restarts with an entry {entry.id} {reason}"
                 raise node_violation(RESTORED_WAS_WRITTEN, self, explanation)
@@ -215,7 +221,7 @@ class WatchedNode:
     def _reject_duplicate_id(self, running_node: "WatchedNode") -> None:
         """Fail the run because `running_node` has the same node ID as this one."""
         self.process.reject(
-            f"a second Raft node with id {self.node_id}, beside one on {running_node.name}; {_GROUPS_HINT}"
+            f"a second Raft node with id {self.node_id}, while one runs on {running_node.name}; {_GROUPS_HINT}"
         )
 
 

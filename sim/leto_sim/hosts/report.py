@@ -76,6 +76,6 @@ class Totals:
         faults = ", ".join(f"{count} {name}" for name, count in sorted(self.faults.items()))
         return (
             f"{pluralize(self.runs, 'run')} passed, in {self.simulated_us / 1e6:,.0f} simulated s\n"
-            f"faults      {faults or 'none from a storm'}\n"
+            f"faults      {faults or 'none injected at random'}\n"
             f"checked     {self.describe_raft()}"
         )

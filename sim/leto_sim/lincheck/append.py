@@ -59,7 +59,7 @@ class Anomaly:
 
 # Edges by position in the history: earlier transaction -> later transaction -> reason.
 _Edges: TypeAlias = dict[int, dict[int, str]]
-_REAL_TIME_REASON: Final = "was over before the next one began"
+_REAL_TIME_REASON: Final = "completed before the next transaction began"
 
 
 def find_anomaly(history: Sequence[Transaction]) -> Anomaly | None:
@@ -104,7 +104,7 @@ def _version_orders(history: Sequence[Transaction]) -> Mapping[str, List] | Anom
                 f"two reads of {key} have different orders", (longest_reader, history[index])
             )
         if len(set(read)) < len(read):
-            return Anomaly(f"{key} has a value twice", (history[index],))
+            return Anomaly(f"{key} contains a duplicate value", (history[index],))
         if len(read) >= len(longest_read):
             longest[key] = read, history[index]
     return {key: order for key, (order, _) in longest.items()}
@@ -122,7 +122,7 @@ def _find_invalid_read(
     for index, key, read, own_appends in _iter_reads(history):
         reader = history[index]
         if read[len(read) - len(own_appends) :] != own_appends:
-            description = f"a transaction does not read what it has appended to {key} itself"
+            description = f"a transaction does not see its own append to {key}"
             return Anomaly(description, (reader,))
         for value in read:
             if (key, value) not in writers:
@@ -134,7 +134,7 @@ def _find_invalid_read(
             if [operand for operand in writer_operands_on_key if not isinstance(operand, tuple)][
                 -1
             ] != read[-1]:
-                description = f"{key} is read in the middle of a transaction"
+                description = f"a read of {key} sees an intermediate state of another transaction"
                 return Anomaly(description, (history[writer], reader))
     return None
 
@@ -169,16 +169,16 @@ def _build_dependency_graph(
             reason = f"appended {value} to {key}, followed by {next_value}"
             add_edge(writers[key, value], writers[key, next_value], reason)
         for writer in unread[key] if order else ():
-            reason = f"appended {order[-1]} to {key}, after which the next one appended"
+            reason = f"appended {order[-1]} to {key}, before the next transaction appended to it"
             add_edge(writers[key, order[-1]], writer, reason)
     for reader, key, full_read, own_appends in _iter_reads(history):
         order, read = orders[key], full_read[: len(full_read) - len(own_appends)]
         if read:
-            reason = f"appended {read[-1]} to {key}, which the next one has read"
+            reason = f"appended {read[-1]} to {key}, which the next transaction read"
             add_edge(writers[key, read[-1]], reader, reason)
         later_writers = [writers[key, order[len(read)]]] if len(read) < len(order) else unread[key]
         for writer in later_writers:
-            add_edge(reader, writer, f"has not read in {key} what the next one appended")
+            add_edge(reader, writer, f"read {key} without seeing the next transaction's append")
     _add_real_time_edges(history, edges)
     return edges
 
@@ -231,7 +231,7 @@ def _find_cycle(history: Sequence[Transaction], edges: _Edges) -> Anomaly | None
         if vertex < len(history)
     ]
     return Anomaly(
-        "these depend on each other in a circle",
+        "these transactions form a dependency cycle",
         tuple(history[vertex] for vertex, _ in transactions_and_reasons),
         tuple(reason for _, reason in transactions_and_reasons),
     )

@@ -51,7 +51,9 @@ def records_in_table(text: str) -> Iterator[tuple[int, Record]] | None:
             if all(column in columns for column in _REQUIRED_COLUMNS):
                 for column in _COLUMNS:
                     if columns.count(column) > 1:
-                        raise HistoryError(f"line {line_number}: two columns mean {column!r}")
+                        raise HistoryError(
+                            f"line {line_number}: more than one column is a name for {column!r}"
+                        )
                 return _parse_rows(lines[line_number:], line_number, columns, delimiter)
     return None
 

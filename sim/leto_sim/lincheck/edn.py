@@ -108,7 +108,7 @@ class _Reader:
             character_name = token["character"][1:]
             return _CHARACTERS.get(character_name, character_name)
         if token["close"]:
-            raise NotEdn(f"{token['close']} closes nothing", self.line)
+            raise NotEdn(f"{token['close']} has no matching opening bracket", self.line)
         atom = token["word"]
         if atom.startswith("#"):
             return self.read_value()

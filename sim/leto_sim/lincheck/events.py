@@ -135,7 +135,7 @@ def _pair_events(events: Iterable[tuple[int, Event]]) -> Iterator[_Operation]:
             pending = pending_by_process.pop(process, None)
             if event_type == "invoke":
                 if pending is not None:
-                    message = f"{process} asks again, though line {pending.line} has no answer"
+                    message = f"{process} invokes an operation while the one on line {pending.line} is still pending"
                     raise FieldError("process", message)
                 pending_by_process[process] = _Operation(line, process, event, position)
                 continue
@@ -144,7 +144,9 @@ def _pair_events(events: Iterable[tuple[int, Event]]) -> Iterator[_Operation]:
                     "type", f"must be invoke, ok, fail or info, not {format_value(event_type)}"
                 )
             if pending is None:
-                raise FieldError("process", f"{process} is answered, but has asked for nothing")
+                raise FieldError(
+                    "process", f"{process} completes an operation that it never invoked"
+                )
         if event_type == "ok":
             yield attrs.evolve(pending, completion_line=line, completion=event, returned=position)
         elif event_type == "info":
@@ -244,7 +246,7 @@ def _parse_arguments(name: str, argument: object) -> Sequence[Json]:
 def _parse_pair(value: object) -> tuple[object, object]:
     """Return the two items of a Jepsen vector, or raise `FieldError` if it is anything else."""
     if not isinstance(value, list) or len(value) != 2:  # noqa: PLR2004 - a pair has two parts
-        raise FieldError("value", f"must be a vector of two, not {format_value(value)}")
+        raise FieldError("value", f"must be a vector of two elements, not {format_value(value)}")
     return value[0], value[1]
 
 

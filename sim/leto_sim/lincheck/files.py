@@ -118,7 +118,7 @@ def read_file(data: bytes, model: str | None = None, initial: str | None = None)
     if model_name == "register":
         if isinstance(initial_value, bool) or not isinstance(initial_value, int | str | None):
             raise HistoryError(
-                f"a register begins with a number or a text, not {format_value(initial_value)}"
+                f"the initial value of a register must be a number or a string, not {format_value(initial_value)}"
             )
         register_dialect = RegisterDialect()
         return HistoryFile(
@@ -138,7 +138,7 @@ def _load_custom_model(name: str) -> Model[Any, Any]:
     try:
         model_class = resolve_name(name)
     except (ImportError, AttributeError, ValueError) as error:
-        raise HistoryError(f"needs the model {name}: {error}") from None
+        raise HistoryError(f"cannot import the model {name}: {error}") from None
     return cast("Model[Any, Any]", model_class())
 
 
@@ -199,7 +199,7 @@ def _parse(text: str) -> tuple[_FileFormat, Records]:
     except RecursionError:
         raise HistoryError("is nested too deeply") from None
     raise HistoryError(
-        "is in no format that is known: lines of JSON, EDN, a log of Jepsen's, or a table with"
+        "has an unknown format; expected JSON lines, EDN, a Jepsen log, or a CSV table with"
         " the columns op, key, value, start and end"
     )
 

@@ -196,14 +196,14 @@ def _parse_object(line: str) -> Record:
 def _check_header(record: Mapping[str, Json], model: str, *, is_first: bool) -> None:
     """Check that a header comes first, and has the expected format, version and model."""
     if not is_first:
-        raise FieldError("format", "belongs to the first line only")
+        raise FieldError("format", "is allowed only on the first line")
     if record["format"] != FORMAT:
         raise FieldError("format", f"must be {FORMAT!r}, not {format_value(record['format'])}")
     if record.get("version") != VERSION:
         raise FieldError("version", f"must be {VERSION}, not {format_value(record.get('version'))}")
     if record.get("model", model) != model:
         raise FieldError(
-            "model", f"is {format_value(record['model'])}, but {model!r} was asked for"
+            "model", f"is {format_value(record['model'])}, but {model!r} was requested"
         )
 
 
@@ -213,7 +213,7 @@ def _as_operation(
     """Validate one record, and convert it to an operation. May raise `FieldError`."""
     for field in record:
         if field not in _FIELDS:
-            raise FieldError(field, f"is unknown; there are {', '.join(sorted(_FIELDS))}")
+            raise FieldError(field, f"is unknown; the fields are {', '.join(sorted(_FIELDS))}")
     command_name, key, arguments = (
         _required_field(record, "op"),
         _required_field(record, "key"),
@@ -234,7 +234,9 @@ def _as_operation(
         if dialect.result_is_needed(command):
             _required_field(record, "result")
     elif record.get("result") is not None:
-        raise FieldError("result", "is known, but not when it returned")
+        raise FieldError(
+            "result", "is given, but the time at which the operation returned is missing"
+        )
     result = None if returned is None else dialect.decode_result(command, record.get("result"))
     return Operation(
         key=key,

@@ -126,7 +126,7 @@ class NodeView:
     def _status(self) -> Status:
         status = self._get_state().status
         if status is None:
-            raise NodeDown(f"{self.name} does not run")
+            raise NodeDown(f"{self.name} is not running")
         return status
 
     # Names from earlier releases.

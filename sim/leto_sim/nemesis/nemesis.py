@@ -392,7 +392,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         for machine in self.machines:
             if machine.name == name:
                 return machine
-        raise KeyError(f"no node {name}; there are {', '.join(self._node_names)}")
+        raise KeyError(f"unknown node {name}; the nodes are {', '.join(self._node_names)}")
 
     def node(self, name: str) -> NodeView:
         return NodeView(name, partial(self.operator.machine_state, self.machine(name)))

@@ -283,7 +283,8 @@ class NodeOperator(Operator[Host]):
         while self._learners:
             if committed.is_voter((learner := self._learners.pop()).node_id):
                 raise PropertyViolated(
-                    PROMOTED_ONLY_ON_REQUEST, f"{learner.name} has a vote after {changes}"
+                    PROMOTED_ONLY_ON_REQUEST,
+                    f"the learner {learner.name} became a voter, although only {changes} was requested",
                 )
         self._queued_replacement_count = min(self._queued_replacement_count, len(self._queue))
         for change in changes:

@@ -373,11 +373,11 @@ class MachineRunner:
     # --- The node's actions ---
 
     def apply(self, action: act.Apply) -> None:
-        self._begin_job("entries to be applied")
+        self._begin_job("that entries be applied")
         self._enqueue(partial(self._apply, action.entries))
 
     def restore(self, action: act.RestoreSnapshot) -> None:
-        self._begin_job("a snapshot to be restored")
+        self._begin_job("that a snapshot be restored")
         self._enqueue(partial(self._restore, action))
 
     def take_snapshot(self, action: act.TakeSnapshot) -> None:

@@ -215,7 +215,7 @@ class NodeLevelRun(WorkloadRun):
         for index in range(len(self.cluster.live_processes) * has_membership_faults):
             self.run_until(
                 lambda: operator.is_idle and bool(operator.stable_configuration),
-                "members do not settle",
+                "the membership does not stabilize",
             )
             self.nemesis.inject(
                 ChangeMembers(
@@ -250,7 +250,7 @@ class NodeLevelRun(WorkloadRun):
         last_event = self.journal.events + _HEALTHY_EVENTS_MAX
         self.run_until(
             lambda: liveness_checker.poll(self.cluster.leader) or self.journal.events > last_event,
-            "no leader stays",
+            "no stable leader emerges",
         )
 
     def _describe_blockers(self) -> Iterable[str]:
@@ -259,7 +259,7 @@ class NodeLevelRun(WorkloadRun):
         yield from map(str, [*requests.open_requests.values()][:1])
         for (node_id, request_type), last_outcome in requests.last_answers.items():
             if leader and node_id == leader.node_id and isinstance(last_outcome, Refused):
-                yield f"{node_id} has refused its last {request_type.__name__}: {last_outcome.refusal.name}"
+                yield f"{node_id} rejected the last {request_type.__name__}: {last_outcome.refusal.name}"
 
     def _make_idle_check(self) -> IdleMemoryCheck:
         return make_idle_check(lambda: self.cluster.live_processes)

@@ -50,7 +50,7 @@ class CallFault:
     def __str__(self) -> str:
         victim = {"leader": "the leader", "node": "its server"}.get(self.victim, self.program)
         occurrence = "" if self.nth == 1 else f" (no. {self.nth})"
-        effect = "stood still for a minute" if self.victim == "pause" else "was killed"
+        effect = "was paused for a minute" if self.victim == "pause" else "was killed"
         return f"{victim} {effect} at {self.program}'s {self.call}{occurrence}, {self.phase.value}"
 
 
@@ -210,7 +210,7 @@ class CallTracker:
         if failure or self._last_replies.get(key) != call.replies:
             self.last_activity_us = call.ended_us
         self._last_replies[key] = call.replies
-        self._log(call.program, f"is told of {call.name}: {call.outcome}")
+        self._log(call.program, f"gets the result of {call.name}: {call.outcome}")
 
     def _take_fault_at(self, call: Call, phase: CallPhase) -> CallFault | None:
         """Remove and return the fault that is planned for this phase of `call`, if any."""

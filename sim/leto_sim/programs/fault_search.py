@@ -108,7 +108,7 @@ def _generate_trials(
         yield Trial(next(trial_numbers), seed), calls.extend
         if victims and not calls:
             raise NoRequestsMade(
-                "no program has asked a server for anything, so there is nothing to strike at;"
+                "no program sent a request to a server, so no fault can be injected;"
                 " start programs with w.start(...), and let them use w.url"
             )
         # `call.nth` counts repetitions of the same command. Each later seed tries one more of them.

@@ -81,7 +81,7 @@ class HostTest:
         seed, fault_count = failed.world.seed, len(failed.world.storms.injected)
         assert failed.error is not None, "a failed run has an error"
         if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
-            failed.error.add_note(f"again       {self._replay_command(failed.world)}")
+            failed.error.add_note(f"rerun       {self._replay_command(failed.world)}")
             return failed.error
         shrinker = Shrinker(
             failed,
@@ -99,7 +99,7 @@ class HostTest:
             headline += f": fails with {needed_fault_count} of the storm's {pluralize(fault_count, 'fault')}"
             headline += "" if shrinker.is_complete else "; shrinking reached its limit"
         replay_command = self._replay_command(best.world)
-        lines = [headline, "", *describe_run(best.world), f"again       {replay_command}"]
+        lines = [headline, "", *describe_run(best.world), f"rerun       {replay_command}"]
         if (rerun.signature, rerun.world.now_us) != (best.signature, best.world.now_us):
             lines.append(NOT_REPEATABLE)
         elif self.request is not None and isinstance(rerun.world.journal, RecordingJournal):

@@ -79,7 +79,9 @@ class Proxy:
         if self._listener is not None:  # otherwise it is already down
             self.stop()
             where = f"{fault.call}, {fault.phase.value}"
-            self._calls.record_event(SERVER, f"seems to die at {where}, and is back in a moment")
+            self._calls.record_event(
+                SERVER, f"appears to crash at {where}, and restarts shortly afterwards"
+            )
             loop = asyncio.get_running_loop()
             self._restart_timer = loop.call_later(DOWN_S, lambda: loop.create_task(self.start()))
 
@@ -111,7 +113,7 @@ class Proxy:
         with suppress(OSError):
             while data := await reader.read(_READ_BYTES):
                 if isinstance(self._calls, RandomFaultTracker) and (delay_s := self._calls.delay_s):
-                    self._calls.record_event(SERVER, f"is silent for {delay_s:.1f} s")
+                    self._calls.record_event(SERVER, f"does not respond for {delay_s:.1f} s")
                     await asyncio.sleep(delay_s)
                 fault_after_reply = None
                 for fault in self._calls.on_reply_data(connection, data):

@@ -45,7 +45,7 @@ class RealWorld:
         self._client: redis.Redis = import_module("redis").Redis.from_url(server)
         if count := self._client.dbsize():
             raise NotEmpty(
-                f"{server} holds {count} keys: a test needs a database of its own, which it empties"
+                f"{server} holds {count} keys: use an empty database, because the test deletes all keys"
             )
         server_address = url_parts.hostname or "localhost", url_parts.port or 6379
         self._proxy = Proxy(("127.0.0.1", 0), server_address, self.calls)

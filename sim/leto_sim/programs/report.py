@@ -23,7 +23,7 @@ _COLUMNS: Final = 110
 _REQUEST_COLUMNS: Final = 50
 _IMMEDIATE_US: Final = 10_000
 NOT_REPEATABLE: Final = (
-    "\nThe run went differently when it was repeated. It depends on something that the seed does not"
+    "\nThe run behaved differently when it was replayed. It depends on something that the seed does not"
     "\ndetermine, such as the order of a set of strings (which PYTHONHASHSEED=0 fixes)."
 )
 
@@ -54,7 +54,7 @@ def add_failure_note(
     lines = [headline, "", *format_call_table(world.calls)]
     if request is not None:
         test_id = request.node.nodeid.partition("[")[0]
-        lines += ["", f'again       pytest "{test_id}" --leto-seeds {run_number}..{run_number}']
+        lines += ["", f'rerun       pytest "{test_id}" --leto-seeds {run_number}..{run_number}']
         if not isinstance(world, RealWorld) and world.is_recorded:
             page = request.config.rootpath / FOLDER / f"{file_name(request.node.nodeid)}.html"
             lines += [

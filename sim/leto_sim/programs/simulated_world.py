@@ -95,12 +95,12 @@ class Program:
         """Suspend the program. Its timers and network events wait until `resume` is called."""
         if self.process is not None:
             self.process.pause()
-            self._world.calls.record_event(self.name, "stands still")
+            self._world.calls.record_event(self.name, "is paused")
 
     def resume(self) -> None:
         """Continue a paused program, which then handles the events that it missed."""
         if self.process is not None:
-            self._world.calls.record_event(self.name, "goes on")
+            self._world.calls.record_event(self.name, "resumes")
             self.process.resume()
 
     def slow_down(self, turn_us: Micros = TURN_US) -> None:
@@ -129,7 +129,7 @@ class Program:
     def _on_ended(self, result: object, error: BaseException | None) -> None:
         """Store the result or error of the ended program, and schedule a restart if it failed."""
         self.process, self.result, self.error = None, result, error
-        text = "ends" if error is None else f"ends with {type(error).__name__}: {error}"
+        text = "ends" if error is None else f"exits with {type(error).__name__}: {error}"
         self._world.calls.record_event(self.name, text)
         if error is not None:
             self._schedule_restart()
@@ -215,7 +215,7 @@ class _FaultInjector(TrafficObserver):
         leader = self._world.servers.leader
         victim = node if fault.victim == "node" or leader is None else leader.name
         self._world.servers.kill(victim)
-        self._world.calls.record_event(victim, "is killed, and starts again after a second")
+        self._world.calls.record_event(victim, "is killed, and restarts after a second")
         return victim
 
 
@@ -383,7 +383,7 @@ class World:
             self.now_us if thread.has_timer else thread.last_ran_at for thread in threads
         )
         if self.now_us >= idle_since + _HOUR_US:
-            raise TookTooLong("the test has waited for an hour, and nothing will wake it")
+            raise TookTooLong("the test is stuck: it has waited for a simulated hour")
         self.servers.scheduler.at(idle_since + _HOUR_US, self._check_test_can_wake)
 
     def _resolve(self, name: str, port: int) -> Sequence[Address]:

@@ -132,7 +132,7 @@ def _client_test(
     """
     for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
         if value not in allowed:
-            raise ValueError(f"no such thing {value!r}; there are {', '.join(allowed)}")
+            raise ValueError(f"invalid value {value!r}; choose from {', '.join(allowed)}")
     if server is not None:
         if {"program", "pause"} & set(victims):
             raise ValueError("with a real server, programs cannot be killed or paused")
@@ -181,12 +181,12 @@ class _ClientTest:
                 raise _annotate_error(result, rerun, request)
         if result.skipped and requested_trials is None:
             warnings.warn(
-                f"{result.runs} runs are too few to kill something at each call, so this test may"
+                f"{result.runs} runs are too few to inject a fault at every call, so this test may"
                 f" miss a fault: use seeds={result.runs + result.skipped}, or leave out seeds",
                 stacklevel=3,
             )
         if request is not None:  # shown by `pytest -rP`
-            request.node.add_report_section("call", "leto", f"{result.runs} runs, and no harm done")
+            request.node.add_report_section("call", "leto", f"{result.runs} runs passed")
 
     def _new_world(self, trial: Trial, *, recorded: bool) -> World | RealWorld:
         """Return a trial's environment: a real server if one is set, or else a simulation."""

@@ -162,7 +162,7 @@ def _describe_preceding_faults(violation: Violation) -> str:
     on_node = [fault for fault in faults if violation.node in re.findall(r"\w+", fault.text)]
     if not on_node or on_node[-1] is faults[-1]:
         return sentence
-    return f"{sentence} The last one naming {violation.node} was {describe(on_node[-1])}."
+    return f"{sentence} The last one involving {violation.node} was {describe(on_node[-1])}."
 
 
 def _format_trace(result: RunResult, row_count: int, columns: int) -> Iterable[str]:
@@ -219,7 +219,9 @@ def _truncate(row: str, columns: int) -> str:
 def describe_node(host: MachineState, name_of: NameOf) -> Sequence[str]:
     """Describe a node in lines of text: its Raft state if it is running, and its durable state."""
     hard_state, log = host.durable_state.hard_state, host.durable_state.log
-    log_range = f"{log.entries[0].id} to {log.last}" if log.entries else f"nothing after {log.last}"
+    log_range = (
+        f"{log.entries[0].id} to {log.last}" if log.entries else f"empty, starts after {log.last}"
+    )
     disk_lines = [
         f"on its disk    term {hard_state.current_term}, voted for {_format_node_name(hard_state.voted_for, name_of)}",
         f"               log {log_range}",
@@ -274,7 +276,7 @@ def _describe_leader_progress(status: Status, name_of: NameOf) -> str:
     last_index = status.last_log.index
     indexes = f"stored {status.durable_index}, committed {status.commit_index}"
     parts = [
-        f"leads term {status.current_term}, and has {indexes} and applied {status.last_applied} of {last_index}",
+        f"leads term {status.current_term}, and has {indexes} and applied {status.last_applied} of {last_index} entries",
         f"members: {_format_configuration(status.configuration)}",
     ]
     if lagging := [

@@ -296,7 +296,7 @@ class Run(ABC):
         if not self._can_join_under_load:
             self._stop_clients()
             self.run_until(self._are_clients_answered, "clients are not answered")
-        self.run_until(lambda: self.operator.is_idle, "a membership change does not end")
+        self.run_until(lambda: self.operator.is_idle, "a membership change does not finish")
         self._check_liveness()
         self._stop_clients()
         self.run_until(self._are_clients_answered, "clients are not answered")
@@ -504,7 +504,7 @@ class WorkloadRun(Run):
         self._await_agreement()
         for client in self._clients[:1]:
             client.submit_final_reads()
-        self.run_until(self._are_clients_answered, "the last reads are not answered")
+        self.run_until(self._are_clients_answered, "the final reads are not answered")
         self._await_agreement()
         self.compare_contents()
         self._check_idle_memory()

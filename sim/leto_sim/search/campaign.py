@@ -284,9 +284,11 @@ def load_state(path: Path, campaign: Campaign) -> CampaignTotals:
     try:
         state = converter.structure(json.loads(path.read_text(encoding="utf-8")), _State)
     except (ValueError, AttributeError, BaseValidationError) as error:
-        raise InvalidStateFile(f"{path} is not the state of a campaign") from error
+        raise InvalidStateFile(f"{path} is not a campaign's state file") from error
     if (state.format, state.campaign) != (STATE_FORMAT, campaign):
-        raise InvalidStateFile(f"{path} is the state of another campaign: {state.campaign}")
+        raise InvalidStateFile(
+            f"{path} is the state file of a different campaign: {state.campaign}"
+        )
     for first, last in state.done:
         state.tally.done.update(range(first, last + 1))
     return state.tally

@@ -42,7 +42,7 @@ class ShrinkResult:
             f"{before:,} to {after:,} {unit}" for unit, before, after in sizes if before != after
         ]
         stop_reason = (
-            "nothing makes it smaller" if self.is_done else "more attempts may make it smaller"
+            "it cannot be shrunk further" if self.is_done else "more attempts may shrink it further"
         )
         if self.ended_by is not None:
             stop_reason = f"ended by {type(self.ended_by).__name__}: {self.ended_by}"

@@ -190,7 +190,7 @@ class ClientConnectionChecker:
                     if isinstance(queued_reply, ErrorReply)
                 ]
                 message = f"answers EXEC of {len(queued)} commands with {len(reply)} replies"
-                message += f", after it has refused {len(rejected)} inside MULTI: {rejected[:1]}"
+                message += f", although it rejected {len(rejected)} inside MULTI: {rejected[:1]}"
                 raise node_violation(ALL_OR_NOTHING, self._node, message)
         elif queued is not None:
             queued.append((request, reply))
@@ -254,7 +254,7 @@ class ClientConnectionChecker:
                     client.has_grace_period, client.silent_since = True, now - int(blocking_us)
                     continue
                 request_text = format_bytes(b" ".join(client.pending[0]))
-                message = f"has owed a client the answer to {request_text} for {format_duration(silent_us)}"
+                message = f"has not replied to {request_text} for {format_duration(silent_us)}"
                 raise node_violation(REPLIES_IN_TIME, self._node, message)
 
     def _check_members(self, request: Request) -> None:
@@ -269,13 +269,15 @@ class ClientConnectionChecker:
                     candidate and candidate.address == address.decode()
                     for candidate in members_with_name
                 ):
-                    message = f"says that {name.decode()} has joined at {address.decode()}"
+                    message = f"acknowledges that {name.decode()} has joined at {address.decode()}, which is not committed"
                     raise node_violation(JOIN_IS_COMMITTED, self._node, message)
             case (b"LEAVE", name):
                 committed = configurations.last_committed()
                 if committed is not None and committed.named(name.decode()) is not None:
                     raise node_violation(
-                        LEAVE_IS_COMMITTED, self._node, f"says that {name.decode()} has left"
+                        LEAVE_IS_COMMITTED,
+                        self._node,
+                        f"acknowledges that {name.decode()} has left, which is not committed",
                     )
             case _:
                 pass

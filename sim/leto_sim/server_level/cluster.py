@@ -452,7 +452,7 @@ class ServerCluster:
         machine.directory.cut_power(
             stream(self.scenario.seed, "cut", machine.name, machine.incarnation_count)
         )
-        self.log_event(f"{machine.name} loses its power")
+        self.log_event(f"{machine.name} loses power")
 
     def wipe(self, machine: ServerMachine, join: str) -> None:
         """Switch a machine off and give it an empty disk; it will join at the address `join`."""
@@ -502,7 +502,7 @@ class ServerCluster:
     def change_peer_port(self, machine: ServerMachine) -> None:
         """Give the machine a new peer port, which its server uses from its next start."""
         machine.peer_port += 1
-        self.log_event(f"{machine.name} is to be at {machine.peer_address}")
+        self.log_event(f"{machine.name} will move to {machine.peer_address} at its next start")
 
     def run_client(
         self,

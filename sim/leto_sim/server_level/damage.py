@@ -152,7 +152,7 @@ def check_damage_detected(machine: DamageableMachine, status: Status) -> None:
             and was_loaded
             and damage.is_present_in(machine.directory)
         ):
-            message = f"{machine.name} has restored {damage}"
+            message = f"{machine.name} has loaded corrupt data: {damage}"
             raise PropertyViolated(NO_DAMAGE_RESTORED, message, node=machine.name)
 
 

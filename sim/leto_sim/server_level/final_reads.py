@@ -68,16 +68,20 @@ def check_expiry_and_counters(machine: ServerMachine) -> None:
     if not isinstance(store, KeyValueMachine):
         return
     if store.key_expires_at_ms(_DATABASE, _SHORT_LIVED_KEY) is not None:
-        raise PropertyViolated(EXPIRED_IS_GONE, f"{_SHORT_LIVED_KEY!r} is there", node=machine.name)
+        raise PropertyViolated(
+            EXPIRED_IS_GONE,
+            f"the expired key {_SHORT_LIVED_KEY!r} is still stored",
+            node=machine.name,
+        )
     restored = restore_machine(b"".join(store.snapshot()))
     actual, expected = [
         (counted.key_count, counted.expiring_count, counted.memory_bytes)
         for counted in (store, restored)
     ]
     if actual != expected and not store.has_unfreed_values:
-        message = f"counts keys, expiring keys and bytes {actual}, but {expected} after a restore"
+        message = f"the counts of (keys, expiring keys, bytes) are {actual}, but {expected} after a restore"
         if diff := format_machine_diff(store, restored):
-            message += f"; it holds {diff[0]}, but then {diff[1]}"
+            message += f"; the data is {diff[0]} before and {diff[1]} after"
         raise PropertyViolated(COUNTERS_ACCURATE, message, node=machine.name)
 
 
@@ -116,7 +120,7 @@ class FinalReader:
         for args, reply in self.replies.items():
             if reply != other_reader.replies[args]:
                 other_text = f"{other_reader.replies[args]!r} on {other_reader.machine.name}"
-                message = f"{b' '.join(args)!r} is {reply!r} on {self.machine.name}, {other_text}"
+                message = f"{b' '.join(args)!r} returns {reply!r} on {self.machine.name}, but {other_text}"
                 raise PropertyViolated(SAME_CONTENT, message, node=self.machine.name)
 
     def _next_requests(self) -> Sequence[ClientRequest]:
@@ -142,9 +146,7 @@ class FinalReader:
         succeed, in which case both commands are sent again.
         """
         if isinstance(push_replies[0], int) and not reply:
-            message = (
-                f"BLPOP is answered null, behind an RPUSH in its pipeline, in the {self._name}"
-            )
+            message = f"BLPOP returns null although an RPUSH precedes it in the pipeline, in the {self._name}"
             raise PropertyViolated(BLOCKED_CLIENT_SERVED, message, node=self.machine.name)
         self._has_written = isinstance(reply, tuple) or not self._forwards_writes
 
@@ -168,6 +170,6 @@ class FinalReader:
             reply = tuple(sorted(strings_in(reply)))
         existing_keys = reply if isinstance(reply, tuple) else args[1:] if reply is not None else ()
         if not set(self._expiring_keys).isdisjoint(existing_keys):
-            message = f"{b' '.join(args)!r} is still answered {reply!r}"
+            message = f"{b' '.join(args)!r} still returns {reply!r} after the keys have expired"
             raise PropertyViolated(EXPIRED_IS_NIL, message, node=self.machine.name)
         self.replies[args] = reply

@@ -231,7 +231,7 @@ class KeyValueRun(ServerLevelRun):
     def _pause_clients_and_converge(self) -> None:
         """Pause all clients, and run until the nodes have converged."""
         self._set_clients_paused(paused=True)
-        self.run_until(lambda: self.is_converged, "the nodes do not agree")
+        self.run_until(lambda: self.is_converged, "the nodes do not converge")
 
     def _pick_follower(self, rng: Random) -> str:
         """Return the name of a random node that is not the leader, unless there is no other."""
@@ -278,15 +278,13 @@ class KeyValueRun(ServerLevelRun):
             self.run_briefly()
             nemesis.heal_links()
         self._applications.finish_worker_rounds(self)
-        self.run_until(lambda: self.is_converged, "the nodes do not come to agree")
+        self.run_until(lambda: self.is_converged, "the nodes do not converge")
         if was_cut_off and (reply := self._execute_at(node_name, (b"AUTH", b"zoe", b"pw"))) != OK:
-            message = (
-                f"{node_name} answers {reply!r} to a user that was made while the node was cut off"
-            )
+            message = f"{node_name} answers {reply!r} to a user that was created while the node was cut off"
             raise PropertyViolated(USERS_REPLICATED, message, node=node_name)
         self._write_at(node_name)
         self.execute((*_SETUSER_COMMAND, b">new"))
-        self.run_until(lambda: self.is_converged, "the nodes do not come to agree")
+        self.run_until(lambda: self.is_converged, "the nodes do not converge")
         users = self._execute_at(node_name, _ACL_LIST)
         nemesis.isolate(node_name)
         nemesis.crash(node_name)
@@ -377,7 +375,7 @@ class KeyValueRun(ServerLevelRun):
             and (slow_machine.entries_behind or 0) > 3 * _SLOW_ENTRIES
         ):
             message = f"{slow_machine.name} is elected with {slow_machine.entries_behind} committed entries to apply"
-            raise PropertyViolated(READY_NODE_ELECTED, f"{message}, beside nodes that have none")
+            raise PropertyViolated(READY_NODE_ELECTED, f"{message}, although other nodes have none")
         slow_machine.entry_us = 0
         nemesis.heal_all()
 
@@ -395,7 +393,7 @@ class KeyValueRun(ServerLevelRun):
 
         self.execute((b"RAFT", b"COMPARE"))
         self.run_until(
-            is_healed, f"{format_key(CORRUPTED_KEY)}, which differs on one node, is not healed"
+            is_healed, f"{format_key(CORRUPTED_KEY)}, which differs on one node, is not repaired"
         )
 
     def _undo_admin_commands(self) -> None:
@@ -407,10 +405,11 @@ class KeyValueRun(ServerLevelRun):
             client for source, client in self._redis_clients.items() if _is_admin_client(source)
         ]
         self.run_until(
-            lambda: all(client.is_idle for client in admin_clients), "orders are not answered"
+            lambda: all(client.is_idle for client in admin_clients),
+            "the operator's commands are not answered",
         )
         self._set_clients_paused(paused=True)
-        self.run_until(lambda: self._are_nodes_caught_up, "the nodes do not agree")
+        self.run_until(lambda: self._are_nodes_caught_up, "the nodes do not converge")
         self.execute((b"CONFIG", b"SET", b"maxmemory", b"0"))
         for name in map(str.encode, self.node_names):
             self.execute((b"RAFT", b"ROLE", name, b"VOTER"))
@@ -480,7 +479,7 @@ class KeyValueRun(ServerLevelRun):
         names = ", ".join(machine.name for machine in removed)
         self.run_until(
             lambda: all(machine.process is None for machine in removed),
-            f"nodes that were removed, {names}, do not learn it",
+            f"the nodes {names} do not learn that they were removed",
         )
 
     @property
@@ -523,7 +522,9 @@ class KeyValueRun(ServerLevelRun):
         for machine in machines:
             check_expiry_and_counters(machine)
         readers = [FinalReader(self.cluster, node, workload, self.key_history) for node in machines]
-        self.run_until(lambda: all(reader.is_done for reader in readers), "the last requests fail")
+        self.run_until(
+            lambda: all(reader.is_done for reader in readers), "the final requests do not succeed"
+        )
         for reader in readers:
             reader.compare_with(readers[0])
 

@@ -191,14 +191,14 @@ class Callers:
                 <= counts[token]
                 <= (outcome is not RequestOutcome.REJECTED)
             ):
-                message = f"{incarnation.name} holds the call {token!r} {counts[token]} times"
-                raise PropertyViolated(CALLED_ONCE, f"{message}; its caller was told {result_text}")
+                message = f"{incarnation.name} has applied the call {token!r} {counts[token]} times"
+                raise PropertyViolated(CALLED_ONCE, f"{message}; its caller got {result_text}")
         watching_incarnation, seen_count = self._watching.get(incarnation.name, (None, 0))
         if watching_incarnation is incarnation and seen_count != counts.total():
             raise node_violation(
                 WATCHERS_NOTIFIED,
                 incarnation,
-                f"holds {counts.total()} calls; its program has seen {seen_count}",
+                f"has applied {counts.total()} calls, but its waiting program has seen {seen_count}",
             )
 
 

@@ -301,7 +301,9 @@ class ServerIncarnation:
             machine.disk = self._disk = DurableLog(self.name, machine.directory)
         self._check_durable_writes()
         if running_id != self._disk.node_id:
-            raise node_violation(DURABLE_IS_RECOVERED, self, "runs with the log of another id")
+            raise node_violation(
+                DURABLE_IS_RECOVERED, self, "runs with the log of a different node id"
+            )
         for deletion in machine.deletions:
             deletion.is_missing = False
 

@@ -461,7 +461,8 @@ class ServerOperator(Operator[ServerMachine]):
                 for recovery in forced_recoveries.recoveries
             ):
                 raise PropertyViolated(
-                    RECOVERY_REMOVES_LOST, f"no node goes on without {', '.join(lost_names)}"
+                    RECOVERY_REMOVES_LOST,
+                    f"the survivors do not recover from the loss of {', '.join(lost_names)}",
                 )
             if "a quorum seems to be alive" in reply_text:
                 self._cluster.checker_set.coverage.record(CoveragePoint.FORCING_REFUSED)

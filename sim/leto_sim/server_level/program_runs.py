@@ -153,7 +153,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
             for machine in self.cluster.machines
             if machine.client_address == failure.leader
         )
-        return NotApplied("it does not lead", next(names, None))
+        return NotApplied("the node does not become the leader", next(names, None))
 
 
 class ObjectRun(ServerLevelRun):
@@ -179,7 +179,7 @@ class ObjectRun(ServerLevelRun):
     def _await_progress(self) -> None:
         """Run until one more call has returned a result."""
         count_before = self._callers.result_count
-        self.run_until(lambda: self._callers.result_count > count_before, "no call is done")
+        self.run_until(lambda: self._callers.result_count > count_before, "no call succeeds")
 
     def _run_after_healing(self) -> None:
         """Make one node take a snapshot, crash, and restart from it."""

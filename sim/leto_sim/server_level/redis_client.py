@@ -269,7 +269,7 @@ class RedisClient:
         def on_reply(reply: Reply) -> None:
             """Check that QUIT is answered with OK, unless the connection was lost."""
             if reply not in (OK, CONNECTION_LOST):
-                raise PropertyViolated(ONE_REPLY, f"QUIT is answered {reply!r}")
+                raise PropertyViolated(ONE_REPLY, f"QUIT returns {reply!r}")
 
         self._has_sent_quit = True
         self._outstanding.append((ClientRequest((b"QUIT",), on_reply), self._now))
@@ -301,10 +301,10 @@ class RedisClient:
                 self._on_push(reply)
                 continue
             if not self._outstanding:
-                raise PropertyViolated(ONE_REPLY, f"{reply!r} answers nothing")
+                raise PropertyViolated(ONE_REPLY, f"the reply {reply!r} arrives without a request")
             request, _ = self._outstanding.popleft()
             if self._behaviour.is_plain and is_moved(reply):
-                message = f"{b' '.join(request.arguments)!r} is answered {reply!r}"
+                message = f"{b' '.join(request.arguments)!r} returns {reply!r}"
                 raise PropertyViolated(NO_MOVED_WHEN_PROXYING, message)
             request.on_reply(reply)
             leader_address, self._master_address = self._master_address or leader_address, None
@@ -314,7 +314,7 @@ class RedisClient:
                     leader_address = redirect[1] or redirect[2]
                 is_read_only |= reply.message.startswith(_READ_ONLY)
         if self._parser.error is not None:
-            raise PropertyViolated(ONE_REPLY, f"a reply cannot be read: {self._parser.error}")
+            raise PropertyViolated(ONE_REPLY, f"a reply cannot be parsed: {self._parser.error}")
         if leader_address is not None and self._behaviour.follows:
             self._follow_redirect(leader_address)
         elif is_read_only and self._behaviour.follows and not self._has_sent_quit:
@@ -359,7 +359,7 @@ class RedisClient:
     def _follow_redirect(self, address: str) -> None:
         """Check a redirect's address, and reconnect there once no replies are outstanding."""
         if address not in self._addresses:
-            message = f"the leader is said to be at {address!r}"
+            message = f"a client is redirected to {address!r}, which is not a member's address"
             raise PropertyViolated(REDIRECTED_TO_MEMBER, message)
         if address != self._target_address and not self._outstanding:
             self._target_address = address

@@ -136,7 +136,7 @@ class ReplyChecker:
         if outcome is RequestOutcome.ACKNOWLEDGED and not is_applied:
             self._awaiting_apply[token] = None
         if outcome is RequestOutcome.REJECTED and is_applied:
-            raise PropertyViolated(REFUSED_NEVER_APPLIED, f"{token!r} was refused, and is applied")
+            raise PropertyViolated(REFUSED_NEVER_APPLIED, f"{token!r} was rejected, but is applied")
 
     def on_applied(self, entries: Iterable[Entry]) -> None:
         """Check the tokens in each entry when the first node applies it.
@@ -169,7 +169,7 @@ class ReplyChecker:
         """
         for request in map(unwrap_envelope, client_requests_in(data)):
             if request[0] not in _CONTROL_COMMANDS and PROGRESS_KEY not in request:
-                message = f"{format_bytes(b' '.join(request))} is at {entry_id}, and all clients have been silent"
+                message = f"{format_bytes(b' '.join(request))} is in entry {entry_id}, although no client has sent it"
                 raise PropertyViolated(
                     NO_LATE_WRITES, f"{message} for {format_duration(WRITE_DEADLINE_US)}"
                 )
@@ -183,12 +183,12 @@ class ReplyChecker:
         """
         outcome, index = self._outcomes.get(token), entry_id.index
         if outcome is None:
-            raise PropertyViolated(ONLY_REQUESTED_APPLIED, f"no client asked for {token!r}")
+            raise PropertyViolated(ONLY_REQUESTED_APPLIED, f"no client sent the write {token!r}")
         if outcome is RequestOutcome.REJECTED:
-            message = f"{token!r} was refused, and is applied at {index}"
+            message = f"{token!r} was rejected, but is applied at {index}"
             raise PropertyViolated(REFUSED_NEVER_APPLIED, message)
         if token in self._applied or token in self._discarded:
-            message = f"{token!r} is applied at {index}, after {self._applied.get(token)}"
+            message = f"{token!r} is applied twice: at index {index}, and before that at {self._applied.get(token)}"
             raise PropertyViolated(ONLY_REQUESTED_APPLIED, message)
         sent_and_written_times = zip(
             self._sent_at[token], self._written_at.get(entry_id, ()), strict=False
@@ -237,7 +237,7 @@ class ReplyChecker:
     def check_acknowledged_applied(self) -> None:
         """Raise a violation if any acknowledged write has not been applied."""
         for token in self._awaiting_apply:
-            message = f"{token!r} was acknowledged, and no node has applied it"
+            message = f"{token!r} was acknowledged, but no node has applied it"
             raise PropertyViolated(ACKNOWLEDGED_SURVIVES, message)
 
     def may_be_applied(self, argument: bytes) -> bool:
@@ -307,8 +307,10 @@ class ClientOrderChecker:
                 if position < min_position or (
                     access.kind != "write" and access.token in later_writes
                 ):
-                    message = f"{self._client}: {access.kind} of {access.token!r} out of order"
-                    message += "" if seen_token is None else f", behind {seen_token!r}"
+                    message = f"{self._client}: the {access.kind} of {access.token!r} took effect out of order"
+                    message += (
+                        "" if seen_token is None else f", although {seen_token!r} was already seen"
+                    )
                     raise PropertyViolated(IN_CLIENT_ORDER, message)
                 latest_seen, latest_on_connection = (
                     max(latest_seen, (position, access.token)),

@@ -139,7 +139,7 @@ class ServerLevelRun(Run):
         for event, args in sorted(self.cluster.last_admin_commands.values())[
             -_LISTED_ADMIN_COMMANDS_MAX:
         ]:
-            yield f"{format_request(args)[:100]!r} was done at event {event}"
+            yield f"{format_request(args)[:100]!r} was executed at event {event}"
 
     def _describe_blockers(self) -> Iterator[str]:
         """Yield each node's last reply if it was an error, as a hint on why progress stopped."""

@@ -53,7 +53,7 @@ class DurableLog:
         """Record a node's start, and check that its durable incarnation number has increased."""
         if self._incarnation <= self._last_started_incarnation:
             raise self._violation(
-                f"incarnation {self._incarnation} begins after {self._last_started_incarnation}"
+                f"the node starts as incarnation {self._incarnation}, but has already run as {self._last_started_incarnation}"
             )
         self._last_started_incarnation = self._incarnation
         self.snapshot_segment = 0
@@ -95,7 +95,7 @@ class DurableLog:
                 f"segment {segment} says that the log ended at {_format_position(head.previous)}"
             )
             raise self._violation(
-                f"{message}, where {_format_position(self.reader.end)} is durable"
+                f"{message}, but it is durable up to {_format_position(self.reader.end)}"
             )
         if head.previous == NOWHERE:
             self.durable_state = DurableState(head.snapshot)  # the first segment of a new node
@@ -107,7 +107,9 @@ class DurableLog:
             durable_state.last.index,
         ):
             durable = f"{durable_state.hard_state}, {durable_state.snapshot}, {durable_state.last}"
-            raise self._violation(f"the head of segment {segment} is {head} after {durable}")
+            raise self._violation(
+                f"the header of segment {segment} is {head}, but the durable state is {durable}"
+            )
         self.node_id = head.identity.node_id
         self._incarnation = head.incarnation
 
@@ -204,7 +206,8 @@ class ReferenceKeyValueMachine:
                 format_bytes(b" ".join(part[3:])) for part in (logged_effects, recomputed_effects)
             )
             raise PropertyViolated(
-                SCRIPT_EFFECTS_MATCH, f"{format_bytes(b' '.join(script))} comes to {both_effects}"
+                SCRIPT_EFFECTS_MATCH,
+                f"{format_bytes(b' '.join(script))} has different effects in the log and when it is rerun: {both_effects}",
             )
 
     def snapshot(self) -> bytes:

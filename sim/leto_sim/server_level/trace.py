@@ -136,8 +136,8 @@ _DISK_OP_NAMES: Final[Mapping[type[disk_ops.Step], str]] = {
 _FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] = {
     world.Started: lambda e: f"starts with {pluralize(len(e.files), 'file')}",
     world.ClockTicked: lambda _: "timer",
-    world.FilesDeleted: lambda e: f"finds that {pluralize(len(e.names), 'file')} were deleted",
-    world.FilesRead: lambda _: "reads the operator's files again",
+    world.FilesDeleted: lambda e: f"detects the deletion of {pluralize(len(e.names), 'file')}",
+    world.FilesRead: lambda _: "reloads its configuration files",
     world.StopRequested: lambda e: f"is asked to stop: {e.reason}",
     world.DiskSpaceMeasured: lambda e: f"{e.free_bytes / 1_000_000:,.0f} MB free on the disk",
     world.DiskJobDone: lambda e: f"disk job {e.job} done",
@@ -150,17 +150,15 @@ _FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] 
     world.DialFailed: lambda e: f"reaches nobody: {e.reason}",
     world.OutputBacklog: lambda e: f"{pluralize(e.unsent_bytes, 'byte')} unsent on {e.connection}",
     world.ConnectionClosed: lambda e: f"connection {e.connection} has ended: {e.reason}",
-    world.InputEnded: lambda e: f"all is received on {e.connection}",
+    world.InputEnded: lambda e: f"end of input on {e.connection}",
     world.LogLine: _describe_log,
-    world.Stop: lambda e: (
-        f"ends with exit code {e.exit_code}{': ' if e.message else ''}{e.message}"
-    ),
+    world.Stop: lambda e: f"exits with code {e.exit_code}{': ' if e.message else ''}{e.message}",
     world.DiskJob: _describe_job,
     world.Transmit: lambda e: f"transmits {_describe_bytes(e.data)} on {e.connection}",
     world.Dial: lambda e: f"dials {e.address}",
-    world.PauseReading: lambda e: f"reads no more from {e.connection}",
-    world.ResumeReading: lambda e: f"reads from {e.connection} again",
-    world.KeepAlive: lambda e: f"probes clients that are silent for {e.after_s} s",
+    world.PauseReading: lambda e: f"pauses reading from {e.connection}",
+    world.ResumeReading: lambda e: f"resumes reading from {e.connection}",
+    world.KeepAlive: lambda e: f"sets TCP keepalive to {e.after_s} s",
     world.Close: lambda e: f"{'aborts' if e.abort else 'closes'} {e.connection}",
 }
 

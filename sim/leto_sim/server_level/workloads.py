@@ -124,7 +124,7 @@ def recorded_key_request(
             and outcome is RequestOutcome.UNKNOWN
             and reply is not CONNECTION_LOST
         ):
-            raise PropertyViolated(ONE_REPLY, f"a read is answered {reply!r}")
+            raise PropertyViolated(ONE_REPLY, f"a read gets the unexpected reply {reply!r}")
         result = (
             _as_key_reply(command.verb, reply) if outcome is RequestOutcome.ACKNOWLEDGED else None
         )
@@ -150,7 +150,7 @@ def _as_key_reply(verb: Verb, reply: Reply) -> KeyReply:
         case int() if verb in (Verb.DEL, Verb.INCR, Verb.APPEND):
             return reply
         case _:  # this must be the reply to another command
-            raise PropertyViolated(ONE_REPLY, f"{verb.value} is answered {reply!r}")
+            raise PropertyViolated(ONE_REPLY, f"{verb.value} gets the unexpected reply {reply!r}")
 
 
 class RandomKeyClient(RequestSource):
@@ -257,7 +257,7 @@ class RandomKeyClient(RequestSource):
                 reply == echo_token if command_line == "ECHO" else not isinstance(reply, ErrorReply)
             )
             if not is_expected and request_outcome_of(reply) is RequestOutcome.ACKNOWLEDGED:
-                raise PropertyViolated(ONE_REPLY, f"{args} is answered {reply!r}")
+                raise PropertyViolated(ONE_REPLY, f"{args} gets the unexpected reply {reply!r}")
 
         return ClientRequest(args, on_reply)
 
@@ -378,9 +378,7 @@ class SessionCounterClient(RequestSource):
         """Check that the session could have expired, and record the increment as unknown."""
         idle_ms = self._history.reply_checker.latest_timestamp_ms - self._last_active_ms
         if idle_ms <= SESSION_TTL_MS and not self._history.reply_checker.has_forced_recovery:
-            message = (
-                f"{self._name} is told {reply.message!r} while session {self._session_id} lives"
-            )
+            message = f"{self._name} gets {reply.message!r} although session {self._session_id} has not expired"
             raise PropertyViolated(EXACTLY_ONCE, message)
         self._session_id, self.is_done = 0, True
         self._increment.on_reply(CONNECTION_LOST)

@@ -44,7 +44,7 @@ def replaced_constants(values: Mapping[str, int]) -> Generator[None]:
         # Replacing them only in the interpreted modules would make the modules disagree.
         warnings.warn(
             "Leto is compiled, so walks cannot shrink its constants: they reach less code, and a"
-            " seed gives another walk than with the pure Python build",
+            " seed gives a different walk than in the pure Python build",
             ConstantsAreCompiled,
             stacklevel=1,
         )

@@ -240,7 +240,9 @@ class WalkLevel:
         actions = self.walk.actions()
         for step in scenario.plan:
             if step.action not in actions:
-                raise InvalidWalk(f"no such action: {step.action}; there are {', '.join(actions)}")
+                raise InvalidWalk(
+                    f"unknown action {step.action}; the actions are {', '.join(actions)}"
+                )
         for name in (limit.name for limit in scenario.limits):
             if name not in (modules_by_constant() if name.isupper() else self.walk.limit_choices):
                 raise InvalidWalk(f"no such limit: {name}")

@@ -352,7 +352,7 @@ def check_commands(commands: Iterable[object]) -> None:
     """Raise `TypeError` unless all commands are `bytes`."""
     for command in commands:
         if not isinstance(command, bytes):
-            raise TypeError(f"a command is bytes, such as b'buy', and not {command!r}")
+            raise TypeError(f"a command must be bytes, such as b'buy', not {command!r}")
 
 
 def _as_operation(entry: HistoryEntry) -> Operation[Request, object]:
@@ -403,8 +403,8 @@ def _check_commands_and_queries(
     if _search_for_linearization(operations, model, RequestEncoder(), _FALLBACK_SEARCH_STEPS):
         return
     explanation = (
-        f"the {len(operations)} operations on key {operations[0].key!r} contradict the model in"
-        f" the order of the log, and {_FALLBACK_SEARCH_STEPS} steps of search found no other order"
+        f"the {len(operations)} operations on key {operations[0].key!r} are not valid in"
+        f" log order, and {_FALLBACK_SEARCH_STEPS} steps of search found no valid order"
     )
     raise PropertyViolated(
         LINEARIZABILITY,
@@ -437,7 +437,7 @@ def _evidence_of_first_mismatch(
     explained = tuple(search.longest_order[2 - _ROWS_MAX :])
     rows = (*explained, *next_command, *next_read)
     witness = Witness(rows, explained, len(search.operations) - len(rows))
-    title = "the last operations that the order of the log explains, and what comes next:"
+    title = "the last operations that are valid in log order, followed by the first that are not:"
     return _as_evidence(title, witness, RequestEncoder())
 
 
@@ -471,12 +471,12 @@ def _search_for_linearization(
 
     def evidence() -> Evidence:
         witness = find_witness(finding.operations, model)
-        title = (
-            f"{len(witness.operations)} of them show it; in front, the longest order that there is:"
-        )
+        title = f"{len(witness.operations)} of them suffice to show this; the numbers give the longest valid order:"
         return _as_evidence(title, witness, encoder)
 
-    explanation = f"the {len(finding.operations)} operations on key {finding.key!r} have no order"
+    explanation = (
+        f"the {len(finding.operations)} operations on key {finding.key!r} have no valid order"
+    )
     raise PropertyViolated(LINEARIZABILITY, explanation, evidence=evidence)
 
 

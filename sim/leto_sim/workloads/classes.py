@@ -66,7 +66,7 @@ class CommandProxy:
             return CommandProxy(table, self.__handle, f"{dotted_name}.")
         if dotted_name not in command_names:
             raise AttributeError(
-                f"there is no command {dotted_name!r}; there are {', '.join(command_names)}"
+                f"unknown command {dotted_name!r}; the commands are {', '.join(command_names)}"
             )
 
         def call(*arguments: object, **keywords: object) -> object:

@@ -127,6 +127,6 @@ def _constructor_parameters(cls: Any) -> Mapping[str, Any]:  # noqa: ANN401 - an
     elif hasattr(cls, "_fields"):
         names = {name: name for name in cls._fields}
     else:
-        raise TypeError(f"no values are known for {cls!r}")
+        raise TypeError(f"cannot generate values of type {cls!r}")
     hints = get_type_hints(cls)
     return {parameter: hints[name] for parameter, name in names.items()}

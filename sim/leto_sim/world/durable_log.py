@@ -68,15 +68,15 @@ class LogImage:
         if write.truncate_from is not None:
             kept_count = write.truncate_from - self.before_log.index - 1
             if not 0 <= kept_count <= len(self.entries):
-                explanation = (
-                    f"truncates from {write.truncate_from}, with a log after {self.before_log}"
-                )
+                explanation = f"a write truncates at index {write.truncate_from}, outside the log that starts after {self.before_log}"
                 raise ImpossibleWrite(explanation)
             del self.entries[kept_count:]
         if write.entries:
             first_id = write.entries[0].id
             if first_id.index != self.last_index + 1:
-                raise ImpossibleWrite(f"appends {first_id} to a log that ends with {self.last}")
+                raise ImpossibleWrite(
+                    f"a write appends {first_id} to a log that ends at {self.last}"
+                )
             self.entries.extend(write.entries)
         snapshot = write.snapshot
         if snapshot is not None and snapshot.before_log.index > self.last_index:
@@ -134,8 +134,10 @@ class DurableState:
         """Return a snapshot's content; raise `ImpossibleWrite` if it is missing or differs."""
         content = self._contents.get(mark.last_included)
         if content is None or not _is_content_of(mark, content):
-            explanation = f"no content for the snapshot {mark.last_included}, which the log names"
-            sizes = f"{len(content or b'')} bytes are durable, but not the right {mark.size_bytes}"
+            explanation = (
+                f"the log refers to snapshot {mark.last_included}, whose data is missing or wrong"
+            )
+            sizes = f"{len(content or b'')} bytes are durable, and {mark.size_bytes} are expected"
             raise ImpossibleWrite(f"{explanation}: {sizes}")
         return content
 
@@ -143,13 +145,13 @@ class DurableState:
         """Return a range of a stored snapshot's bytes; raise `ImpossibleWrite` if it is deleted."""
         content = self._contents.get(last_included)
         if content is None:
-            raise ImpossibleWrite(f"reads a snapshot that was deleted: {last_included}")
+            raise ImpossibleWrite(f"the node reads snapshot {last_included}, which was deleted")
         return content[offset : offset + size_bytes]
 
     def read_entries(self, first: EntryId, last_index: Index) -> tuple[Entry, ...]:
         """Return the entries from `first`, which must be in the log, to `last_index`."""
         if first.index <= self.log.before_log.index or self.log.id_at(first.index) != first:
-            raise ImpossibleWrite(f"reads entries that are not in the log: {first}")
+            raise ImpossibleWrite(f"the node reads entries that are not in the log: {first}")
         return tuple(self.log.entries_between(first.index - 1, last_index))
 
     def compact(self, before_log: EntryId, last_included: EntryId) -> None:
@@ -159,7 +161,7 @@ class DurableState:
             snapshot_id for snapshot_id in self._contents if snapshot_id != last_included
         ]:
             if self.snapshot is not None and snapshot_id == self.snapshot.last_included:
-                raise ImpossibleWrite(f"deletes the named snapshot {snapshot_id}")
+                raise ImpossibleWrite(f"the node deletes its current snapshot {snapshot_id}")
             del self._contents[snapshot_id]
 
     def recover(self, node_id: NodeId, incarnation: int) -> Restored:
@@ -195,7 +197,7 @@ class DurableState:
         received = self._received.get(chunk.last_included)
         if received is None or len(received) != chunk.offset:
             raise ImpossibleWrite(
-                f"a chunk at {chunk.offset} of {chunk.last_included} does not follow the one before"
+                f"the chunk at offset {chunk.offset} of snapshot {chunk.last_included} is out of order"
             )
         received += chunk.data
 
@@ -207,7 +209,7 @@ class DurableState:
         previous = self.snapshot
         if previous is not None and mark.last_included.index < previous.last_included.index:
             raise ImpossibleWrite(
-                f"snapshot {mark.last_included} takes the place of a later one,"
+                f"snapshot {mark.last_included} replaces the newer snapshot"
                 f" {previous.last_included}"
             )
         self.snapshot = mark

@@ -256,5 +256,5 @@ def detect_stalled_time(
         ):
             yield
     except _TimeStalled as stall:
-        explanation = f"what happens at {format_duration(last_time_us)} has no end: after {every_seconds:g} s, it is in"
+        explanation = f"the event at {format_duration(last_time_us)} does not return: after {every_seconds:g} s, it is still in"
         raise PropertyViolated(TIME_ADVANCES, f"{explanation} {stall}") from stall

@@ -150,7 +150,7 @@ def test_a_violation_during_a_call_is_raised():
 
 def test_a_wrong_call_is_rejected_at_once():
     with pytest.raises(
-        AttributeError, match=r"no command 'steal'; there are withdraw, audit\.note"
+        AttributeError, match=r"unknown command 'steal'; the commands are withdraw, audit\.note"
     ):
         _ = encoded_calls(Bank).steal
     with pytest.raises(TypeError, match="amount"):

@@ -82,7 +82,7 @@ def test_what_could_not_be_tried_is_told():
 
     report = check_machine(Local, SMALL, seeds=(), examples=1)
 
-    assert ("other hash seeds: Local has no name in a module",) == report.skipped
+    assert ("other hash seeds: Local cannot be imported by name",) == report.skipped
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_what_shows_itself_only_sometimes_is_told_too():
         def apply(self, command):
             return super().apply(command) + (b"!" if next(made) == 50 else b"")
 
-    with pytest.raises(MachineBroken, match="another result"):
+    with pytest.raises(MachineBroken, match="a different result"):
         check_machine(OnceInAWhile, SMALL, seeds=())
 
 
@@ -137,13 +137,13 @@ def test_the_clusters_are_of_that_level_and_have_invariants(level):
     [
         (ReadsTheClock, PURE, "apply() calls time.time (machines.py:", 1),
         (ThrowsDice, PURE, "apply() calls the module random (random.py:", 1),
-        (CountsSnapshots, DETERMINISTIC, "two snapshots at the same place differ", 0),
+        (CountsSnapshots, DETERMINISTIC, "two snapshots of the same state differ", 0),
         (ReturnsAnArray, WELL_BEHAVED, "snapshot() returns a bytearray, not bytes", 0),
         (ReturnsNothing, WELL_BEHAVED, "apply() returns a NoneType, not bytes", 1),
         (RaisesOnThree, WELL_BEHAVED, "apply() raises KeyError: b'3'", 2),
-        (ForgetsAFlag, RESTORE_ROUND_TRIPS, "command 3 returns another result", 3),
-        (RestoresBadly, RESTORE_ROUND_TRIPS, "restore() leads to another content", 0),
-        (AddsTheSnapshot, RESTORE_ROUND_TRIPS, "restore() leads to another content", 0),
+        (ForgetsAFlag, RESTORE_ROUND_TRIPS, "command 3 returns a different result", 3),
+        (RestoresBadly, RESTORE_ROUND_TRIPS, "restore() leads to a different state", 0),
+        (AddsTheSnapshot, RESTORE_ROUND_TRIPS, "restore() leads to a different state", 0),
     ],
 )
 def test_a_broken_promise_is_found(machine, rule, what, commands):
@@ -158,7 +158,7 @@ def test_a_broken_promise_is_found(machine, rule, what, commands):
 def test_a_finding_shows_rule_commands_and_both_sides():
     finding = Finding(
         rule=RESTORE_ROUND_TRIPS,
-        what="command 30 returns another result",
+        what="command 30 returns a different result",
         commands=tuple(b"%d" % number for number in range(1, 31)),
         restored_after=29,
         sides=(("the machine", b"stopped"), ("another", b"2")),
@@ -168,9 +168,9 @@ def test_a_finding_shows_rule_commands_and_both_sides():
     text = finding.render("Adder")
 
     assert text.startswith(
-        "Adder: command 30 returns another result\n"
-        "  broken: restore() recreates exactly the state that snapshot() saved\n\n"
-        "       (18 commands before)\n"
+        "Adder: command 30 returns a different result\n"
+        "  violated: restore() recreates exactly the state that snapshot() saved\n\n"
+        "       (18 earlier commands)\n"
         "   19  b'19'\n"
     )
     assert text.endswith(
@@ -227,7 +227,7 @@ FILE = str(Path(machines.__file__).resolve())
     "machine,what",
     [
         (Adder, None),
-        (ListsASet, "returns another result in a process of another"),
+        (ListsASet, "returns a different result in a process with a different"),
         (RaisesElsewhere, "raises OSError: far from home in a process"),
     ],
 )

@@ -58,7 +58,7 @@ def test_a_class_is_tried_with_calls_of_all_its_commands():
 
 @pytest.mark.thorough
 def test_what_depends_on_the_process_is_found():
-    with pytest.raises(MachineBroken, match="another hash seed"):
+    with pytest.raises(MachineBroken, match="a different hash seed"):
         check_machine(Disordered, seeds=(), examples=50)
 
 
@@ -73,9 +73,9 @@ def test_two_versions_are_tried_together():
 
 
 def test_a_machine_of_bytes_names_no_commands():
-    with pytest.raises(TypeError, match="say commands"):
+    with pytest.raises(TypeError, match="needs commands="):
         check_machine(Adder)
-    with pytest.raises(TypeError, match="has no versions"):
+    with pytest.raises(TypeError, match="does not support earlier="):
         check_machine(Adder, [b"1"], earlier=Till)
 
 
@@ -113,7 +113,7 @@ def test_the_other_processes_set_django_up_if_the_test_has(tmp_path):
         check=False,
     )
 
-    assert "another hash seed" in done.stderr
+    assert "a different hash seed" in done.stderr
 
 
 @pytest.mark.thorough

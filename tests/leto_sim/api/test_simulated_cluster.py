@@ -71,7 +71,7 @@ def test_who_is_down_or_alone_applies_nothing(level):
     one, other = followers(cluster)
     cluster.crash(one)
 
-    with pytest.raises(NotApplied, match=f"{one} does not run"):
+    with pytest.raises(NotApplied, match=f"{one} is not running"):
         cluster.propose(b"1", to=one)
     cluster.isolate(other)
     with pytest.raises(NotApplied, match=r"no answer within 0\.3 s"):
@@ -188,7 +188,7 @@ def test_one_server_is_asked_by_its_name():
     cluster.crash(follower)
 
     assert isinstance(refused, ErrorReply)
-    with pytest.raises(NotApplied, match=f"{follower} does not run"):
+    with pytest.raises(NotApplied, match=f"{follower} is not running"):
         cluster.command("PING", to=follower)
 
 
@@ -211,11 +211,11 @@ def test_who_asks_the_wrong_way_is_told_the_right_one():
         cores.command("PING")
     with pytest.raises(ValueError, match=r"command\(...\)"):
         keys.propose(b"1")
-    with pytest.raises(TypeError, match='not a fault of level="node": StopServer'):
+    with pytest.raises(TypeError, match='level="node" does not support the fault StopServer'):
         cores.inject(StopServer(0, 1))
     with pytest.raises(TypeError, match='not a fault of level="server": CrashWhileWriting'):
         keys.inject(CrashWhileWriting(0, 1))
-    with pytest.raises(UnknownLevel, match="no such level 'moon'; there are \"node\" and"):
+    with pytest.raises(UnknownLevel, match="unknown level 'moon'; the levels are \"node\" and"):
         SimulatedCluster(Adder, level="moon")
 
 

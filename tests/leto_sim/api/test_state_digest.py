@@ -75,7 +75,7 @@ def test_digests_are_compared_instead_of_snapshots(level):
 @both_levels
 def test_a_snapshot_that_loses_state_is_found_by_its_digest(level):
     with pytest.raises(
-        SimulationFailed, match="holds b'total 0'; the log's commands lead to b'total 1'"
+        SimulationFailed, match="holds b'total 0', but replaying the log gives b'total 1'"
     ):
         restart_from_snapshot(LossySnapshots, level)
 

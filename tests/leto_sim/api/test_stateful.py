@@ -96,7 +96,7 @@ def test_state_that_snapshots_omit_is_found_in_the_end_without_a_restart():
     state = HiddenCounters()
     state.cluster.propose(b"1")
 
-    with pytest.raises(MachineBroken, match="command 2 returns another result"):
+    with pytest.raises(MachineBroken, match="command 2 returns a different result"):
         ClusterStateMachine.teardown(state)
 
 

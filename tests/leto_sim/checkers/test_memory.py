@@ -80,5 +80,7 @@ def test_a_node_at_rest_holds_no_request(process):
     leak(process, 1)
     rest.poll()
 
-    with pytest.raises(PropertyViolated, match=r"holds 1 in node\._state\.proposals while"):
+    with pytest.raises(
+        PropertyViolated, match=r"idle, but node\._state\.proposals still has size 1"
+    ):
         rest.raise_violation()

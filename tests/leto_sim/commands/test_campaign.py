@@ -122,8 +122,12 @@ def test_what_cannot_be_written_is_told_before_the_work(flag, capsys, tmp_path, 
 @pytest.mark.parametrize(
     "flag,value,complaint",
     [
-        ("--seeds", "5..1", "must be A..B with A not above B, such as 1..1000, not '5..1'"),
-        ("--seeds", "1..", "must be A..B"),
+        (
+            "--seeds",
+            "5..1",
+            "must be a range FIRST..LAST with FIRST <= LAST, such as 1..1000, not '5..1'",
+        ),
+        ("--seeds", "1..", "must be a range"),
         ("--time", "10", "must be a time such as 90s, 10m or 1h, not '10'"),
         ("--jobs", "0", "must be a number from 1, not '0'"),
     ],
@@ -155,7 +159,7 @@ def test_processes_that_die_are_told_of_and_the_state_is_kept(monkeypatch, capsy
     state = tmp_path / "state.json"
 
     assert 2 == main([*SMALL, "--state", str(state)])
-    assert "a process has died" in capsys.readouterr().err
+    assert "a worker process died" in capsys.readouterr().err
     assert [] == json.loads(state.read_text())["done"]
 
 
@@ -197,7 +201,7 @@ def test_seeds_run_in_an_executor_that_the_user_makes(tmp_path, monkeypatch, cap
     [
         ("nowhere:farm", "ModuleNotFoundError: No module named 'nowhere'"),
         ("os:farm", "AttributeError: module 'os' has no attribute 'farm'"),
-        ("os:getpid", "makes no Executor, but "),
+        ("os:getpid", "returned "),
     ],
 )
 def test_what_makes_no_executor_is_named(name, complaint, capsys):

@@ -29,14 +29,14 @@ def test_a_bad_history_is_shown_small(history, capsys):
     assert 1 == exit_code
     assert (
         """\
-NOT LINEARIZABLE: 4 operations on 1 key; on key x no order explains these:
+NOT LINEARIZABLE: 4 operations on 1 key; on key x these operations have no valid order:
 
    1  c1  SET a -> OK  |--|
    2  c1  SET b -> OK        |--|
    -  c2  GET -> a                 |--|
 
-1 operation on this key left out.
-In front: the longest order that there is, and - for what it cannot explain.
+1 operation on this key omitted.
+The numbers show the longest valid order; - marks the operations that do not fit it.
 """
         == capsys.readouterr().out
     )
@@ -78,7 +78,7 @@ def test_a_spent_budget_is_unknown(history, capsys):
     exit_code = command_line.main(["lincheck", str(history), "--model", "kv", "--budget", "5000"])
 
     assert 3 == exit_code
-    assert "UNKNOWN: 13 operations on 1 key; given up on key x" in capsys.readouterr().out
+    assert "UNKNOWN: 13 operations on 1 key; the search gave up on key x" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -39,7 +39,7 @@ def test_bugs_that_are_killed_as_expected_end_well(folder, tmp_path, capsys):
 
     bugs = json.loads(report.read_text())["bugs"]
     assert 0 == exit_code
-    assert "2 planted, 2 killed, 2 of them by a property expected to" in capsys.readouterr().out
+    assert "2 planted, 2 killed, 2 of them by an expected property" in capsys.readouterr().out
     assert ("nothing is lost", 1, None) == (
         bugs["lost"]["finding"]["killed_by"],
         bugs["lost"]["finding"]["seed"],
@@ -162,8 +162,12 @@ def test_a_bug_is_planted_in_a_copy(folder, tmp_path):
 @pytest.mark.parametrize(
     "old,file,reason",
     [
-        ("no such text", "counter.py", "moved: a text occurs 0 times in counting/counter.py"),
-        ("count", "counter.py", "moved: a text occurs 7 times"),
+        (
+            "no such text",
+            "counter.py",
+            "moved: the text to replace occurs 0 times in counting/counter.py",
+        ),
+        ("count", "counter.py", "moved: the text to replace occurs 7 times"),
         ("count", "gone.py", "moved: there is no counting/gone.py"),
     ],
 )

@@ -107,7 +107,7 @@ def test_a_seed_is_shown_up_to_an_event(level, capsys):
     assert ["event", "ms", "id1", "id2", "id3"] == lines[0].split()[:5]
     assert 5 == lines.index("")
     assert lines[6].startswith("legend ")
-    assert "stopped after event 300; nothing is violated so far" == lines[-1]
+    assert "stopped after event 300; no violation so far" == lines[-1]
 
 
 def test_a_node_tells_all_about_itself(capsys):
@@ -118,7 +118,7 @@ def test_a_node_tells_all_about_itself(capsys):
     assert output.index("\nid2\n  role  ") < output.index("\nid1\n  role  ")
     assert 2 == output.count("on its disk")
     assert 2 == main([*wanted, "id9"])
-    told = "leto-sim replay: there is no node id9; there are id1, id2, id3"
+    told = "leto-sim replay: there is no node id9; the nodes are id1, id2, id3"
     assert capsys.readouterr().err.startswith(told)
 
 
@@ -149,8 +149,12 @@ def test_a_file_that_violates_nothing_any_more_says_what_that_may_mean(file, cap
     [
         (None, (), "neither a seed nor a file: "),
         (b"format = 7", (), "{file}: format: must be 1, not 7"),
-        (b"\xff\xfe", (), "{file}: is not text"),
-        (b"", ("--events", "5"), "--events is for a seed; {file} says so itself: change it there"),
+        (b"\xff\xfe", (), "{file}: not a text file"),
+        (
+            b"",
+            ("--events", "5"),
+            "--events applies only to a seed; for a scenario file, edit {file} instead",
+        ),
     ],
 )
 def test_a_wrong_file_is_told_in_one_line(file, content, flags, complaint, capsys):

@@ -29,22 +29,22 @@ def test_a_strictly_serializable_history_has_an_order(history):
 @pytest.mark.parametrize(
     "history, why",
     [
-        ([done(1, "x1"), done(2, "x[]")], "circle"),  # lost
-        ([done(1, "x1"), done(2, "x2", until=9), done(3, "x[2]")], "circle"),
-        ([done(1, "x1", until=9), done(2, "x[1]"), done(3, "x[]")], "circle"),  # stale
+        ([done(1, "x1"), done(2, "x[]")], "cycle"),  # lost
+        ([done(1, "x1"), done(2, "x2", until=9), done(3, "x[2]")], "cycle"),
+        ([done(1, "x1", until=9), done(2, "x[1]"), done(3, "x[]")], "cycle"),  # stale
         (
             [
                 done(1, "x[]", "y1", until=9),
                 done(1, "y[]", "x1", until=9),
                 done(10, "x[1]", "y[1]"),
             ],
-            "circle",
+            "cycle",
         ),
         ([done(1, "x1"), done(2, "x2"), done(3, "x[12]"), done(4, "x[21]")], "different orders"),
         ([done(1, "x[7]")], "never appended"),
-        ([done(1, "x1", "x2"), done(2, "x[1]")], "middle of a transaction"),
-        ([done(1, "x1", "x[]")], "itself"),
-        ([done(1, "x1"), done(2, "x[11]")], "twice"),
+        ([done(1, "x1", "x2"), done(2, "x[1]")], "intermediate state"),
+        ([done(1, "x1", "x[]")], "its own append"),
+        ([done(1, "x1"), done(2, "x[11]")], "duplicate"),
     ],
 )
 def test_an_anomaly_is_found_and_shown(history, why):

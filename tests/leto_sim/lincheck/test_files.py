@@ -146,7 +146,7 @@ def test_keys_may_hold_something_at_first(text, initial):
         ("op,start,end\n", "has no operations"),
         (
             "once upon a time",
-            "is in no format that is known: lines of JSON, EDN, a log of Jepsen's",
+            "has an unknown format; expected JSON lines, EDN, a Jepsen log",
         ),
         ("a\0b", "is not text, or UTF-16 without a byte-order mark: save it as UTF-8"),
         ("op,start,end\nswap,1,2", "line 2: field 'op' must be one of cas, read, write, PUT, GET"),
@@ -154,14 +154,14 @@ def test_keys_may_hold_something_at_first(text, initial):
             "op,start,end\nread,noon,2",
             "line 2: field 'invoked' must be a number, or a time such as",
         ),
-        ("op,f,start,end\nread,1,2", "line 1: two columns mean 'op'"),
+        ("op,f,start,end\nread,1,2", "line 1: more than one column is a name for 'op'"),
         ("op,start,end\n,1,2", "line 2: field 'op' is missing"),
         ("op,start,end\nread,1,2,3", "line 2: has more cells than there are columns"),
         ("op,value,start,end\n\ncas,1 2,1,2", "line 3: field 'result' must be true or false, not"),
         ("{:type :ok}", "line 1: field 'process' is missing"),
         (
             "{:process 1 :type :ok}",
-            "line 1: field 'process' 1 is answered, but has asked for nothing",
+            "line 1: field 'process' 1 completes an operation that it never invoked",
         ),
         ("{:process 1 :type :done}", "line 1: field 'type' must be invoke, ok, fail or info, not"),
         (
@@ -183,7 +183,7 @@ def test_keys_may_hold_something_at_first(text, initial):
         ("PK\x03\x04 ...", "is a workbook or an archive: save the table as CSV"),
         (
             EDN.replace(":type :ok, :f :write", ":type :invoke, :f :write"),
-            "line 5: field 'process' 0 asks",
+            "line 5: field 'process' 0 invokes",
         ),
         ("[{:a 1}\n 5]", "line 2: must be a map, not 5"),
         ("{:a 1", "line 1: { is never closed"),
@@ -214,7 +214,7 @@ def test_edn_is_read():
     "text,line,complaint",
     [
         ("[1\n)", 2, "is closed by"),
-        ("\n]", 2, "closes nothing"),
+        ("\n]", 2, "has no matching opening bracket"),
         ("{:a}", 1, "a key without"),
         ('"a', 1, "is not EDN"),
         ("#x", 1, "the file ends"),

@@ -60,10 +60,16 @@ def test_commands_are_written_as_they_are_sent():
         ({"key": True}, "'key' must be a string or an integer, not true"),
         ({"invoked": "3"}, "'invoked' must be a number or an ISO 8601 time, not \"3\""),
         ({"returned": 2}, "'returned' is 2, before it was invoked at 3"),
-        ({"returned": None, "result": "v"}, "'result' is known, but not when it returned"),
+        (
+            {"returned": None, "result": "v"},
+            "'result' is given, but the time at which the operation returned is missing",
+        ),
         ({"result": True}, "'result' is not a reply: true"),
         ({"result": {"value": 5}}, "'result' must be a string or {'base64': …}, not {"),
-        ({"retruned": 5}, "'retruned' is unknown; there are args, client, invoked, key, op, res"),
+        (
+            {"retruned": 5},
+            "'retruned' is unknown; the fields are args, client, invoked, key, op, res",
+        ),
     ],
 )
 def test_a_wrong_field_is_named(change, complaint):
@@ -104,8 +110,8 @@ def test_a_missing_field_is_named(field):
         ("[1]", r"must be an object, not \[1\]"),
         ('{"format": "csv"}', "field 'format' must be 'leto-history', not \"csv\""),
         ('{"format": "leto-history"}', "field 'version' must be 1, not null"),
-        (HEADER.replace("kv", "register"), "field 'model' is \"register\", but 'kv' was asked for"),
-        (f"{GET}\n{HEADER}", "field 'format' belongs to the first line only"),
+        (HEADER.replace("kv", "register"), "field 'model' is \"register\", but 'kv' was requested"),
+        (f"{GET}\n{HEADER}", "field 'format' is allowed only on the first line"),
     ],
 )
 def test_a_wrong_line_is_named(line, complaint):

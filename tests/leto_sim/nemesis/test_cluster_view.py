@@ -39,7 +39,7 @@ def test_what_a_node_says_of_itself_is_seen(level):
     assert ["id1", "id2", "id3"] == sorted(leader.members)
     assert 1 == leader.machine_as(Adder).total
     assert cluster.events > 5
-    with pytest.raises(KeyError, match="no node id4; there are id1, id2, id3"):
+    with pytest.raises(KeyError, match="unknown node id4; the nodes are id1, id2, id3"):
         cluster.node("id4")
 
 
@@ -52,9 +52,9 @@ def test_a_node_that_is_down_says_nothing_until_it_starts(level):
     node = cluster.node("id2")
     assert (False, False, "<id2: down>") == (node.is_running, node.is_paused, repr(node))
     assert ["id1", "id3"] == [node.name for node in cluster.running]
-    with pytest.raises(NodeDown, match="id2 does not run"):
+    with pytest.raises(NodeDown, match="id2 is not running"):
         _ = node.role
-    with pytest.raises(NodeDown, match="id2 does not run"):
+    with pytest.raises(NodeDown, match="id2 is not running"):
         _ = node.machine
     for act in (cluster.pause, cluster.resume, cluster.fail_disk, cluster.crash):
         act("id2")

@@ -54,10 +54,10 @@ def test_the_call_at_which_a_kill_does_harm_is_named_and_repeated(run, pytester)
             [
                 "*run 2: the leader was killed at worker-1's RPOP jobs, when it was committed, before*",
                 "*worker-1  RPOP jobs * …",
-                "*id1 * is killed, and starts again after a second",
+                "*id1 * is killed, and restarts after a second",
                 "*worker-1  RPOP jobs  *no reply: *",
                 "*worker-1  RPOP jobs * None",
-                '*again * pytest "test_it.py::test_done_once" --leto-seeds 2..2',
+                '*rerun * pytest "test_it.py::test_done_once" --leto-seeds 2..2',
                 "*view *leto-runs*test_it.py-test_done_once.html",
             ]
         )
@@ -78,7 +78,9 @@ def test_too_few_runs_for_all_calls_are_reported(run):
     result = run(test.replace("nodes=3", "nodes=3, seeds=2"), "-W", "default")
 
     result.assert_outcomes(passed=1, warnings=1)
-    result.stdout.fnmatch_lines(["*2 runs are too few to kill something at each call*seeds=7, or*"])
+    result.stdout.fnmatch_lines(
+        ["*2 runs are too few to inject a fault at every call*seeds=7, or*"]
+    )
 
 
 def test_other_fixtures_classes_and_marks_go_on_working(run):
@@ -99,7 +101,7 @@ def test_other_fixtures_classes_and_marks_go_on_working(run):
     )
 
     result.assert_outcomes(passed=2)
-    result.stdout.fnmatch_lines(["3 runs, and no harm done"])
+    result.stdout.fnmatch_lines(["3 runs passed"])
 
 
 def test_a_test_whose_programs_ask_for_nothing_does_not_pass(run):
@@ -110,7 +112,7 @@ def test_a_test_whose_programs_ask_for_nothing_does_not_pass(run):
     """)
 
     result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["*NoRequestsMade: no program has asked a server for anything*"])
+    result.stdout.fnmatch_lines(["*NoRequestsMade: no program sent a request to a server*"])
 
 
 def test_the_fixture_runs_a_test_once_for_each_seed(run):
@@ -130,5 +132,5 @@ def test_the_fixture_runs_a_test_once_for_each_seed(run):
 
 @pytest.mark.parametrize("wrong", [{"kill": "follower"}, {"keeps": "some"}, {"kill": ["x"]}])
 def test_a_wrong_argument_is_refused_where_it_is_written(wrong):
-    with pytest.raises(ValueError, match=r"no such thing '.+'; there are "):
+    with pytest.raises(ValueError, match=r"invalid value '.+'; choose from "):
         world.test(**wrong)

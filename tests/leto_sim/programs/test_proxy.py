@@ -99,7 +99,7 @@ def test_the_command_breaks_connections_by_seed(server):
     )
     answers = []
     try:
-        assert f"listening on 127.0.0.1:{port}; Ctrl-C ends it\n" == proxy.stdout.readline()
+        assert f"listening on 127.0.0.1:{port}; press Ctrl-C to stop\n" == proxy.stdout.readline()
         client = redis.Redis(port=port, retry=None)
         await_answer(client.ping)
         for _ in range(8):
@@ -116,4 +116,4 @@ def test_the_command_breaks_connections_by_seed(server):
     heard = [answer for answer in answers if answer is not None]
     assert 0 < len(heard) < len(answers)
     assert sorted(set(heard)) == heard
-    assert "the server seems to die at INCRBY n, " in said
+    assert "the server appears to crash at INCRBY n, " in said

@@ -289,5 +289,5 @@ def test_a_test_that_waits_for_nothing_is_ended(monkeypatch):
         await asyncio.sleep(10)  # this is no such wait
         await asyncio.Event().wait()
 
-    with pytest.raises(TookTooLong, match="nothing will wake it"):
+    with pytest.raises(TookTooLong, match="the test is stuck"):
         World(nodes=1).run(test)

@@ -71,7 +71,7 @@ def test_a_violation_names_the_last_fault_and_the_last_one_on_its_node():
     report = " ".join(render(attrs.evolve(BROKEN, violation=violation)).split())
 
     assert "The last fault was Pause(victim=id12) at event 900, 335 ms earlier." in report
-    assert "The last one naming id1 was Crash(victim=id1) at event 7, 1228 ms earlier." in report
+    assert "The last one involving id1 was Crash(victim=id1) at event 7, 1228 ms earlier." in report
 
 
 def test_the_legend_explains_only_the_notation_that_the_report_uses():

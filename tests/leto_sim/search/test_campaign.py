@@ -120,10 +120,10 @@ def test_what_is_no_state_or_another_campaigns_is_refused(content, tmp_path):
     assert CampaignTotals() == load_state(file, SMALL)
     file.write_text(content)
 
-    with pytest.raises(InvalidStateFile, match="is not the state of a campaign"):
+    with pytest.raises(InvalidStateFile, match="is not a campaign's state file"):
         load_state(file, SMALL)
     save_state(file, attrs.evolve(SMALL, level="server"), CampaignTotals())
-    with pytest.raises(InvalidStateFile, match="is the state of another campaign"):
+    with pytest.raises(InvalidStateFile, match="is the state file of a different campaign"):
         load_state(file, SMALL)
 
 

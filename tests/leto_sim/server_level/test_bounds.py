@@ -32,7 +32,7 @@ def test_a_server_at_rest_holds_no_dial(alone):
     leak(alone.machine, 1)
     rest.poll()
 
-    with pytest.raises(PropertyViolated, match=r"_dial_callbacks while nothing is to be done"):
+    with pytest.raises(PropertyViolated, match=r"_dial_callbacks still has size"):
         rest.raise_violation()
 
 
@@ -90,7 +90,7 @@ def test_a_snapshot_without_a_name_in_the_log_is_noticed(tidy, name):
     tidiness = make_idle_check(tidy)
     tidiness.poll()
 
-    with pytest.raises(PropertyViolated, match=f"id1 holds 1 in {name}"):
+    with pytest.raises(PropertyViolated, match=f"id1 is idle, but {name} still has size 1"):
         tidiness.raise_violation()
 
 

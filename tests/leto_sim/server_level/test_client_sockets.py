@@ -54,14 +54,14 @@ def test_a_healthy_cluster_answers_commands_on_keys_promptly(sockets):
     sockets.after_turn(2 * SECOND)
     sockets.on_transmit(Transmit(ONE, b"+OK\r\n"), 2 * SECOND)
 
-    with pytest.raises(PropertyViolated, match="the answer to b'GET k' for 2 s"):
+    with pytest.raises(PropertyViolated, match="not replied to b'GET k' for 2 s"):
         sockets.after_turn(4 * SECOND)
 
 
 def test_a_transaction_does_not_leave_out_a_refused_command(sockets):
     sockets.on_fact(BytesReceived(ONE, b"MULTI\r\nINCR a\r\nINCR b\r\nEXEC\r\n"), 0)
 
-    with pytest.raises(PropertyViolated, match="all of its commands, or none"):
+    with pytest.raises(PropertyViolated, match="transactions are atomic"):
         sockets.on_transmit(Transmit(ONE, b"+OK\r\n-BUSY no\r\n+QUEUED\r\n*1\r\n:1\r\n"), 0)
 
 
@@ -70,7 +70,7 @@ def test_a_full_disk_refuses_writes_and_no_reads(sockets):
     refusal = Transmit(ONE, b"-MISCONF the disk is full\r\n")
     sockets.on_transmit(refusal, 0)
 
-    with pytest.raises(PropertyViolated, match="refuses no read"):
+    with pytest.raises(PropertyViolated, match="reads succeed"):
         sockets.on_transmit(refusal, 0)
 
 
@@ -87,7 +87,7 @@ def test_a_client_that_does_not_read_is_owed_nothing(sockets):
 def test_a_connection_is_not_closed_in_place_of_an_answer(sockets, words):
     sockets.on_fact(BytesReceived(ONE, words), 0)
 
-    with pytest.raises(PropertyViolated, match="never closed in place of an answer"):
+    with pytest.raises(PropertyViolated, match="replies before it closes a connection"):
         sockets.on_close(ONE)
 
 
@@ -103,5 +103,5 @@ def test_a_node_that_is_said_to_have_joined_is_a_member(sockets):
     sockets.on_fact(BytesReceived(ONE, encode_request((b"JOIN", b"there:1", b"id2"))), 0)
     sockets.on_transmit(Transmit(ONE, b"+OK\r\n"), 0)
 
-    with pytest.raises(PropertyViolated, match="id1 says that id2 has joined at there:1"):
+    with pytest.raises(PropertyViolated, match="id1 acknowledges that id2 has joined at there:1"):
         sockets.after_turn(0)

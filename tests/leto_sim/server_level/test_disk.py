@@ -160,7 +160,7 @@ def test_damage_is_done_to_logs_and_snapshots_and_a_server_must_notice(damage, a
 
     check_damage_detected(machine, machine.incarnation.status)  # it ran already
     machine.incarnation_count += 1
-    with pytest.raises(PropertyViolated, match=r"id1 has restored \d+ bytes of"):
+    with pytest.raises(PropertyViolated, match=r"id1 has loaded corrupt data: \d+ bytes of"):
         check_damage_detected(machine, machine.incarnation.status)
 
     assert {"snapshot", "wal"} == wounded

@@ -16,5 +16,5 @@ def test_calls_are_done_once_and_a_lost_one_is_noticed():
 
     vars(run.cluster.leader.server.status.machine.machine)["tokens"] = []
 
-    with pytest.raises(PropertyViolated, match=r"holds the call 'add \d+ at id\d' 0 times"):
+    with pytest.raises(PropertyViolated, match=r"has applied the call 'add \d+ at id\d' 0 times"):
         run.compare_contents()

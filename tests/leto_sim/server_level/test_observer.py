@@ -50,7 +50,7 @@ def test_what_is_not_committed_must_not_be_applied(alone):
     index = alone.machine.incarnation.status.commit_index + 1
     alone.machine.incarnation.on_apply((Entry(EntryId(term=9, index=index), Command(b"")),))
 
-    with pytest.raises(PropertyViolated, match="all nodes apply the same committed entries"):
+    with pytest.raises(PropertyViolated, match="State Machine Safety"):
         alone.machine.incarnation.after_turn(alone.machine.process)
 
 

@@ -140,5 +140,5 @@ def test_quit_behind_a_pipeline_has_its_own_answer():
     server = FakeServer(1, farewell_chance=1.0)
     server.accept()
 
-    with pytest.raises(PropertyViolated, match="is answered"):
+    with pytest.raises(PropertyViolated, match=" returns "):
         server.reply(b"+PONG\r\n+PONG\r\n")

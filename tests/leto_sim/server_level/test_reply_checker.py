@@ -76,7 +76,7 @@ def test_nothing_comes_from_clients_that_have_been_silent():
     promises.writes_banned_after_index = 1
     promises.on_applied([entry(1, b"INCR k\r\n"), entry(2, b"SET progress x\r\n")])
 
-    with pytest.raises(PropertyViolated, match="3@1, and all clients have been silent"):
+    with pytest.raises(PropertyViolated, match="3@1, although no client has sent it"):
         promises.on_applied([entry(3, b"INCR k\r\n")])
 
 
@@ -110,7 +110,7 @@ def test_what_is_given_up_with_a_quorum_is_owed_to_no_client(promises):
     ],
 )
 def test_a_client_never_sees_its_past_again(acts):
-    with pytest.raises(PropertyViolated, match="take effect in its order"):
+    with pytest.raises(PropertyViolated, match="in the order they were sent"):
         order_of(acts).check(PLACES.get)
 
 

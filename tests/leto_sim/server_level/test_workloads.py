@@ -67,7 +67,7 @@ def test_an_increment_is_repeated_until_it_is_answered(session):
 def test_a_session_that_lives_is_not_forgotten(session):
     (asked,) = session()
 
-    with pytest.raises(PropertyViolated, match="while session 1 lives"):
+    with pytest.raises(PropertyViolated, match="although session 1 has not expired"):
         asked.on_reply(ErrorReply("NOSESSION it has ended"))
 
 

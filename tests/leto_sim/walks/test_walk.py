@@ -97,7 +97,7 @@ def test_a_failure_prints_the_commands_that_replay_and_shrink_it(capsys, tmp_pat
 @pytest.mark.parametrize(
     "line, message",
     [
-        ('plan = [{ action = "run", seed = 1 }]', "no such action: run"),
+        ('plan = [{ action = "run", seed = 1 }]', "unknown action run"),
         ('limits = [{ name = "NO_SUCH_CONSTANT", value = 1 }]', "no such limit: NO_SUCH"),
     ],
 )

@@ -86,7 +86,7 @@ def test_commands_that_are_no_bytes_are_refused_before_anything_runs():
         lambda it: CommandWorkload(commands=it),
         lambda it: check_machine(Registers, it),
     ):
-        with pytest.raises(TypeError, match="a command is bytes, such as b'buy', and not 'add'"):
+        with pytest.raises(TypeError, match="a command must be bytes, such as b'buy', not 'add'"):
             refuse([b"add", "add"])
 
 
@@ -132,8 +132,8 @@ def test_what_has_no_order_is_a_violation_with_the_few_operations_that_show_it()
 
     evidence = caught.value.evidence()
     title, *rows = evidence.lines
-    assert "the 20 operations on key 1 have no order" == caught.value.explanation
-    assert title.startswith(f"{len(rows)} of them show it")
+    assert "the 20 operations on key 1 have no valid order" == caught.value.explanation
+    assert title.startswith(f"{len(rows)} of them suffice")
     assert len(evidence.operations) == len(rows) < 5
     assert ("c2", 300, "read 1") in evidence.operations
     assert rows[-1].lstrip().startswith("-  c2  read -> 3")

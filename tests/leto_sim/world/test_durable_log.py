@@ -67,14 +67,14 @@ def test_a_received_snapshot_replaces_a_log_that_does_not_reach_it(durable_state
 @pytest.mark.parametrize(
     "writes, complaint",
     [
-        ([Write(seq=2, truncate_from=9)], "truncates from 9"),
-        ([Write(seq=2, entries=(entry(1, 9),))], "appends 9@1 to a log that ends with 3@1"),
-        ([Write(seq=2, snapshot=mark(EntryId(1, 3)))], "no content for the snapshot"),
+        ([Write(seq=2, truncate_from=9)], "truncates at index 9"),
+        ([Write(seq=2, entries=(entry(1, 9),))], "appends 9@1 to a log that ends at 3@1"),
+        ([Write(seq=2, snapshot=mark(EntryId(1, 3)))], "whose data is missing"),
         (
             [Write(seq=n, snapshot=mark(EntryId(1, index), BEFORE_LOG)) for n, index in ((2, 2), (3, 1))],
-            "1@1 takes the place of a later one, 2@1",
+            "1@1 replaces the newer snapshot 2@1",
         ),
-        ([Write(seq=2, chunk=chunk(1, b"x"))], "does not follow the one before"),
+        ([Write(seq=2, chunk=chunk(1, b"x"))], "is out of order"),
     ],
 )  # fmt: skip
 def test_writes_that_cannot_follow_each_other_are_violations(durable_state, writes, complaint):
@@ -94,5 +94,5 @@ def test_compaction_deletes_what_is_needed_no_more_and_nothing_else(durable_stat
     assert [entry(1, 3)] == durable_state.log.entries
     with pytest.raises(PropertyViolated, match="was deleted"):
         durable_state.read_snapshot_chunk(EntryId(1, 1), 0, 1)
-    with pytest.raises(PropertyViolated, match="deletes the named snapshot"):
+    with pytest.raises(PropertyViolated, match="deletes its current snapshot"):
         durable_state.compact(EntryId(1, 2), EntryId(1, 3))

@@ -90,7 +90,7 @@ def test_an_event_without_end_is_a_violation_that_the_code_under_test_cannot_cat
             except Exception as caught:  # noqa: BLE001 - that is what it is about
                 pytest.fail(f"{caught!r} was caught")
 
-    with pytest.raises(PropertyViolated, match="what happens at 0 µs has no end"):
+    with pytest.raises(PropertyViolated, match="the event at 0 µs does not return"):
         catch_all()
 
 

@@ -249,7 +249,7 @@ class CheckedStore:
             f"\n  {operation}" for operation in self._operation_log[-_OPERATIONS_SHOWN_MAX:]
         )
         return LogStoreBroken(
-            f"{problem}\nthe last steps of the store in {self._directory}:{recent_operations}"
+            f"{problem}\nthe last operations on the store in {self._directory}:{recent_operations}"
         )
 
 

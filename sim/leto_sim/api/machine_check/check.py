@@ -126,7 +126,9 @@ def check_machine(
         as_class_factory(machine),
     )
     if class_factory is None and (commands is None or earlier is not None):
-        raise TypeError("a machine of bytes names no commands, and has no versions: say commands")
+        raise TypeError(
+            "a state machine that takes bytes needs commands=..., and does not support earlier=..."
+        )
     if earlier is not None and class_factory is not None:
         mixed_name, new_mixed_factory = (
             f"{machine_name} with its earlier version",
@@ -272,9 +274,9 @@ def _check_without_cluster(
     if subprocesses.is_ready:
         return tried_lists, ()
     if location is None:
-        return tried_lists, (f"other hash seeds: {name} has no name in a module",)
-    reason = f"other processes cannot load {name} (the standard error says why)"
-    warnings.warn(f"{reason}, so this test cannot see what depends on hash seeds", stacklevel=3)
+        return tried_lists, (f"other hash seeds: {name} cannot be imported by name",)
+    reason = f"other processes cannot load {name} (see standard error)"
+    warnings.warn(f"{reason}, so this test cannot detect a dependence on hash seeds", stacklevel=3)
     return tried_lists, (f"other hash seeds: {reason}",)
 
 

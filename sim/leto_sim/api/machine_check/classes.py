@@ -51,7 +51,7 @@ def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchS
     table = CommandTable(factory())
     command_names = public_commands(table, since)
     if not command_names:
-        raise ValueError(f"{type(factory()).__name__} has no @command that could be tried")
+        raise ValueError(f"{type(factory()).__name__} has no @command to test")
     return st.one_of(
         [_command_call_strategy(table, command_name) for command_name in command_names]
     )

@@ -130,7 +130,7 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
         `expected` has the result and the machine's content after each of `commands`. `responses`
         has, for each subprocess, the same list, or an error text, or None if it has exited.
         """
-        location_text = " in a process of another hash seed"
+        location_text = " in a process with a different hash seed"
         for seed, response in zip(HASH_SEEDS, responses, strict=True):
             if not isinstance(response, list):
                 explanation = f"{response or 'the machine exits'}{location_text}"

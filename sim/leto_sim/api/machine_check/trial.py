@@ -72,10 +72,10 @@ class Finding:
         `name` is the state machine's name. `sides` has a label and a value for each of the two
         machines that disagree, and `used_by` the commands that one had applied before the restore.
         """
-        lines = [f"{name}: {self.what}", f"  broken: {property_title(self.rule)}", ""]
+        lines = [f"{name}: {self.what}", f"  violated: {property_title(self.rule)}", ""]
         omitted_count = max(0, len(self.commands) - _LISTED_COMMANDS_MAX)
         if omitted_count:
-            lines.append(f"       ({omitted_count} commands before)")
+            lines.append(f"       ({omitted_count} earlier commands)")
         for position, command in enumerate((b"", *self.commands)):
             if position > omitted_count:
                 lines.append(f"  {position:>3}  {format_bytes(command)}")
@@ -136,15 +136,18 @@ def compare_steps(
         zip(expected[first_position:], steps, strict=True), first_position
     ):
         if position > first_position and actual_step.result != expected_step.result:
-            difference, sides = "returns another result", (expected_step.result, actual_step.result)
+            difference, sides = (
+                "returns a different result",
+                (expected_step.result, actual_step.result),
+            )
         elif actual_step.content != expected_step.content:
             difference, sides = (
-                "leads to another content",
+                "leads to a different state",
                 (expected_step.content, actual_step.content),
             )
         else:
             continue
-        first_action = "making a machine" if restored_after is None else "restore()"
+        first_action = "creating a machine" if restored_after is None else "restore()"
         finding = Finding(
             rule=DETERMINISTIC if restored_after is None else RESTORE_ROUND_TRIPS,
             what=f"{first_action if position == first_position else f'command {position}'} {difference}{where}",
@@ -174,7 +177,7 @@ class Trial:
             expected.append(step)
             if (second_content := self._content(machine, position)) != step.content:
                 sides = (("once", step.content), ("again", second_content))
-                description = "two snapshots at the same place differ"
+                description = "two snapshots of the same state differ"
                 raise self._make_error(DETERMINISTIC, description, position, sides)
         # Detecting impure calls is the slowest part, and once is enough.
         Trial(self._new_state_machine, self._commands, watches_calls=False).compare_with(expected)

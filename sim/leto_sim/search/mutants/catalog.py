@@ -169,4 +169,4 @@ def _find_mismatches(root: Path, mutant: Mutant) -> Iterator[str]:
         if not file.is_file():
             yield f"{mutant.name}: there is no {replacement.file}"
         elif (count := file.read_text(encoding="utf-8").count(replacement.old)) != 1:
-            yield f"{mutant.name}: a text occurs {count} times in {replacement.file}, not once"
+            yield f"{mutant.name}: the text to replace occurs {count} times in {replacement.file}, not once"

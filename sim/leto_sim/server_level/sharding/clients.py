@@ -58,7 +58,7 @@ class SessionForKey(SessionCounterClient):
             """Check that a new session's id has not been issued before, and pass the reply on."""
             if isinstance(reply, int):
                 if reply in self._ids:
-                    raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {reply} is opened again")
+                    raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {reply} is opened twice")
                 self._ids.add(reply)
             request.on_reply(reply)
 
@@ -83,9 +83,9 @@ class Jobs:
         invalid = [job for job, times in counts.items() if times > 1 or job in self.rejected]
         missing = [job for job in self.pushed if job not in counts]
         if invalid or len(missing) > self.unknown_pops:
-            message = f"{invalid} were refused or found twice; {missing} are gone"
+            message = f"jobs that are duplicated, or present although rejected: {invalid}; missing jobs: {missing}"
             raise PropertyViolated(
-                POPPED_ONCE, f"{message}, after {self.unknown_pops} unknown pops"
+                POPPED_ONCE, f"{message}, after {self.unknown_pops} pops with an unknown outcome"
             )
 
 

@@ -220,7 +220,7 @@ class _ShardIncarnation(ServerIncarnation):
             or first_entries != shard.first_entries
             or shard.last_shared_indexes.get(old_shard) != split_index
         ):
-            message = f"has applied entry {split_index}, and moves with {[entry.id for entry in write.entries]}"
+            message = f"has applied the split entry {split_index}, but starts the new shard with the entries {[entry.id for entry in write.entries]}"
             raise node_violation(COMMON_LOG, self, message)
         if self.memory_log.last_index > split_index:
             old_shard.checker_set.coverage.record(CoveragePoint.LOG_CUT_BY_A_MOVE)

@@ -76,7 +76,7 @@ class OwnershipChecker(ReplyChecker):
             if not shard.log_includes(last_shard, last_index):
                 message = f"{shard.name} executes {format_bytes(text)} at entry {entry.index}"
                 previous_text = f"{last_shard.name} has executed a request for slot {slot} at its entry {last_index}"
-                raise PropertyViolated(ONE_OWNER, f"{message}, and {previous_text}")
+                raise PropertyViolated(ONE_OWNER, f"{message}, although {previous_text}")
             self._executed[slot] = shard, entry.index
         for token in self._tokens_in(text):
             self._on_token_applied(token, entry)

@@ -159,9 +159,9 @@ class SplitRun(ServerLevelRun):
         self.view.heal_links()
         self.nemesis.heal_all()
         self._stop_clients()
-        self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT is not answered OK")
+        self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT does not return OK")
         self.run_until(self._are_clients_answered, "clients are not answered")
-        self.run_until(lambda: self.is_converged, "the split does not end")
+        self.run_until(lambda: self.is_converged, "the split does not finish")
 
     @property
     def is_converged(self) -> bool:
@@ -202,7 +202,7 @@ class SplitRun(ServerLevelRun):
             self._run_final_reads(
                 shard, [key for key in keys if owners[slot_of(key)] is shard], remaining_jobs
             )
-        self.run_until(lambda: self.is_converged, "the nodes do not come to agree")
+        self.run_until(lambda: self.is_converged, "the nodes do not converge")
         for shard in self.cluster.shards:
             self._check_contents(shard, owners)
         self._jobs.check(remaining_jobs)
@@ -236,7 +236,7 @@ class SplitRun(ServerLevelRun):
         for index, slot in enumerate(map(slot_of, self._probe_keys)):
             slot_replies = {shard: replies[index] for shard, replies in replies_by_shard.items()}
             serving = [shard for shard, reply in slot_replies.items() if not is_moved(reply)]
-            message = f"a write in slot {slot} finds { {queried.name: slot_replies[queried] for queried in slot_replies} }"
+            message = f"the shards reply to a write in slot {slot} with { {queried.name: slot_replies[queried] for queried in slot_replies} }"
             if len(serving) != 1:
                 raise PropertyViolated(ONE_OWNER if serving else EVERY_SLOT_SERVED, message)
             if slot_replies[serving[0]] != _PROBE_VALUE:
@@ -285,7 +285,9 @@ class SplitRun(ServerLevelRun):
         client = cluster.run_client(
             "last", [address], lambda: pipelines.pop() if pipelines else (), _FINAL_CLIENT_BEHAVIOUR
         )
-        self.run_until(lambda: not pipelines and client.is_idle, "the last requests fail")
+        self.run_until(
+            lambda: not pipelines and client.is_idle, "the final requests do not succeed"
+        )
         cluster.clients.pop("last").kill()
 
     def _run_final_reads(self, shard: Shard, keys: Sequence[bytes], jobs: list[bytes]) -> None:

@@ -169,7 +169,7 @@ class ClientSession:
             """Fail the test unless the retry gets the original reply."""
             if reply != original_reply:
                 explanation = (
-                    f"a repetition of {request!r:.200} returns {reply!r}, not {original_reply!r}"
+                    f"a retry of {request!r:.200} returns {reply!r}, not {original_reply!r}"
                 )
                 raise PropertyViolated(MATCHES_REFERENCE, explanation)
 

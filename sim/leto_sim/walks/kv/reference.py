@@ -107,7 +107,7 @@ class ReferenceModel:
         _check_expiry_times(command, before, self.contents)
         for key, expected in values_without_expiry.items():
             if (actual := self.contents.get(key, ())[:1]) != expected:
-                explanation = f"{command} leaves {actual} in {key}, but without expiry {expected}"
+                explanation = f"{command} leaves {actual} in {key}, but would leave {expected} if the key had no expiry time"
                 raise PropertyViolated(EXPIRY_IS_INVISIBLE, explanation)
         return reply
 
@@ -218,7 +218,9 @@ def _check_changes(command: ClientCommand, reply: Reply, before: Contents, after
     """
     changed = changed_keys(before, after)
     if changed and isinstance(reply, ErrorReply):
-        raise PropertyViolated(ERRORS_CHANGE_NOTHING, f"{command}: {reply}, but {changed} changed")
+        raise PropertyViolated(
+            ERRORS_CHANGE_NOTHING, f"{command} fails with {reply}, but changes {changed}"
+        )
     # As in Redis, XREADGROUP changes a consumer group although it only reads its key.
     changed = [key for key in changed if before.get(key, ())[:2] != after.get(key, ())[:2]]
     declared = keys_with_access(command.definition, command.request) if changed else None

@@ -336,7 +336,7 @@ class KeyValueWalk(Walk):
     def _eviction_call(self, key: Key, token: bytes) -> Call:
         """Build an EVICT, which must delete the key exactly if that is unchanged and evictable."""
         db_index, name = key
-        self.journal.log_event(f"{key} is evicted if that is allowed")
+        self.journal.log_event(f"{key} is evicted, if it is still eligible")
         is_evicted = self._model.may_evict(key) and token == self._watch_token_of(key)
 
         def check(reply: Reply) -> None:

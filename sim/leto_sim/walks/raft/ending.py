@@ -77,7 +77,9 @@ class WalkedCluster(NodeLevelRun):
         self.nemesis.heal_all()
         self.wait_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
         if cluster.scenario.config.hand_back_after_us:
-            self.wait_until(self._leads_with_highest_priority, "the leadership is not handed back")
+            self.wait_until(
+                self._leads_with_highest_priority, "the leadership is not transferred back"
+            )
         self._require_committed_write(rng)
         self.wait_until(self._are_clients_answered, "requests are not answered")
         self.wait_until(

@@ -57,7 +57,9 @@ def request_changes(
     process.request(ChangeRequested(request_id, tuple(changes)), {request_id: ignore_outcome})
     after = process.status.configuration
     if after != before and (after.members, after.lease_us) != (expected.members, expected.lease_us):
-        raise node_violation(CHANGED_AS_REQUESTED, process, f"has {after} after {changes}")
+        raise node_violation(
+            CHANGED_AS_REQUESTED, process, f"has the wrong configuration after {changes}: {after}"
+        )
 
 
 def _draw_change(

@@ -244,12 +244,16 @@ class Client:
         operation, reply = attempt.operation, replies[-1]
         for read, cached_reply in attempt.outdated:
             if read in self._cache and self._cache[read] == cached_reply:
-                raise self._violation(PUSHES_ARRIVE, operation, f"no invalidation of {read}")
+                raise self._violation(
+                    PUSHES_ARRIVE, operation, f"a result, but has not invalidated the cached {read}"
+                )
         is_aborted = attempt.is_watched and (reply is None or reply is NULL_ARRAY)
         outcome = RequestOutcome.REJECTED if is_aborted else outcome_of(reply)
         if outcome is RequestOutcome.REJECTED and operation.wrapping is not Wrapping.SESSION:
             if operation.position is not None:
-                raise self._violation(REFUSED_NEVER_APPLIED, operation, f"{reply!r}, and applied")
+                raise self._violation(
+                    REFUSED_NEVER_APPLIED, operation, f"{reply!r}, although the write was applied"
+                )
             operation.rejection = NULL_ARRAY if reply is None else reply
         if outcome is not RequestOutcome.ACKNOWLEDGED:
             return
@@ -273,7 +277,9 @@ class Client:
         """
         operation, position = attempt.operation, attempt.operation.position
         if position is None:
-            raise self._violation(ACKNOWLEDGED_SURVIVES, operation, f"{results}, but not committed")
+            raise self._violation(
+                ACKNOWLEDGED_SURVIVES, operation, f"{results}, although the write is not committed"
+            )
         for command, result, expected in zip(
             operation.commands, results, operation.results, strict=True
         ):
@@ -283,7 +289,9 @@ class Client:
                     REPLY_MATCHES_REFERENCE, operation, f"{result!r}, not {expected!r}"
                 )
         if position <= self._position and not attempt.is_retry:
-            explanation = f"{results}, which precedes what the connection has sent before"
+            explanation = (
+                f"{results}, but applied it before an earlier command of the same connection"
+            )
             raise self._violation(IN_CLIENT_ORDER, operation, explanation)
         self._position = max(self._position, position)
         return position - 1
@@ -315,10 +323,14 @@ class Client:
         newest_match = next(filter(matches_results, reversed(range(len(states)))), None)
         if newest_match is None:
             raise self._violation(
-                REPLY_MATCHES_REFERENCE, operation, f"{results}, which fits no state"
+                REPLY_MATCHES_REFERENCE,
+                operation,
+                f"{results}, which matches no state of the reference model",
             )
         rule = READS_ARE_CURRENT if newest_match < committed_min else IN_CLIENT_ORDER
-        explanation = f"{results}, which was outdated by entry {states[newest_match + 1].index}"
+        explanation = (
+            f"{results}, which has been stale since entry {states[newest_match + 1].index}"
+        )
         raise self._violation(rule, operation, explanation)
 
     def _check_expiry(self, attempt: _Attempt, positions: Iterable[int]) -> None:
@@ -345,9 +357,7 @@ class Client:
             read, replies_at_watch = self._watched
             current_reply = self._model.states[position].replies[self.db_index, read]
             if current_reply not in replies_at_watch:
-                explanation = (
-                    f"results, although {replies_at_watch[-1]!r} has become {current_reply!r}"
-                )
+                explanation = f"success, although the watched value changed from {replies_at_watch[-1]!r} to {current_reply!r}"
                 raise self._violation(WATCH_ISOLATES, attempt.operation, explanation)
 
     def _check_access(self, attempt: _Attempt, position: int) -> None:
@@ -373,7 +383,9 @@ class Client:
             else max(attempt.node_applied_position, position)
         )
         if not any(state.admits_guest for state in self._model.states[oldest_state_index:]):
-            raise self._violation(ACCESS_CONTROLLED, operation, "results, as the guest")
+            raise self._violation(
+                ACCESS_CONTROLLED, operation, "success, although the guest user has no permission"
+            )
 
     def _violation(self, rule: str, operation: Operation, outcome: str) -> PropertyViolated:
         """Return the error for an operation whose reply, described by `outcome`, breaks `rule`."""
@@ -416,11 +428,13 @@ class Client:
         """Describe the invalidations and messages that the client has yet to receive."""
         current_replies, name = self._model.states[-1].replies, self.connection.machine.name
         missing = [
-            f"a client of {name} has cached {cached_reply!r} for {b' '.join(read)!r}"
+            f"a client of {name} still caches the stale {cached_reply!r} for {b' '.join(read)!r}"
             for read, cached_reply in self._cache.items()
             if cached_reply != current_replies[self.db_index, read]
         ]
         if self._subscribed_at is not None:
             undelivered = self._model.messages[self._next_message or self._subscribed_at :]
-            missing += [f"a subscriber at {name} lacks {message!r}" for message in undelivered[:1]]
+            missing += [
+                f"a subscriber at {name} never received {message!r}" for message in undelivered[:1]
+            ]
         return missing if self.connection.is_open and not self.connection.is_leaving else ()

@@ -381,7 +381,8 @@ class Clients:
         scheduler = self._cluster.scheduler
         deadline = scheduler.now + _PUSH_DELAY_MAX_US
         self._run.run_until(
-            lambda: not missing_pushes() or scheduler.now > deadline, "time stands still"
+            lambda: not missing_pushes() or scheduler.now > deadline,
+            "the cluster's time does not advance",
         )
         if missing_pushes():
             raise PropertyViolated(PUSHES_ARRIVE, missing_pushes()[0])

@@ -200,7 +200,7 @@ class WalkedShards(WalkedServers, SplitRun):
         """End all faults, and run the simulation until all planned splits have succeeded."""
         super().heal()
         self.begin_splitting()
-        self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT is not answered OK")
+        self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT does not return OK")
 
 
 class WalkedPrograms(WalkedCluster):

@@ -72,6 +72,8 @@ def create_key_listing(rng: Random, model: ReferenceModel) -> Call:
         for db_index, read in states[0].replies:
             has_existed = all(state.replies[db_index, read] for state in states)
             if has_existed and listed.count(read[1]) != 1:
-                raise PropertyViolated(LISTS_ALL_KEYS, f"{read[1]!r} is not once in {listed}")
+                raise PropertyViolated(
+                    LISTS_ALL_KEYS, f"{read[1]!r} should appear exactly once in {listed}"
+                )
 
     return Call([words(rng.choice(("KEYS *", "SCAN 0 COUNT 1000")))], on_replies, on_sent)

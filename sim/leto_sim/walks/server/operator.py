@@ -92,7 +92,7 @@ class RecklessOperator(ServerOperator):
             and machine.node_id
             and committed_configuration.member(machine.node_id)
         ):
-            explanation = f"{machine.name} is a member, and exits: {stop.message}"
+            explanation = f"{machine.name} exits although it is still a member: {stop.message}"
             raise PropertyViolated(NO_UNEXPECTED_EXIT, explanation, node=machine.name)
         join_addresses = [
             peer_machine.client_address

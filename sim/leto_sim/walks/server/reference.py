@@ -166,7 +166,10 @@ class ReferenceModel:
         if self.true_time_ms is not None:
             ahead_ms = self._state_machine.unix_ms - self.true_time_ms()
             if ahead_ms > TIME_SLACK_MS:
-                raise PropertyViolated(EXPIRES_IN_TIME, f"entry {index} is {ahead_ms} ms ahead")
+                raise PropertyViolated(
+                    EXPIRES_IN_TIME,
+                    f"the time in entry {index} is {ahead_ms} ms ahead of the true time",
+                )
 
     def _execute(self, operation: Operation | None, index: Index) -> None:
         """Execute a client's write that was found in log entry `index`.
@@ -180,9 +183,11 @@ class ReferenceModel:
         if operation.position is not None:
             if operation.wrapping is Wrapping.SESSION:
                 return  # a retry
-            raise PropertyViolated(ONLY_REQUESTED_APPLIED, f"{operation} is again in entry {index}")
+            raise PropertyViolated(
+                ONLY_REQUESTED_APPLIED, f"{operation} is applied a second time, in entry {index}"
+            )
         if operation.rejection is not None:
-            explanation = f"{operation} got {operation.rejection!r}, and is in entry {index}"
+            explanation = f"{operation} was rejected with {operation.rejection!r}, but is applied in entry {index}"
             raise PropertyViolated(REFUSED_NEVER_APPLIED, explanation)
         self.messages += [command[2] for command in operation.commands if command[0] == b"PUBLISH"]
         operation.results = [

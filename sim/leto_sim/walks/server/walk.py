@@ -84,7 +84,7 @@ class ServerWalk(ClusterWalk):
         run.heal()
         if self._has_limited_memory:
             run.run_until(
-                lambda: self._operator.has_no_pending_change, "the operator is not answered"
+                lambda: self._operator.has_no_pending_change, "the operator's command gets no reply"
             )
             self._remove_memory_limit()
         clients.await_success(self._cluster.machines)

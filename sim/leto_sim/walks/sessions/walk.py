@@ -148,7 +148,9 @@ class SessionClients(Walk):
         `waiting_from` is the oldest sequence number whose result the client has not acknowledged.
         """
         header = client.session_id, sequence_number, waiting_from
-        self.journal.log_event(f"session, number, waiting from {header}: {command!r:.100}")
+        self.journal.log_event(
+            f"(session, sequence number, oldest unacknowledged) = {header}: {command!r:.100}"
+        )
         reply = self._apply_in_session(header, command, self._now_ms - self._leader_clock_lag_ms)
         expected = self._apply_to_model(client, sequence_number, waiting_from, command)
         if reply != expected:

@@ -35,18 +35,28 @@ def damage_a_file(directory: SimulatedDirectory, rng: Random) -> Damage | None:
     match rng.choice(("flip", "flip", "flip", "zeros", "stray", "truncate", "delete")):
         case "flip":
             directory.perform(WriteAt(name, offset, flip_bit(content[offset : offset + 1], rng)))
-            return Damage(name, offset + 1, f"a bit of {name} flips at {offset}", is_one_bit=True)
+            return Damage(
+                name, offset + 1, f"a bit flips in {name} at offset {offset}", is_one_bit=True
+            )
         case "zeros":
             directory.perform(WriteAt(name, start, bytes(size_bytes)))
-            return Damage(name, start + size_bytes, f"{name} has {size_bytes} zeros at {start}")
+            return Damage(
+                name,
+                start + size_bytes,
+                f"{name} has {size_bytes} zero bytes written at offset {start}",
+            )
         case "stray":
             source = directory.read(rng.choice(names))
             source_start = rng.randrange(0, len(source), block_bytes)
             directory.perform(WriteAt(name, start, source[source_start:][:size_bytes]))
-            return Damage(name, start + size_bytes, f"{name} has a stray block at {start}")
+            return Damage(
+                name,
+                start + size_bytes,
+                f"{name} is overwritten with a stray block at offset {start}",
+            )
         case "truncate":
             directory.perform(Truncate(name, size := rng.choice((0, offset))))
-            return Damage(name, len(content), f"{name} is cut at {size}")
+            return Damage(name, len(content), f"{name} is truncated to {size} bytes")
         case _:
             directory.perform(Delete(name))
             return Damage(name, len(content), f"{name} is deleted")

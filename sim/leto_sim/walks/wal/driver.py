@@ -207,7 +207,7 @@ class LogDriver:
         if (restored.hard_state, restored.snapshot, restored.entries, log.cluster_id) != (
             attrs.astuple(state, recurse=False)
         ) or (log.identity, restored.incarnation > self._incarnation) != (_OWNER, True):
-            explanation = f"after incarnation {self._incarnation}, with {state}, starts {restored}"
+            explanation = f"incarnation {self._incarnation} left {state}, but the node restarts with {restored}"
             raise PropertyViolated(READS_WHAT_WAS_WRITTEN, explanation)
 
         def on_opened() -> None:
@@ -240,7 +240,9 @@ class LogDriver:
             outcome = self._load_snapshot(directory, outcome.head.snapshot) or outcome
         if isinstance(outcome, Corrupt):
             if damage is None:
-                raise PropertyViolated(RECOVERS, f"nothing is damaged, but it reports {outcome}")
+                raise PropertyViolated(
+                    RECOVERS, f"no file is damaged, but recovery reports {outcome}"
+                )
             return None
         self._check_recovered(outcome, damage)
         return outcome
@@ -279,7 +281,9 @@ class LogDriver:
             property_name = (
                 ACKNOWLEDGED_SURVIVES if state in self._states else READS_WHAT_WAS_WRITTEN
             )
-            explanation = f"recovers {state}; durable was {self._states[oldest]}"
+            explanation = (
+                f"recovery returns {state}, but the durable state was {self._states[oldest]}"
+            )
             raise PropertyViolated(
                 property_name if damage is None else NO_DAMAGE_RESTORED, explanation
             )
@@ -291,7 +295,8 @@ class LogDriver:
             content_of(partial_snapshot.last_included, partial_snapshot.size_bytes)
         ):
             raise PropertyViolated(
-                READS_WHAT_WAS_WRITTEN, f"resumes a transfer after torn {partial_snapshot}"
+                READS_WHAT_WAS_WRITTEN,
+                f"the node resumes a snapshot transfer from corrupt data: {partial_snapshot}",
             )
 
     def _oldest_allowed(self, damage: Damage | None) -> int:

@@ -130,7 +130,9 @@ class WalWalk(Walk):
         driver.recover(driver.directory)
         names = [file.name for file in driver.directory.listing()]
         if len(names) > _FILES_AFTER_COMPACTION_MAX:
-            raise PropertyViolated(SPACE_IS_FREED, f"the log is empty, but there are {names}")
+            raise PropertyViolated(
+                SPACE_IS_FREED, f"the log is empty, but these files remain: {names}"
+            )
 
     # --- The log ---
 
@@ -376,9 +378,7 @@ class WalWalk(Walk):
                 data = rng.choice((flip_bit(data, rng), data[:-1]))
             corruption_reports.append(self._node.verifier.check(request, mark, data))
         if chunk_count == len(offsets) and any(corruption_reports) != (damaged_offset is not None):
-            explanation = (
-                f"the damaged chunk is at {damaged_offset}; reported are {corruption_reports}"
-            )
+            explanation = f"the offset of the damaged chunk is {damaged_offset}, but the verifier reports {corruption_reports}"
             raise PropertyViolated(NO_DAMAGE_RESTORED, explanation)
 
     # --- Faults ---

@@ -29,7 +29,7 @@ def name_of(node_id):
             VoteRefused(TWO, Reason.LOG_BEHIND),
             "vote_refused",
             {"candidate": 2, "reason": "log_behind"},
-            "vote refused: candidate=id2 the log asked about is behind this one",
+            "vote refused: candidate=id2 the candidate's log is behind this node's",
         ),
         (
             BecameFollower(None),

@@ -87,5 +87,5 @@ def test_a_script_is_run_again_on_the_state_at_its_place(count_before, is_right)
     if is_right:
         fold.apply(command)
     else:
-        with pytest.raises(PropertyViolated, match="at its place in the log"):
+        with pytest.raises(PropertyViolated, match="rerun at its log index"):
             fold.apply(command)
