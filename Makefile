@@ -44,8 +44,10 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 		micromamba create --quiet --yes --prefix build/servers/$$server --channel conda-forge $$server || exit 1; \
 	done
 
+# The campaigns start at a random seed. A failure prints the command that replays it.
+thorough: FRESH_SEEDS = $(shell $(PYTHON) -c 'import random; print(random.randrange(10**9))')..2000000000
 thorough: export HYPOTHESIS_PROFILE := thorough
-thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug, many seeds
+thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug, ten minutes of each walk
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
 	$(PYTEST) -m "thorough or not thorough" --timeout 3600
@@ -54,9 +56,9 @@ thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug
 		tests/leto/kv/requests/test_sessions.py tests/leto/kv/test_every_command_is_bounded.py \
 		$(addprefix tests/leto/server/,clients sharding host keys log)"
 	$(BIN)/leto-sim mutants --time-each 5m --jobs 2
-	$(BIN)/leto-sim campaign --for 1h --seeds 100000..99999999
-	$(BIN)/leto-sim campaign --seeds 1..10000 --enforce-sometimes
-	$(BIN)/leto-sim campaign --seeds 1..1000 --level server
+	for level in $$($(BIN)/python -c 'from leto_sim.levels import LEVELS, WALKS; print(*WALKS, *LEVELS)'); do \
+		$(BIN)/leto-sim campaign --for 10m --level $$level --seeds $(FRESH_SEEDS) || exit 1; \
+	done
 
 bench: $(VENV)/bench.stamp ## Measure three nodes: throughput, failover, expiry, a snapshot under load; and the simulator
 	$(BIN)/python -m benchmarks.speed.throughput

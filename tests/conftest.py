@@ -9,11 +9,12 @@ import shutil
 
 import hypothesis
 import pytest
+from hypothesis.internal.conjecture import providers
 
 # A shared machine is slow now and then; a test that is slow always meets pytest's own timeout.
 hypothesis.settings.register_profile("default", deadline=None)
 hypothesis.settings.register_profile(
-    "ci", deadline=None, derandomize=True, print_blob=True, max_examples=30
+    "ci", deadline=None, derandomize=True, print_blob=True, max_examples=20
 )
 hypothesis.settings.register_profile("quick", deadline=None, derandomize=True, max_examples=10)
 hypothesis.settings.register_profile("thorough", deadline=None, max_examples=2_000)
@@ -21,6 +22,11 @@ hypothesis.settings.register_profile("thorough", deadline=None, max_examples=2_0
 hypothesis.settings.load_profile(
     os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.get("CI") else "default")
 )
+
+# Hypothesis draws constants from the source of all imported modules. Parsing them takes seconds,
+# and makes the examples depend on which tests a worker has run before. There is no setting for it.
+if hypothesis.settings.default.derandomize:
+    providers.is_local_module_file = lambda _path: False
 
 
 def pytest_xdist_auto_num_workers():

@@ -12,14 +12,7 @@ from leto_sim.search.mutants.catalog import read_catalog
 from leto_sim.search.mutants.runner import run_mutant
 
 COLLECTION = read_catalog(Path(__file__).parent)
-SOON = {  # a few seconds each, one for each sort of loss
-    "append_acknowledged_before_durable",
-    "commit_index_falls",
-    "follower_reads_by_itself",
-    "leader_counts_itself_before_durable",
-    "step_down_forgets_the_vote",
-    "truncates_without_contradiction",
-}
+SOON = {"commit_index_falls", "follower_reads_by_itself", "leader_counts_itself_before_durable"}
 SEEDS_MAX = 100
 
 

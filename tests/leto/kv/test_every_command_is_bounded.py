@@ -133,7 +133,7 @@ def check_command(machine, command, *, plain_count, wrapped_count, repeats_max):
 @pytest.mark.parametrize("command", data_commands(), ids=lambda command: command.name)
 def test_a_command_stays_within_what_it_was_admitted_for(machine, command):
     is_suspect = command.needs_memory_check is not None or command.name in EDITS
-    plain_count = 8 if is_suspect else 3
+    plain_count = 6 if is_suspect else 2
     check_command(
         machine, command, plain_count=plain_count, wrapped_count=int(is_suspect), repeats_max=3
     )

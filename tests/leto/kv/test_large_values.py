@@ -45,7 +45,7 @@ def longest_pause(build, change):
 def test_a_large_value_is_changed_and_deleted_in_no_time_though_a_snapshot_has_it(
     build, change, share
 ):
-    assert share > min(longest_pause(build, change) for _ in range(3))
+    assert any(longest_pause(build, change) < share for _ in range(3))
 
 
 def test_what_only_a_snapshot_has_shown_is_freed_little_by_little():

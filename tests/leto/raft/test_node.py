@@ -250,7 +250,7 @@ def steps(draw):
     return what, draw(st.integers(1, 5)), draw(some_message)
 
 
-@settings(max_examples=150)
+@settings(max_examples=3 * settings.default.max_examples)
 @given(st.lists(steps(), max_size=40), st.sampled_from([(1, 2, 3), (1,), (1, 2)]))
 def test_whatever_peers_send_is_no_exception_and_no_step_back(make, steps, voters):
     host = make.host(voters=voters, config=SMALL)

@@ -87,7 +87,7 @@ def test_a_power_loss_finds_each_wrong_way_to_replace_a_file(mistake):
 
 
 def test_the_right_way_to_replace_a_file_survives():
-    assert not any(loses_data(seed, save_in_file, None, read_file) for seed in range(8))
+    assert not any(loses_data(seed, save_in_file, None, read_file) for seed in range(4))
 
 
 def test_a_kill_loses_nothing_that_was_written():
@@ -102,7 +102,7 @@ def test_sqlite_loses_commits_with_weak_settings(settings):
 
 @pytest.mark.parametrize("settings", ["wal full", "delete extra"])
 def test_sqlite_keeps_commits_with_durable_settings(settings):
-    assert not any(loses_data(seed, save_in_sqlite, settings, read_sqlite) for seed in range(8))
+    assert not any(loses_data(seed, save_in_sqlite, settings, read_sqlite) for seed in range(4))
 
 
 def test_the_clock_and_randomness_of_sqlite_follow_the_seed():

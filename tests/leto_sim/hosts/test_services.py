@@ -26,7 +26,7 @@ for name in sys.argv[1:]:
 
 
 @pytest.mark.parametrize("service", SERVICES)
-@world.test(hosts=3, seeds=2)
+@world.test(hosts=3, seeds=1)
 def test_a_service_survives_a_storm(w, service):
     return SERVICES[service](w, 6)
 

@@ -1,4 +1,4 @@
-"""Every walk passes on a fixed set of seeds. `make thorough` runs many more."""
+"""Every walk passes on a fixed set of seeds. `make thorough` runs fresh ones."""
 
 import pytest
 
@@ -22,25 +22,16 @@ SEEDS_IN_CI = {
 """How many seeds each walk runs: up to three seconds of processor time."""
 
 
-def check_seeds(name, seeds):
-    for seed in seeds:
+@pytest.mark.parametrize("name", WALKS)
+def test_the_first_seeds_pass(name):
+    for seed in range(SEEDS_IN_CI[name]):
         result = run_seed(any_level_named(name), seed, nodes=None, events_max=10_000)
         assert result.violation is None, render(result, f"leto-sim replay {seed} --level {name}")
 
 
-@pytest.mark.parametrize("name", WALKS)
-def test_the_first_seeds_pass(name):
-    check_seeds(name, range(SEEDS_IN_CI[name]))
-
-
-@pytest.mark.thorough
-@pytest.mark.parametrize("part", range(1, 31))
-@pytest.mark.parametrize("name", WALKS)
-def test_many_seeds_pass(name, part):
-    check_seeds(name, range(part * SEEDS_IN_CI[name], (part + 1) * SEEDS_IN_CI[name]))
-
-
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 10))]
+)
 @pytest.mark.parametrize("name", WALKS)
 def test_tracing_does_not_change_a_walk(name, seed):
     level = any_level_named(name)

@@ -118,7 +118,7 @@ ONLY_IN_LUA = {"= 1e6": "= -1", "#pattern > 1000": "true", "is_forced or not": "
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(2_000), pytest.param(range(2_000, 100_000), marks=pytest.mark.thorough)]
+    "seeds", [range(700), pytest.param(range(700, 100_000), marks=pytest.mark.thorough)]
 )
 @pytest.mark.parametrize("attempts", ["in C", "in Lua"])
 @pytest.mark.plain
@@ -165,11 +165,12 @@ GUARDED += ["table.insert", "table.remove", "table.sort", "string.gmatch", "stri
 
 
 @pytest.mark.parametrize("name", GUARDED)
-def test_a_guard_treats_all_arguments_as_the_original_does(name):
+@pytest.mark.parametrize("call_count", [100, pytest.param(2_000, marks=pytest.mark.thorough)])
+def test_a_guard_treats_all_arguments_as_the_original_does(name, call_count):
     dice, do = random.Random(name), leader()
     method = name.partition("string.")[2]
 
-    for _ in range(400):
+    for _ in range(call_count):
         first = dice.choice(["'a2a'" if method else "{3, 1, 2}", dice.choice(VALUES)])
         rest = dice.choices(VALUES, k=dice.randrange(4))
         calls = [f"{name}({', '.join(['t', *rest])})", f"pcall({', '.join([name, 't', *rest])})"]

@@ -181,7 +181,9 @@ def test_a_call_that_may_have_been_done_is_not_called_refused():
     assert "the leader's disk is full" in str(told[0])
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 10))]
+)
 def test_each_call_is_done_once_whatever_breaks(world, offices, seed):
     rng = random.Random(seed)
     lost = 0  # calls of processes that were killed: nobody knows of them

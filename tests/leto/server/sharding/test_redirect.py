@@ -1,24 +1,20 @@
 """Tests of the replies to Redis Cluster clients during and after a split."""
 
-import pytest
 
 from leto.kv.sharding.shard_map import CROSS_SLOT
 from leto.resp import OK, ErrorReply, Push, Simple, Verbatim
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
+def test_keys_of_several_slots_are_refused(divided):
+    for command in [
         "MGET b c",
         "RENAME b c",
         "EVAL return 2 b c",
         "BLPOP b c 1",
         "SORT b BY weight*",
         "WATCH b c",
-    ],
-)
-def test_keys_of_several_slots_are_refused(divided, command):
-    assert CROSS_SLOT == divided.execute(divided.leader, command)
+    ]:
+        assert CROSS_SLOT == divided.execute(divided.leader, command), command
 
 
 def test_keys_with_one_hash_tag_work_together(divided):
@@ -167,12 +163,12 @@ def test_a_warning_names_a_group_that_does_not_answer(divided, world):
     assert b"stays" == divided.execute(divided.leader, "GET b")
 
 
-@pytest.mark.parametrize("rows", ["[]", "{}", "[[1,2]]", "[[0,0,0,0,[],[]]]", "[" * 5_000, "7"])
-def test_rows_that_are_not_a_table_change_nothing(divided, rows):
+def test_rows_that_are_not_a_table_change_nothing(divided):
     us = divided.leader.consensus.identity.cluster_id
 
-    divided.execute(divided.leader, f"RAFT TELL {us:x} {rows}")
+    for rows in ["[]", "{}", "[[1,2]]", "[[0,0,0,0,[],[]]]", "[" * 5_000, "7"]:
+        divided.execute(divided.leader, f"RAFT TELL {us:x} {rows}")
 
-    assert "0-8191" == divided.info(divided.leader)["slots"]
-    assert Simple("PONG") == divided.execute(divided.leader, "PING")
-    assert isinstance(divided.execute(divided.leader, f"RAFT TELL 5 {rows}"), ErrorReply)
+        assert "0-8191" == divided.info(divided.leader)["slots"]
+        assert Simple("PONG") == divided.execute(divided.leader, "PING")
+        assert isinstance(divided.execute(divided.leader, f"RAFT TELL 5 {rows}"), ErrorReply)

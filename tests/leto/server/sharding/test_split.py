@@ -105,8 +105,15 @@ def test_all_nodes_restart_in_their_groups(divided, world):
     assert [] == [m.name for m in world.machines if "two_clusters" in divided.info(m, "raft")]
 
 
-@pytest.mark.parametrize("victims", ["leader", "new", "all"])
-@pytest.mark.parametrize("facts", range(0, 130, 52))
+@pytest.mark.parametrize(
+    "victims, facts",
+    [("new", 0), ("leader", 52), ("all", 104)]
+    + [
+        pytest.param(victims, facts, marks=pytest.mark.thorough)
+        for victims in ("leader", "new", "all")
+        for facts in range(0, 130, 13)
+    ],
+)
 def test_nodes_may_die_at_any_moment_and_the_order_may_be_repeated(
     undivided, world, victims, facts
 ):
@@ -471,9 +478,8 @@ def test_a_founder_may_found_the_next_group_too(divided, world):
     assert founder.name not in divided.roles(divided.new_leader)
 
 
-@pytest.mark.parametrize(
-    "order, reason",
-    [
+def test_a_wrong_order_changes_nothing(undivided):
+    for order, reason in [
         ("RAFT SPLIT 8192 id4 id9", "no such member 'id9'"),
         ("RAFT SPLIT 8192 id4 id4", "'id4' is named twice"),
         ("RAFT SPLIT 8192 id4 id2", "id2 is not a learner: send RAFT ROLE id2 LEARNER"),
@@ -482,11 +488,9 @@ def test_a_founder_may_found_the_next_group_too(divided, world):
         ("RAFT SPLIT id4 id5", "name the first slot and the nodes"),
         ("RAFT SPLIT 8192", "name the first slot and the nodes"),
         ("RAFT SPLIT", "wrong number of arguments"),
-    ],
-)
-def test_a_wrong_order_changes_nothing(undivided, order, reason):
-    assert reason in undivided.execute(undivided.leader, order).message
-    assert {**OLD_VOTERS, **LEARNERS} == undivided.roles(undivided.leader)
+    ]:
+        assert reason in undivided.execute(undivided.leader, order).message, order
+        assert {**OLD_VOTERS, **LEARNERS} == undivided.roles(undivided.leader), order
 
 
 def test_a_learner_that_is_away_is_named(undivided):
