@@ -8,7 +8,7 @@ Invariant: an acknowledged change of `notify-keyspace-events`, `maxmemory` or a 
 eviction survives a restart. If the change cannot be written to the log, it is rejected.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import attrs
@@ -29,7 +29,7 @@ from leto.server.keys.admission import is_config_set
 from leto.server.keys.submission import Submitter
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.upgrade import Upgrade
-from leto.server.sharding.shared_changes import NOT_IN_TRANSACTION, SharedChanges
+from leto.server.sharding.shared_changes import SharedChanges
 
 _REQUIREPASS: Final = b"requirepass"
 
@@ -75,20 +75,23 @@ class ClusterConfig:
         Return an error instead if a change must be persisted but cannot be replicated now.
         """
         control_commands: list[Request] = []
-        for command, request in commands:
-            if isinstance(command, ErrorReply) or not is_config_set(command, request):
-                continue
-            changes = parse_config_changes(self._status, request[2:])
-            if isinstance(changes, ErrorReply) or not changes.cluster_wide:
-                continue
-            if changes.must_persist and self._shared_changes.would_undo_local_changes:
-                return NOT_IN_TRANSACTION
+        for changes in self.cluster_wide_changes_in(commands):
             rejection = self._check_can_replicate(changes)
             if rejection is None:
                 control_commands.append(_to_control_command(changes))
             elif changes.must_persist:
                 return rejection
         return control_commands
+
+    def cluster_wide_changes_in(
+        self, commands: Sequence[CheckedRequest]
+    ) -> Iterator[ConfigChanges]:
+        """Yield the changes of each valid CONFIG SET in `commands` with a cluster-wide setting."""
+        for command, request in commands:
+            if not isinstance(command, ErrorReply) and is_config_set(command, request):
+                changes = parse_config_changes(self._status, request[2:])
+                if not isinstance(changes, ErrorReply) and changes.cluster_wide:
+                    yield changes
 
     def _serve_config_set(self, connection: ClientConnection, args: Request) -> None:
         """Serve CONFIG SET: replicate cluster-wide settings, and apply the others locally.

@@ -4,7 +4,8 @@ A WATCH *token* represents a key's value and expiry; EXEC succeeds only if all t
 
 EXEC turns the queued commands into one request for the state machine. Queued commands that affect
 only the connection or the node are executed here afterwards, and their replies are merged into
-position. A CONFIG SET of a cluster-wide setting is appended to the request as a control command.
+position. A CONFIG SET of a cluster-wide setting is appended to the request as a control command. In
+a sharded cluster, a transaction that changes such settings or functions goes to all shards instead.
 
 WATCH reads a *token* for each key, which represents its value and expiry. EXEC succeeds only if the
 tokens still match. So requests that are pipelined after WATCH wait for its reply. They also wait
@@ -14,7 +15,7 @@ encoded incrementally.
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import repeat
+from itertools import chain, repeat
 from typing import Final
 
 import attrs
@@ -30,6 +31,7 @@ from leto.kv import (
     encode_transaction,
     in_database,
     may_grow,
+    unwrap_envelope,
 )
 from leto.kv.requests.transactions import WatchTokens, encode_transaction_in_steps
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
@@ -47,6 +49,11 @@ from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.pending import ReplyTransform, unchanged
 from leto.server.sharding.manager import ShardManager
+from leto.server.sharding.shared_changes import (
+    NOT_WITH_DATA,
+    changes_functions,
+    is_function_command,
+)
 from leto.steps import ELEMENTS_AT_ONCE, Steps
 
 _WATCHED_KEY_BYTES: Final = 240  # the memory of a watched key, apart from its name
@@ -127,6 +134,7 @@ class Transactions:
         self._submitter = submitter
         self._shard_router = shard_manager.router
         self._proxy = shard_manager.proxy
+        self._shared_changes = shard_manager.shared_changes
         self._background = background
         self._cluster_config = cluster_config
         self._admission = admission
@@ -207,8 +215,40 @@ class Transactions:
             connection.reply(plan)
         elif not (plan.requests or plan.config_commands or watched):
             connection.reply(self._resume_and_merge(connection, plan, ()))
+        elif self._must_reach_all_shards(connection, plan):
+            self._submit_to_all_shards(connection, plan)
         elif not self._redirect_or_proxy(connection, plan):
             self._encode_and_submit(connection, plan)
+
+    def _must_reach_all_shards(self, connection: ClientConnection, plan: ExecPlan) -> bool:
+        """Return whether a transaction changes functions or settings that the shards share."""
+        shared_changes = self._shared_changes
+        if not (
+            shared_changes.must_reach_all_shards(connection)
+            and shared_changes.would_undo_local_changes
+        ):
+            return False
+        config_changes = self._cluster_config.cluster_wide_changes_in(plan.commands)
+        return any(changes.must_persist for changes in config_changes) or any(
+            changes_functions(unwrap_envelope(request))
+            for command, request in plan.commands
+            if isinstance(command, Command) and command.name == "function"
+        )
+
+    def _submit_to_all_shards(self, connection: ClientConnection, plan: ExecPlan) -> None:
+        """Apply a transaction to all shards, or reject it if it also uses one shard's data."""
+        commands = list(map(unwrap_envelope, plan.requests))
+        if plan.watched or not all(map(is_function_command, commands)):
+            connection.reply(errors.exec_aborted(NOT_WITH_DATA))
+            return
+        commands += [
+            (b"CONFIG", b"SET", *chain.from_iterable(changes.cluster_wide.items()))
+            for changes in self._cluster_config.cluster_wide_changes_in(plan.commands)
+        ]
+        execute_locally = partial(self._router.execute_immediate, connection)
+        self._shared_changes.submit_transaction(
+            connection, commands, lambda reply: plan.merge(reply, execute_locally)
+        )
 
     def _plan_exec(
         self,

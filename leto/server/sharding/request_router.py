@@ -40,9 +40,10 @@ from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
 from leto.server.sharding.scatter import MULTI_KEY_COMMANDS, WHOLE_CLUSTER_COMMANDS, Scatter
 from leto.server.sharding.shared_changes import (
-    NOT_IN_TRANSACTION,
+    NOT_IN_SESSION,
     SHARED_SUBCOMMANDS,
     SharedChanges,
+    changes_functions,
 )
 
 _SCATTERED_KEYS_MAX: Final = 10_000  # they are divided in one step
@@ -268,7 +269,7 @@ class ShardRouter:
         an error if it cannot be executed for the whole cluster.
         """
         if command_name in SHARED_SUBCOMMANDS:
-            return self._route_shared_change(client, command_name, request)
+            return self._route_shared_change(client, request)
         if command_name in WHOLE_CLUSTER_COMMANDS and self._inbound.has_outdated_slots(
             client, self._own_slots
         ):
@@ -299,20 +300,18 @@ class ShardRouter:
         return self._is_standalone and self._proxy.serves(client)
 
     def _route_shared_change(
-        self, client: ClientConnection, command_name: str, request: Request
+        self, client: ClientConnection, request: Request
     ) -> Destination | ErrorReply | None:
         """Route ACL, FUNCTION or SCRIPT, whose changes must reach all shards.
 
-        Return None if this shard alone executes the request. In a transaction, that is so for
-        SCRIPT; other changes are rejected there if the synchronization between shards would undo
-        them.
+        Return None if this shard alone executes the request, or if it joins a transaction, which
+        EXEC routes as a whole.
         """
         shared_changes = self._shared_changes
         if not _is_shared_change(request) or not shared_changes.must_reach_all_shards(client):
             return None
         if client.transaction is not None:
-            would_be_undone = command_name != "script" and shared_changes.would_undo_local_changes
-            return NOT_IN_TRANSACTION if would_be_undone else None
+            return None
         if (request[1].upper(), *request[2:3]) == (b"SETUSER", DEFAULT_USER):
             return shared_changes.check_default_user(request[3:]) or Destination.SEVERAL_SHARDS
         return Destination.SEVERAL_SHARDS
@@ -322,11 +321,10 @@ class ShardRouter:
         inner_request = session_inner_request(request)
         would_be_undone = (
             bool(inner_request)
-            and inner_request[0].upper() == b"FUNCTION"
-            and _is_shared_change(inner_request)
+            and changes_functions(inner_request)
             and self._shared_changes.would_undo_local_changes
         )
-        return NOT_IN_TRANSACTION if would_be_undone else None
+        return NOT_IN_SESSION if would_be_undone else None
 
     def submit_to_several_shards(self, client: ClientConnection, request: Request) -> None:
         """Execute a request whose destination is `SEVERAL_SHARDS`, and suspend the client."""

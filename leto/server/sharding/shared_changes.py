@@ -5,13 +5,16 @@ shards (`leto.server.sharding.shared_state`). A shard that is down gets it when 
 as the shards do not share their state, because one runs an older release or because they differ,
 each of them executes the command itself.
 
+The owner also executes a transaction with such changes, which is therefore atomic in every shard.
+It must not use data, because that may belong to another shard.
+
 The script cache has no versions, because clients expect to lose scripts. Each shard executes SCRIPT
 LOAD and SCRIPT FLUSH itself.
 
 Invariant: a change of users, functions or settings is acknowledged only if every shard has it.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from leto.kv import KeyValueMachine
@@ -41,9 +44,12 @@ SHARED_SUBCOMMANDS: Final[Mapping[str, frozenset[bytes]]] = {
 }
 """The subcommands that apply to all shards. `leto.server.keys.cluster_config` adds CONFIG SET."""
 
-NOT_IN_TRANSACTION: Final = ErrorReply(
-    "ERR this change applies to all shards, so it cannot be part of a transaction or a session:"
-    " send it on its own"
+NOT_IN_SESSION: Final = ErrorReply(
+    "ERR this change applies to all shards, so it cannot be part of a session: send it on its own"
+)
+NOT_WITH_DATA: Final = ErrorReply(
+    "ERR a transaction that changes functions or cluster-wide parameters applies to all shards, so"
+    " it cannot also use keys, scripts, PUBLISH or WATCH: send these changes separately"
 )
 NEEDS_SECRET: Final = ErrorReply(
     "ERR without a -secret, the shards reach each other as the default user, who must therefore"
@@ -51,6 +57,20 @@ NEEDS_SECRET: Final = ErrorReply(
 )
 _LIBRARY_NOT_FOUND: Final = ErrorReply("ERR Library not found")
 _OUTAGE_PREFIXES: Final = ("CLUSTERDOWN ", "LOADING ", "UNKNOWN ")
+
+
+def is_function_command(command: Request) -> bool:
+    """Return whether a request without a prefix is a subcommand of FUNCTION."""
+    return command[0].upper() == b"FUNCTION"
+
+
+def changes_functions(command: Request) -> bool:
+    """Return whether a request without a prefix loads or deletes libraries of functions."""
+    return (
+        is_function_command(command)
+        and len(command) > 1
+        and command[1].upper() in SHARED_SUBCOMMANDS["function"]
+    )
 
 
 class SharedChanges:
@@ -98,6 +118,33 @@ class SharedChanges:
         """Apply a change to all shards. The client's later requests wait until this node has it."""
         is_script = command[0].upper() == b"SCRIPT"
         plan = self._change_scripts(command) if is_script else self._change_shared_state(command)
+        self._run_for_client(client, command, plan, transform)
+
+    def submit_transaction(
+        self, client: ClientConnection, commands: Sequence[Request], transform: ReplyTransform
+    ) -> None:
+        """Apply FUNCTION and CONFIG SET commands to all shards, as one atomic change in each.
+
+        The shards must already share their state. `transform` receives the reply to EXEC.
+        """
+        execution = Broadcast(
+            (b"EXEC",),
+            [OWNER_SLOT],
+            is_idempotent=False,
+            preceded_by=[(b"MULTI",), *commands],
+            protocol=client.protocol,
+        )
+        plan = self._execute_transaction(execution)
+        self._run_for_client(client, execution.command, plan, transform)
+
+    def _run_for_client(
+        self,
+        client: ClientConnection,
+        command: Request,
+        plan: Plan[Reply],
+        transform: ReplyTransform,
+    ) -> None:
+        """Run the plan for a client's `command`, and reply once this node has the change."""
 
         def start(pending: PendingProxied) -> None:
             def finish(reply: Reply) -> None:
@@ -126,8 +173,7 @@ class SharedChanges:
         if not survey.can_synchronize:
             return (yield from self._execute_at_each_shard(command))
         if failures := survey.blocking_failures:
-            shards = self._describe_failed_shards(failures)
-            return ErrorReply(f"CLUSTERDOWN this change needs {shards}, not applied")
+            return self._not_applied_error(failures)
         replies = yield Broadcast(command, [OWNER_SLOT], is_idempotent=False)
         reply = replies[OWNER_SLOT]
         if isinstance(reply, ErrorReply) and not self._may_be_repetition(command):
@@ -136,18 +182,46 @@ class SharedChanges:
         if isinstance(reply, ErrorReply):
             reply = self._reply_to_repetition(command, reply, state)
         if failures and not isinstance(reply, ErrorReply):
-            return ErrorReply(
-                f"UNKNOWN the change is made, but has not reached {self._describe_failed_shards(failures)}: it"
-                " takes effect there as soon as possible"
-            )
+            return self._not_spread_error(failures)
         return reply
+
+    def _execute_transaction(self, execution: Broadcast) -> Plan[Reply]:
+        """Have the owner execute a transaction, and copy its new state to the other shards."""
+        survey = yield from self._sync.spread_newest_version()
+        if failures := survey.blocking_failures:
+            return self._not_applied_error(failures)
+        exec_reply = (yield execution)[OWNER_SLOT]
+        if not isinstance(exec_reply, tuple):
+            return exec_reply
+        state, failures = yield from self._sync.publish()
+        if failures:
+            return self._not_spread_error(failures)
+        replies = list(exec_reply)
+        for position, command in enumerate(execution.preceded_by[1:]):  # those after MULTI
+            reply = replies[position]
+            if isinstance(reply, ErrorReply) and self._may_be_repetition(command):
+                replies[position] = self._reply_to_repetition(command, reply, state)
+        return tuple(replies)
+
+    def _not_applied_error(self, failures: Mapping[int, Reply]) -> ErrorReply:
+        """Return the error for a change that cannot be made without the failed shards."""
+        shards = self._describe_failed_shards(failures)
+        return ErrorReply(f"CLUSTERDOWN this change needs {shards}, not applied")
+
+    def _not_spread_error(self, failures: Mapping[int, Reply]) -> ErrorReply:
+        """Return the error for a change that the owner has made, but the failed shards lack."""
+        shards = self._describe_failed_shards(failures)
+        return ErrorReply(
+            f"UNKNOWN the change is made, but has not reached {shards}: it takes effect there as"
+            " soon as possible"
+        )
 
     def _may_be_repetition(self, command: Request) -> bool:
         """Return whether a client may have sent this command to another shard already.
 
         Redis Cluster clients send FUNCTION commands to each shard, and expect all to succeed.
         """
-        return command[0].upper() == b"FUNCTION" and not self._host.settings.standalone
+        return is_function_command(command) and not self._host.settings.standalone
 
     def _reply_to_repetition(
         self, command: Request, error: ErrorReply, state: SharedState | None

@@ -16,7 +16,7 @@ Invariants:
     2. Shards that have never shared their state start to do so only when their copies are equal.
 """
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeAlias, TypeVar
 
@@ -35,7 +35,7 @@ from leto.kv.sharding.shared_state import (
     stamp_command,
 )
 from leto.levels import SHARED_STATE_LEVEL
-from leto.resp import OK, ErrorReply, Reply, Request, Simple, decode_reply
+from leto.resp import OK, RESP2, ErrorReply, Protocol, Reply, Request, Simple, decode_reply
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timer
 from leto.server.log import errors
@@ -59,7 +59,11 @@ _Outcome: TypeAlias = Request | bytes | Simple | ErrorReply  # a request for the
 
 @attrs.frozen
 class Broadcast:
-    """A step of a plan: one command for several shards, which are named by their first slots."""
+    """A step of a plan: one command for several shards, which are named by their first slots.
+
+    `preceded_by` are commands that are sent first and whose replies are dropped, such as MULTI and
+    the queued commands before EXEC.
+    """
 
     command: Request
     first_slots: Iterable[int]
@@ -67,6 +71,8 @@ class Broadcast:
     has_short_timeout: bool = (
         False  # it waits for a third of the plan's time, not for all that is left
     )
+    preceded_by: Sequence[Request] = ()
+    protocol: Protocol = RESP2
 
 
 Plan: TypeAlias = Generator[Broadcast, dict[int, Reply], ResultT]
@@ -179,12 +185,14 @@ class SharedStateSync:
                 replies_by_slot = dict(zip(first_slots, map(decode_reply, replies), strict=True))
                 advance(partial(plan.send, replies_by_slot))
 
+            commands = [*broadcast.preceded_by, broadcast.command]
             calls = [
-                [ProxyRequest(slot, [broadcast.command], is_read=broadcast.is_idempotent)]
+                [ProxyRequest(slot, commands, is_read=broadcast.is_idempotent)]
                 for slot in first_slots
             ]
             if calls:
-                call_in_parallel(partial(ShardCall, pool, deadline=deadline), calls, on_replies)
+                new_call = partial(ShardCall, pool, protocol=broadcast.protocol, deadline=deadline)
+                call_in_parallel(new_call, calls, on_replies)
             else:
                 on_replies([])
 

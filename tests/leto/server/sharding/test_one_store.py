@@ -11,7 +11,7 @@ from leto.kv.storage.databases import SHARD_MAP_DB
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
 from leto.server.log import errors
-from leto.server.sharding.shared_changes import NEEDS_SECRET, NOT_IN_TRANSACTION
+from leto.server.sharding.shared_changes import NEEDS_SECRET, NOT_WITH_DATA
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
 KEYS = sorted(b"key:%d" % number for number in range(60))
@@ -418,10 +418,46 @@ def test_cluster_clients_may_send_function_commands_to_each_shard(store, lower, 
     assert ErrorReply("ERR Library 'lib' already exists") == error
 
 
-def test_a_change_for_all_shards_cannot_be_part_of_a_transaction(store, lower, upper):
-    assert NOT_IN_TRANSACTION == store.send(upper, "MULTI", "FUNCTION FLUSH")
-    aborted = store.send(upper, "MULTI", "CONFIG SET maxmemory 1gb", "EXEC")
-    assert errors.exec_aborted(NOT_IN_TRANSACTION) == aborted
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_transaction_changes_functions_and_settings_in_all_shards(store, lower, upper, protocol):
+    hello, load = f"HELLO {protocol}", (b"FUNCTION", b"LOAD", LIBRARY)
+    commands = ["CONFIG SET maxmemory 1gb", load, "PING", "FUNCTION LIST", load]
+
+    replies = store.send(upper, hello, "MULTI", *commands, "EXEC")
+
+    libraries = store.send(lower, hello, "FUNCTION LIST")
+    duplicate = ErrorReply("ERR Library 'lib' already exists")
+    assert (OK, b"lib", Simple("PONG"), libraries, duplicate) == replies
+    for machine in lower, upper:
+        assert 7 == store.send(machine, "FCALL seven 0")
+        assert "1073741824" == store.info(machine, "maxmemory")
+
+
+@not_standalone
+def test_cluster_clients_may_send_such_a_transaction_to_each_shard(store, lower, upper):
+    transaction = "MULTI", (b"FUNCTION", b"LOAD", LIBRARY), "EXEC"
+
+    assert [(b"lib",)] * 2 == [store.send(machine, *transaction) for machine in (lower, upper)]
+
+
+def test_such_a_transaction_changes_nothing_while_the_owner_is_down(store, lower, upper):
+    lower.kill()
+
+    reply = store.send(upper, "MULTI", "CONFIG SET maxmemory 1gb", "FUNCTION FLUSH", "EXEC")
+
+    assert reply.message.startswith("CLUSTERDOWN this change needs the shard of slots 0-")
+    assert "1073741824" != store.info(upper, "maxmemory")
+
+
+@not_standalone
+def test_a_change_for_all_shards_cannot_share_a_transaction_with_keys(store, lower, upper):
+    for commands in [
+        ("MULTI", "FUNCTION FLUSH", "SET a 1"),
+        ("MULTI", "FUNCTION FLUSH", "FLUSHALL"),
+        ("MULTI", "CONFIG SET maxmemory 1gb", "GET a"),
+        ("WATCH a", "MULTI", "FUNCTION FLUSH"),
+    ]:
+        assert errors.exec_aborted(NOT_WITH_DATA) == store.send(upper, *commands, "EXEC")
 
 
 def test_a_malformed_copy_is_not_adopted(store, lower, upper):
