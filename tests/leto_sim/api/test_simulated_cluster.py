@@ -213,7 +213,9 @@ def test_who_asks_the_wrong_way_is_told_the_right_one():
         keys.propose(b"1")
     with pytest.raises(TypeError, match='level="node" does not support the fault StopServer'):
         cores.inject(StopServer(0, 1))
-    with pytest.raises(TypeError, match='not a fault of level="server": CrashWhileWriting'):
+    with pytest.raises(
+        TypeError, match='level="server" does not support the fault CrashWhileWriting'
+    ):
         keys.inject(CrashWhileWriting(0, 1))
     with pytest.raises(UnknownLevel, match="unknown level 'moon'; the levels are \"node\" and"):
         SimulatedCluster(Adder, level="moon")
