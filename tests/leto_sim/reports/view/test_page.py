@@ -118,8 +118,10 @@ def press(page, *keys):
 
 
 def test_it_opens_at_the_violation_and_explains_it(page):
-    assert "the sun shines" == page.inner_text("#property")
+    assert "Violated: the sun shines" == page.inner_text("#violation strong")
     assert "it has set" == page.inner_text("#explanation")
+    assert not page.is_visible("#witness")
+    page.click("#explanation")
     assert "id1 has applied " in page.inner_text("#witness")
     assert "VIOLATED" == page.inner_text("#verdict").upper()
     assert event(page) >= 899
@@ -199,7 +201,7 @@ def test_a_step_tells_what_was_said_and_leads_to_the_other_end(page):
 
     assert events[arrivals[0][1]] == event(page)
     follow_link(page, events[end])
-    assert f"told {client}: {asked} → {told}" in page.inner_text("#steps")
+    assert f"reply to {client}: {asked} → {told}" in page.inner_text("#steps")
 
 
 @pytest.mark.parametrize(
@@ -257,6 +259,7 @@ def test_a_violation_leads_to_the_write_that_it_is_about(page, tmp_path):
     write = [200, "c1 transmits SET k 1"]
     reopen(page, tmp_path, witness={"lines": [], "operations": [], "writes": [write]})
 
+    page.click("#explanation")
     page.click("#writes a")
     drawn(page)
 

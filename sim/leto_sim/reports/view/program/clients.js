@@ -1,6 +1,6 @@
 // Below the lanes: what clients asked for, from asking to being told.
 
-const CLIENTS_SHARE = 0.3;  // of the picture's height, at most
+const CLIENTS_SHARE = 0.45;  // of the picture's height, at most
 const CLIENTS_LEAST = 44, LANE_WANTED = 32;  // but a lane needs some room, too
 const TRACK_MOST = 14, TRACK_LEAST = 1, TRACK_WITH_WORDS = 11;
 const CLIENTS_HEAD = 20;

@@ -66,7 +66,7 @@ function describeLogs() {
 
 function describeNode(row, standing) {
   const { term, commit, applied, vote } = standing;
-  const voted = !vote ? "" : ` · voted ${names.includes(vote) ? vote : "for one who is gone"}`;
+  const voted = !vote ? "" : ` · voted for ${names.includes(vote) ? vote : "a removed node"}`;
   row.className = `node ${standing.up ? standing.role : "off"}`;
   row.querySelector("em").textContent = condition(standing);
   const whole = hasRaft(standing)

@@ -150,13 +150,13 @@ function tipText(x, y, g) {
   const moment = momentAtX(x, g), message = messageAt(x, y, g);
   if (message) {
     const taken = message.arrivals.map((each) => each.taken).filter((each) => each !== null);
-    const fate = taken.length ? `taken in at ${taken.map((each) => events[each]).join(" and ")}`
-      : isUnderWay(message) ? "under way" : "taken in by nobody";
+    const fate = taken.length ? `received at event ${taken.map((each) => events[each]).join(" and ")}`
+      : isUnderWay(message) ? "still in flight" : "lost";
     return `${names[message.source]} to ${names[message.target]}: ${message.text}\n`
-      + `sent at ${events[message.sent]}, ${fate}`;
+      + `sent at event ${events[message.sent]}, ${fate}`;
   }
   const cut = y < FAULTS_Y - 9 && cuts.find((each) => each.start <= moment && moment < each.end);
-  if (cut) return `cut: ${describeCut(cut)}`;
+  if (cut) return `partition: ${describeCut(cut)}`;
   if (moment < 0 || moment > last) return "";
   return `${events[moment]}  ${names[lanes[moment]] ?? ""} ${summary(moment)}`;
 }

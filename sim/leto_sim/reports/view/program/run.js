@@ -127,9 +127,9 @@ for (const operation of operations) {
 function clientsAt(moment) {
   return [
     ...(askedAt.get(moment) ?? []).map((operation) => (
-      { text: `asked by ${describeOperation(operation)}`, goes: operation.end })),
+      { text: `request from ${describeOperation(operation)}`, goes: operation.end })),
     ...(toldAt.get(moment) ?? []).map((operation) => (
-      { text: `told ${describeOperation(operation)}`, goes: operation.start })),
+      { text: `reply to ${describeOperation(operation)}`, goes: operation.start })),
   ];
 }
 
