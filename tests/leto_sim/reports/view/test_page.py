@@ -207,9 +207,9 @@ def test_a_step_tells_what_was_said_and_leads_to_the_other_end(page):
 @pytest.mark.parametrize(
     "links, words",
     [
-        ([[0, 1], [1, 0], [0, 2], [2, 0]], "cut: id1 | id2 id3"),
-        ([[0, 1], [1, 0], [0, 2]], "cut: id1 ≠ id2, id1 ↛ id3"),
-        ([["c1", 0], [0, "c1"], ["c1", "c2"]], "cut: id1 ≠ c1"),
+        ([[0, 1], [1, 0], [0, 2], [2, 0]], "partition: id1 | id2 id3"),
+        ([[0, 1], [1, 0], [0, 2]], "partition: id1 ≠ id2, id1 ↛ id3"),
+        ([["c1", 0], [0, "c1"], ["c1", "c2"]], "partition: id1 ≠ c1"),
     ],
 )
 def test_pointing_at_a_partition_tells_who_is_cut_off(page, tmp_path, links, words):
@@ -272,5 +272,9 @@ def test_help_tells_the_keys_and_what_is_what(page):
     told = page.inner_text("#keys")
     page.keyboard.press("Escape")
 
-    for part in ("a step; ten with Shift", "leads, in the colour of its term", "leto-sim replay 3"):
+    for part in (
+        "one event back or forward; ten with Shift",
+        "leads, in the colour of its term",
+        "leto-sim replay 3",
+    ):
         assert part in told
