@@ -274,7 +274,7 @@ def test_help_tells_the_keys_and_what_is_what(page):
 
     for part in (
         "one event back or forward; ten with Shift",
-        "leads, in the colour of its term",
+        "leader, in the colour of its term",
         "leto-sim replay 3",
     ):
         assert part in told
