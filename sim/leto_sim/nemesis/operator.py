@@ -269,7 +269,7 @@ class Operator(ABC, Generic[MachineT]):
         """Stop these nodes permanently, and log their loss."""
         for machine in machines:
             if machine.node_id is not None:
-                self._world.log_event(f"{machine.name} is lost for good")
+                self._world.log_event(f"{machine.name} is lost permanently")
                 self._destroy_node(machine.node_id)
 
     # --- Recovering from a lost quorum ---

@@ -144,10 +144,10 @@ _FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] 
     world.DiskJobFailed: lambda e: f"disk job {e.job} failed: {e.reason}",
     world.BytesReceived: lambda e: f"received {_describe_bytes(e.data)} on {e.connection}",
     world.ConnectionAccepted: lambda e: (
-        f"accepts {e.remote} as {e.port.value}: connection {e.connection}"
+        f"accepts {e.remote} on the {e.port.value} port: connection {e.connection}"
     ),
-    world.ConnectionDialled: lambda e: f"reaches {e.remote}: connection {e.connection}",
-    world.DialFailed: lambda e: f"reaches nobody: {e.reason}",
+    world.ConnectionDialled: lambda e: f"connects to {e.remote}: connection {e.connection}",
+    world.DialFailed: lambda e: f"cannot connect: {e.reason}",
     world.OutputBacklog: lambda e: f"{pluralize(e.unsent_bytes, 'byte')} unsent on {e.connection}",
     world.ConnectionClosed: lambda e: f"connection {e.connection} has ended: {e.reason}",
     world.InputEnded: lambda e: f"end of input on {e.connection}",

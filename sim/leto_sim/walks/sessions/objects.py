@@ -87,7 +87,9 @@ class ObjectWalk(SessionClients):
             sample.describe(self._reference_object),
         )
         if actual != expected:
-            raise PropertyViolated(MATCHES_PLAIN_OBJECT, f"it holds {actual}, not {expected}")
+            raise PropertyViolated(
+                MATCHES_PLAIN_OBJECT, f"the replicated object holds {actual}, not {expected}"
+            )
 
     @action(share=0.6, weight=6)
     def call_by_key(self, rng: Random) -> None:
@@ -129,7 +131,9 @@ class ObjectWalk(SessionClients):
         To finish it, the spare node restores it and replays the later log entries. Its state must
         then equal the active node's, and the two swap roles.
         """
-        self.journal.log_event("a snapshot starts" if self._snapshot is None else "it is restored")
+        self.journal.log_event(
+            "a snapshot starts" if self._snapshot is None else "the snapshot is restored"
+        )
         if self._snapshot is None:
             self._snapshot = len(self._log), self._node.snapshot(rng.choice((3, 50, 1 << 16)))
             return
