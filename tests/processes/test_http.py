@@ -86,8 +86,10 @@ def test_the_page_shows_the_cluster_and_names_stay_text(address, chromium):
         page.on("console", lambda message: errors.append(message.text))
         page.goto(address)
 
-        expect(page.locator("#verdict")).to_have_text("serves")
+        expect(page.locator("#verdict")).to_have_text("healthy")
         expect(page.locator("#members li b")).to_have_text([NAME])
         expect(page.locator("#elections li b")).to_have_text([NAME])
+        expect(page.locator("#elections time")).to_contain_text(" UTC")
+        expect(page.locator("#requests .y-axis span")).to_have_count(3)
         browser.close()
     assert [] == errors

@@ -1,5 +1,5 @@
 "use strict";
-// Asks the node for /status every second and shows it. Names are users' text: they are only ever set as text.
+// Polls /status every second and renders it. Names come from users, so they are never set as HTML.
 
 const byId = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en");
@@ -25,6 +25,17 @@ function inTime(seconds) {
   return hours ? `${hours} h ${minutes} min` : minutes ? `${minutes} min` : `${seconds} s`;
 }
 
+// Format a time in UTC, like `leto status`.
+function inUtc(unixMs) {
+  return `${new Date(unixMs).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+}
+
+// Return the top of a chart's y axis: 1, 2 or 5 times a power of ten, and at least 1.
+function axisTop(peak) {
+  const magnitude = 10 ** Math.floor(Math.log10(Math.max(peak, 1)));
+  return [1, 2, 5, 10].find((factor) => factor * magnitude >= peak) * magnitude;
+}
+
 function showFacts(said) {
   const facts = {
     Leader: said.leader || "none",
@@ -33,9 +44,9 @@ function showFacts(said) {
     Data: inBytes(said.memory_bytes),
     "Disk free": said.disk_free_bytes === null ? "" : inBytes(said.disk_free_bytes),
     Clients: number.format(said.clients),
-    "Up for": inTime(said.uptime_s),
+    Uptime: inTime(said.uptime_s),
     "Last comparison": said.compared
-      ? `${said.compared === "equal" ? "identical" : "different"} at ${new Date(said.compared_at_ms).toLocaleString()}` : "",
+      ? `${said.compared === "equal" ? "identical" : "different"} at ${inUtc(said.compared_at_ms)}` : "",
     Version: said.version,
   };
   byId("facts").replaceChildren(...Object.entries(facts).filter(([, value]) => value).map(([name, value]) => {
@@ -45,12 +56,13 @@ function showFacts(said) {
   }));
 }
 
-// The newest sample stands at the right edge; where nothing was measured the line has a gap.
+// The newest sample is at the right edge. Missing samples leave a gap in the line.
 function draw(id, samples, digits) {
   const measured = samples.filter((value) => value !== null);
   const most = Math.max(...measured, 0);
+  const top = axisTop(most);
   const x = (index) => 300 - samples.length + index;
-  const y = (value) => 100 - 96 * value / (most || 1);
+  const y = (value) => 100 - 100 * value / top;
   let line = "", area = "";
   samples.forEach((value, index) => {
     if (value === null) return;
@@ -63,25 +75,29 @@ function draw(id, samples, digits) {
   const chart = byId(id);
   chart.querySelector(".line").setAttribute("d", line);
   chart.querySelector(".area").setAttribute("d", area);
+  chart.querySelector(".y-axis").replaceChildren(
+    ...[top, top / 2, 0].map((tick) => element("span", number.format(tick))));
   const last = samples.at(-1);
   chart.querySelector("output").textContent =
     last === null || last === undefined ? "–" : number.format(last.toFixed(digits));
   chart.querySelector("small").textContent = measured.length
-    ? `at most ${number.format(most.toFixed(digits))} in five minutes` : "";
+    ? `peak ${number.format(most.toFixed(digits))}` : "";
 }
 
 function showMembers(members) {
   const linked = members.filter((member) => member.is_linked).length;
-  byId("members").querySelector("small").textContent = `${linked} of ${members.length} linked to this node`;
-  byId("members").querySelector("ul").replaceChildren(...members.map((member) => {
+  byId("members").querySelector("small").textContent = `${linked} of ${members.length} connected`;
+  const sorted = members.toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  byId("members").querySelector("ul").replaceChildren(...sorted.map((member) => {
     const item = document.createElement("li");
     item.className = member.is_linked ? "" : "down";
     item.append(element("b", member.name));
-    if (member.leads) item.append(element("span", "leads", "leads"));
+    if (member.leads) item.append(element("span", "leader", "leads"));
     const role = member.role === "dividing" ? "splitting" : member.role;
     item.append(element("span", `${role} ${member.address}`, "where"));
-    const far = !member.is_linked ? "no link"
-      : member.behind === null ? "" : member.behind ? `${number.format(member.behind)} behind` : "up to date";
+    const far = !member.is_linked ? "not connected"
+      : member.behind === null ? ""
+      : member.behind ? `${number.format(member.behind)} ${member.behind === 1 ? "entry" : "entries"} behind` : "up to date";
     item.append(element("span", far, "far"));
     return item;
   }));
@@ -91,13 +107,13 @@ function showShards(shards) {
   byId("shards").hidden = !shards.length;
   byId("shards").querySelector("ul").replaceChildren(...shards.map((shard) => {
     const item = document.createElement("li");
-    const trouble = { missing: "no node is known", silent: "does not answer" }[shard.state]
+    const trouble = { missing: "no known nodes", silent: "not responding" }[shard.state]
       || (shard.leader ? "" : "no leader");
     item.className = trouble ? "down" : "";
     item.append(element("b", `slots ${shard.slots}`));
     if (shard.state === "own") item.append(element("span", "this shard", "leads"));
     const names = shard.nodes.split(";").map((node) => node.split("@")[0]).sort();
-    const leads = shard.leader ? `; ${shard.leader} leads at ${shard.leader_address}` : "";
+    const leads = shard.leader ? `; leader ${shard.leader} at ${shard.leader_address}` : "";
     item.append(element("span", names.join(", ") + leads, "where"));
     item.append(element("span", trouble || `${number.format(shard.keys)} keys`, "far"));
     return item;
@@ -107,16 +123,15 @@ function showShards(shards) {
 function showElections(elections) {
   byId("elections").querySelector("ol").replaceChildren(...elections.toReversed().map((one) => {
     const item = document.createElement("li");
-    const at = new Date(one.at_ms);
     item.append(element("b", one.leader), element("span", `term ${number.format(one.term)}`, "where"),
-      element("time", at.toLocaleString(), "far"));
-    item.lastChild.dateTime = at.toISOString();
+      element("time", inUtc(one.at_ms), "far"));
+    item.lastChild.dateTime = new Date(one.at_ms).toISOString();
     return item;
   }));
 }
 
 function judge(trouble) {
-  byId("verdict").textContent = trouble || "serves";
+  byId("verdict").textContent = trouble || "healthy";
   byId("verdict").className = trouble ? "verdict bad" : "verdict";
 }
 
@@ -134,7 +149,7 @@ async function look() {
     showMembers(said.members);
     showElections(said.elections);
   } catch {
-    judge("does not answer");
+    judge("not responding");
   }
   setTimeout(look, 1000);
 }
